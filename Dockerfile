@@ -1,12 +1,12 @@
-# The streaming server: clients on port 4222, routes on 6222, monitoring on 8222. How to run it: docs/operate/docker.md
+# The streaming server: clients on port 4222, routes on 6222, monitoring on 8222. See docs/operate/docker.md.
 #
 #     docker build -t nats-streaming-server .
 #
-# BASE_IMAGE needs `python3`, 3.11 or newer, with its `venv` module.
+# BASE_IMAGE must provide `python3`, version 3.11 or newer, with the `venv` module.
 ARG BASE_IMAGE=docker.io/library/python:3.13-slim-bookworm
 
 FROM ${BASE_IMAGE} AS build
-# For a build without network: pip reads both from its environment.
+# These arguments allow an offline build. pip reads both from its environment.
 ARG PIP_NO_INDEX
 ARG PIP_FIND_LINKS
 ENV PATH=/opt/nats-streaming-server/bin:$PATH PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_REQUIRE_HASHES=1
@@ -16,20 +16,20 @@ RUN python3 -m venv /opt/nats-streaming-server \
     && python -m pip install -r requirements-build.lock \
     && python -m pip install --no-build-isolation -r requirements.lock \
     && python -m pip uninstall --yes packaging setuptools wheel pip
-# The packages, and what installs them: .dockerignore leaves out everything else.
+# .dockerignore restricts this to the packages and the files needed to install them.
 COPY . .
 RUN python deploy/docker/install.py
 
 FROM ${BASE_IMAGE}
 LABEL org.opencontainers.image.title="nats-streaming-server" \
       org.opencontainers.image.description="Streaming server for NATS Streaming (STAN) applications" \
-      org.opencontainers.image.version="0.1.0" \
+      org.opencontainers.image.version="0.3.0" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=build /opt/nats-streaming-server /opt/nats-streaming-server
 RUN ln -s /opt/nats-streaming-server/bin/nats-streaming-server /nats-streaming-server \
     && install -d -o 1000 -g 1000 /data
 ENV PATH=/opt/nats-streaming-server/bin:$PATH
-# Numbers, so that Kubernetes can see that it is not root. Relative paths of the command line are below /data.
+# The IDs are numeric so that Kubernetes can verify runAsNonRoot. Relative paths in options are resolved in /data.
 USER 1000:1000
 WORKDIR /data
 VOLUME /data
@@ -38,7 +38,8 @@ HEALTHCHECK --interval=30s --timeout=10s --start-period=60s --retries=3 \
     CMD ["/opt/nats-streaming-server/bin/python", "-P", "-m", "server.cli.alive_command"]
 ENTRYPOINT ["/nats-streaming-server"]
 CMD ["-m", "8222"]
-# Last, since it changes with every commit: `--build-arg COMMIT=$(git rev-parse HEAD)` sets the label. The log has it without, too.
+# `--build-arg COMMIT=$(git rev-parse HEAD)` sets the label. The server logs its commit even without this argument.
+# These lines come last because the value changes with every commit and would invalidate the layer cache.
 ARG COMMIT=""
 LABEL org.opencontainers.image.revision="${COMMIT}"
 ENV NATS_STREAMING_SERVER_COMMIT=${COMMIT}

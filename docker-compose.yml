@@ -1,9 +1,9 @@
-# Three nodes of one cluster, each with its own NATS server, on one machine: see docs/operate/docker.md.
+# A three-node cluster on one machine, with an embedded NATS server in each node. See docs/operate/docker.md.
 #
 #     docker compose up -d                          clients use localhost:4222, 4223 and 4224
-#     docker compose --profile monitoring up -d     with Prometheus on port 9090, and Grafana on 3000
+#     docker compose --profile monitoring up -d     adds Prometheus on port 9090 and Grafana on port 3000
 #
-# STREAMING_IMAGE names the image, which is built from this checkout when it is not there. It has a health check of its own.
+# STREAMING_IMAGE selects the image. Compose builds it from this checkout if it is missing. The image defines the health check.
 
 services:
   node-1:

@@ -1,7 +1,7 @@
-"""Rows about a follower that was away: how fast it catches up, by snapshot and by log, and what the leader holds in memory.
+"""Measures how fast a follower that was down catches up, by snapshot and by log, and the leader's memory use.
 
-Seconds are from the start of its process until its store has on disk the last entry that the leader's store has. Rates are
-compared with that at which the same messages were published, with the follower away.
+The time runs from the start of the follower's process until its store has persisted the last entry of the leader's
+store. Rates are compared with the rate at which the same messages were published while the follower was down.
 """
 
 import time
@@ -12,7 +12,7 @@ from benchmarks.cluster_loads import cluster_target
 from benchmarks.loads import Load, Row, run_load
 from benchmarks.processes import memory
 
-SNAPSHOT_TEXT: Final = "snapshot begins"
+SNAPSHOT_TEXT: Final = "snapshot transfer started"
 
 
 def memory_row(nodes: ThreeNodes, count: int, name: str) -> Row:
@@ -36,7 +36,7 @@ def memory_row(nodes: ThreeNodes, count: int, name: str) -> Row:
 
 
 def catch_up_row(nodes: ThreeNodes, name: str, published: Row) -> Row:
-    """Starts a node that was away while `published` came, and waits until it has all of it."""
+    """Start a node that was down while `published` was stored, and wait until it has caught up."""
     leader = nodes.leader()
     target = nodes.durable_index(leader)
     server = nodes.nodes[name]
@@ -71,7 +71,7 @@ def catch_up_row(nodes: ThreeNodes, name: str, published: Row) -> Row:
 
 
 def publish_while_away(nodes: ThreeNodes, name: str, count: int, channel: str) -> Row:
-    """Stops a node in order and publishes; the figures of the load."""
+    """Shut a node down, publish, and return the results of the load."""
     nodes.nodes[name].stop()
     row = run_load(cluster_target(nodes), Load(128), channel, count)
     nodes.settle()

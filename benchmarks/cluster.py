@@ -1,6 +1,6 @@
-"""Runs three nodes on one machine and on one NATS server, and knows which of them leads and what each has applied.
+"""Runs three nodes on one machine and one NATS server, and tracks the leader and each node's applied index.
 
-Every node has its directories on disk (FILE) and syncs before it acknowledges, as by default.
+Every node keeps its directories on disk (FILE) and fsyncs before it acknowledges, which is the default.
 """
 
 import re
@@ -24,7 +24,7 @@ CLUSTER_ID: Final = "three"
 NODE_NAMES: Final = ("a", "b", "c")
 
 STARTS_TEXT: Final = "Starting nats-streaming-server"
-"""What is before it in a node's log was said by a process that ended."""
+"""Marks the start of a process. Earlier lines in a node's log belong to a process that has exited."""
 
 OPENED_TEXT: Final = "Message store is"
 """O208: a follower prints no later line of its start (O424)."""
@@ -36,7 +36,7 @@ LOST_TEXT: Final = "server lost leadership"
 LEADER_TIMEOUT_S: Final = 60.0
 CAUGHT_UP_TIMEOUT_S: Final = 600.0
 POLL_S: Final = 0.01
-"""How often logs and stores are looked at, seconds."""
+"""The interval in seconds at which logs and stores are polled."""
 
 _TERM: Final = re.compile(r"\bterm=(\d+)")
 _STAMP: Final = re.compile(r"\[\d+\] (\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d{6}) ")
@@ -96,14 +96,14 @@ class ThreeNodes:
         self.kill()
 
     def kill(self) -> None:
-        """Ends what runs: the directories are thrown away anyway."""
+        """Kill all running nodes. The directories are discarded anyway."""
         for node in self.nodes.values():
             node.kill()
 
     # ---- who leads
 
     def find_leader(self) -> str | None:
-        """The running node that was last to say that it leads, and has not lost it."""
+        """The running node that most recently logged that it leads, and has not lost the leadership."""
         terms = {name: _leads_in(node.log) for name, node in self.nodes.items() if node.is_running}
         leading = {name: term for name, term in terms.items() if term is not None}
         return max(leading, key=lambda name: leading[name]) if leading else None
@@ -121,7 +121,7 @@ class ThreeNodes:
         return [name for name, node in self.nodes.items() if name != leader and node.is_running]
 
     def leads_since_s(self, name: str) -> float:
-        """When this node began the promotion actions of its last leadership, seconds of the monotonic clock, by its log."""
+        """The monotonic time in seconds at which this node last began its promotion actions, according to its log."""
         return last_logged_s(self.nodes[name].log, BECAME_TEXT)
 
     @property
@@ -132,7 +132,7 @@ class ThreeNodes:
     # ---- what they use and have
 
     def pids(self) -> dict[str, int]:
-        """Of the running nodes, by name."""
+        """The PIDs of the running nodes, by name."""
         return {name: node.pid for name, node in self.nodes.items() if node.is_running}
 
     def cpu_s(self) -> dict[str, float]:
@@ -182,7 +182,7 @@ def durable_index(directory: Path) -> int:
 
 
 def wait_until(condition: Callable[[], bool], timeout_s: float, what: str) -> None:
-    """Looks every POLL_S; raises ClusterError with `what` at the deadline."""
+    """Poll every POLL_S. Raises ClusterError with `what` at the deadline."""
     deadline = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > deadline:

@@ -1,7 +1,8 @@
-"""Rows about three nodes under load: CPU of leader and followers, latency of a sync publish, and whether a leader stays.
+"""Measures three nodes under load: leader and follower CPU, synchronous publish latency and leader stability.
 
-One node and three run at the same time on one NATS server and get the same load in turn, the order changing from pair to
-pair: ratios come from one run. CPU is up to the moment all are quiet again, clients not included.
+A standalone server and a three-node cluster run at the same time on one NATS server. They get the same load
+alternately, in an order that changes from pair to pair, so each ratio comes from one run. CPU time is counted until all
+servers are idle again, and excludes the clients.
 """
 
 import subprocess
@@ -28,8 +29,10 @@ LOADS: Final = {
 }
 
 STEADY_COUNT: Final = 1_000_000
-"""Messages of 128 B stored before anything is measured: from then on the journal writes over files that it used before,
-instead of into new ones, which costs the kernel three times as much."""
+"""The number of 128-byte messages that are stored before anything is measured.
+
+After that, the journal reuses its files. Writing to new files costs the kernel three times as much.
+"""
 
 SPINNERS: Final = 2
 
@@ -45,7 +48,7 @@ def cluster_target(nodes: ThreeNodes) -> Target:
 
 @contextmanager
 def spinners(number: int) -> Iterator[None]:
-    """As many processes that do nothing but use CPU."""
+    """Run the given number of processes that only consume CPU."""
     running = [subprocess.Popen([sys.executable, "-c", "while True: pass"]) for _ in range(number)]
     try:
         yield

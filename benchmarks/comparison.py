@@ -1,7 +1,7 @@
-"""Runs two loads alternately, pair by pair, and gives the ratios of each pair: what the machine does meanwhile cancels out.
+"""Runs two loads alternately, in pairs, and reports each pair's ratios, so that background activity cancels out.
 
-A ratio of one pair still has the noise of some seconds in it, so the row has all of them. `nats_ratios` are those of the
-NATS server's CPU: where both sides give it the same to do, their spread is the noise.
+The ratio of a single pair still contains the noise of a few seconds, so the row lists every ratio. `nats_ratios` are
+the ratios of the NATS server's CPU time: if both sides give it the same work, their spread shows the noise.
 """
 
 import statistics
@@ -15,9 +15,11 @@ from benchmarks.processes import settle
 from benchmarks.workloads import fill
 
 CHANNEL_INACTIVITY_S: Final = 1
-"""After so many seconds without use a channel is deleted, so that the stores' files grow no more than the journals'. In a virtual
-machine, memory that it has not used before, or has given back, costs eight times the CPU per byte written (measured), and
-a growing file is written to such memory."""
+"""An unused channel is deleted after this many seconds, so that the store files grow no more than the journals.
+
+In a virtual machine, writing to memory that is new to the guest, or that it has returned to the host, was measured to
+cost eight times the CPU per byte. A growing file is written to such memory.
+"""
 
 RECYCLING: Final = ("-mi", f"{CHANNEL_INACTIVITY_S}s")
 """Options of servers that delete the channels of earlier runs."""
@@ -33,7 +35,7 @@ FIGURES: Final = (
     ),
     *("all_us_per_message", "all_cores", "messages_per_cpu_s", "follower_to_leader_cpu", "generator_cores", *LATENCIES),
 )
-"""What a row has the medians of, where the runs have it."""
+"""The fields for which a row reports medians, if the runs have them."""
 
 RATIOS: Final = {
     "rate_ratios": "messages_per_s",
@@ -46,9 +48,10 @@ RATIOS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """One of the two: a load on a server. With `channel` it goes there, otherwise every run gets a new channel.
+    """One side of a comparison: a load on a server. It uses `channel` if given, otherwise a new channel per run.
 
-    `share` of the pair's messages are for this side: a slow one would take too long, a fast one be done too soon to measure.
+    `share` is the fraction of the pair's messages that this side gets. With equal counts, a slow side would take too
+    long and a fast side would finish too soon to be measured.
     """
 
     name: str
@@ -59,9 +62,9 @@ class Side:
 
 
 def compare(name: str, base: Side, other: Side, *, count: int, pairs: int, tag: str, is_recycling: bool = False) -> Row:
-    """One row: figures of `other`, and its ratios to `base`. The order within a pair alternates.
+    """Return one row with the results of `other` and its ratios to `base`. The order within a pair alternates.
 
-    With `is_recycling` both servers have the options RECYCLING, and have deleted the last channel before each run.
+    With `is_recycling`, both servers have the options RECYCLING, and have deleted the last channel before each run.
     """
     runs: dict[str, list[Row]] = {base.name: [], other.name: []}
     kept = {side.name: _kept_channel(side, tag, count) for side in (base, other)}
@@ -76,7 +79,7 @@ def compare(name: str, base: Side, other: Side, *, count: int, pairs: int, tag: 
 
 
 def _kept_channel(side: Side, tag: str, count: int) -> str:
-    """The channel of all runs; empty when each gets a new one. What the load needs to find there is stored."""
+    """The channel for all runs, prefilled as the load requires, or an empty string if each run gets a new one."""
     load = side.load
     if side.channel or not load.keeps_channels:
         return side.channel

@@ -1,6 +1,7 @@
-"""Rows about what a server pays for idle subscriptions, clients and channels, and for offline durables.
+"""Measures what idle subscriptions, idle clients, idle channels and offline durables cost a server.
 
-Two servers run on one NATS server at the same time, an empty one and one with the crowd, and get the same load in turn.
+Two servers run at the same time on one NATS server and get the same load alternately. One is empty, and the other holds
+the idle objects (the crowd).
 """
 
 import time
@@ -39,7 +40,7 @@ def _target(nats: NatsProcess, server: ServerProcess) -> Target:
 
 @contextmanager
 def crowd_of(kind: str, number: int, nats: NatsProcess, server: ServerProcess) -> Iterator[None]:
-    """`number` idle subscriptions (of 100 clients, on 100 channels), clients or channels (of one message) at `server`."""
+    """Create `number` idle subscriptions (100 clients, 100 channels), clients or one-message channels on `server`."""
     options: dict[str, object] = {"port": nats.port, "cluster": server.cluster_id, "channel": CROWD_CHANNEL}
     with ExitStack() as stack:
         match kind:
@@ -76,7 +77,7 @@ def idle_row(
 
 
 def _watched(empty: ServerProcess, crowded: ServerProcess, seconds: float) -> Row:
-    """CPU that both use while nothing happens, microseconds per second."""
+    """The CPU time that both servers use while idle, in microseconds per second."""
     before = [cpu_s(server.pid) for server in (empty, crowded)]
     time.sleep(seconds)
     used = [cpu_s(server.pid) - start for server, start in zip((empty, crowded), before, strict=True)]

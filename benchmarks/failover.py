@@ -1,8 +1,9 @@
-"""Measures how long clients of three nodes get no PubAck when the leader dies, or is stopped in order.
+"""Measures how long the clients of a three-node cluster get no PubAck when the leader is killed or shut down.
 
-A client publishes every 10 ms, whatever became of the publishes before. The outage lasts from the signal to the first
-PubAck of the next leader, which is the first one behind its log line that it became leader: until it hands over, a leader
-that stops in order still answers. The silence is the longest time without any PubAck from just before the signal on.
+A client publishes every 10 ms, regardless of the outcome of earlier publishes. The outage lasts from the signal to the
+next leader's first PubAck. That is the first PubAck after the new leader has logged its promotion, because a leader
+that shuts down gracefully keeps answering until the leadership transfer. The silence is the longest interval without a
+PubAck, starting just before the signal.
 """
 
 import asyncio
@@ -24,13 +25,13 @@ from tests.support.server_process import ServerProcess
 CHANNEL: Final = "failover"
 INTERVAL_S: Final = 0.01
 PUBLISH_TIMEOUT_S: Final = 5.0
-"""How long one publish waits for its PubAck, seconds: others go on meanwhile."""
+"""The time in seconds that one publish waits for its PubAck. Other publishes continue meanwhile."""
 
 OUTAGE_MAX_S: Final = 60.0
 
 
 class SteadyPublisher:
-    """Publishes on a beat. `acked` has the moments of PubAcks without error, seconds of the monotonic clock."""
+    """Publishes at a fixed interval. `acked` holds the times of successful PubAcks, in monotonic seconds."""
 
     def __init__(self, client: RawClient) -> None:
         self._client = client
@@ -38,7 +39,7 @@ class SteadyPublisher:
         self._number = 0
         self.acked: list[float] = []
         self.newest_acked_sent_s = 0.0
-        """When the last published one of the acked publishes left."""
+        """The send time of the most recently sent publish that was acked."""
         self.unanswered = 0
         self.errors: list[str] = []
 
@@ -53,7 +54,7 @@ class SteadyPublisher:
             await asyncio.sleep(max(0.0, due - time.monotonic()))
 
     async def finish(self) -> None:
-        """Waits for what is still open."""
+        """Wait for the outstanding publishes."""
         await asyncio.gather(*self._open)
 
     async def _publish(self) -> None:
@@ -80,14 +81,14 @@ class Outage:
 
 
 def outage_of(signal_s: float, leader_s: float, acked: Sequence[float]) -> Outage:
-    """The outage by the moments of the signal, of the next leader's beginning, and of the PubAcks, which are in order."""
+    """Compute the outage from the times of the signal, the next leader's promotion and the PubAcks (sorted)."""
     first, next_acked = bisect_left(acked, leader_s), bisect_left(acked, signal_s)
     moments = [acked[next_acked - 1] if next_acked else signal_s, *acked[next_acked : first + 1]]
     return Outage(acked[first] - signal_s, max(later - earlier for earlier, later in pairwise(moments)))
 
 
 async def _one_outage(nodes: ThreeNodes, publisher: SteadyPublisher, number: signal.Signals) -> Outage:
-    """Ends the leader and measures. Returns when that node is back and has caught up."""
+    """Stop the leader and measure the outage. Return once that node has restarted and caught up."""
     leader = nodes.leader()
     server = nodes.nodes[leader]
     signal_s = time.monotonic()
@@ -104,14 +105,14 @@ async def _one_outage(nodes: ThreeNodes, publisher: SteadyPublisher, number: sig
 
 
 def _bring_back(nodes: ThreeNodes, name: str, server: ServerProcess) -> None:
-    """Starts a node that has ended, and waits until it has what the leader has now."""
+    """Restart a stopped node, and wait until it has the leader's current entries."""
     server.spawn()
     server.wait_for_log(OPENED_TEXT)
     nodes.wait_caught_up(name, nodes.durable_index(nodes.leader()))
 
 
 async def outages(nodes: ThreeNodes, number: signal.Signals, count: int) -> tuple[list[Outage], SteadyPublisher]:
-    """As many outages."""
+    """Measure the given number of outages."""
     async with await RawClient.connect(nodes.nats.port, f"beat-{number.name}", cluster_id=CLUSTER_ID) as client:
         publisher = SteadyPublisher(client)
         beating = asyncio.create_task(publisher.run())
@@ -131,7 +132,7 @@ def failover_row(nodes: ThreeNodes, number: signal.Signals, count: int) -> Row:
 
 
 def outage_row(name: str, found: Sequence[Outage], publisher: SteadyPublisher) -> Row:
-    """What all outages were like."""
+    """Summarise the outages in one row."""
     row: Row = {"row": name, "signals": len(found)}
     for kind, values in (
         ("outage", [one.outage_s for one in found]),

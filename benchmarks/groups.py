@@ -1,7 +1,8 @@
-"""Rows about clusters that share a cluster id and divide its channels (groups, O474): what dividing costs, and what clients do.
+"""Measures the cost of partitioning channels among cluster groups (O474), and of the clients of those groups.
 
-One group that has all channels, and three that share them, run on one NATS server and get the same load in turn. A group
-has one node unless a row says otherwise. Everything that happens to all groups alike is counted for each group.
+One cluster group that has all channels, and three that share them, run on one NATS server and get the same load
+alternately. A cluster group has one node unless a row specifies otherwise. Work that every cluster group does alike is
+counted for each of them.
 """
 
 import asyncio
@@ -44,14 +45,17 @@ CONNECTS: Final = 1000
 """Clients that connect one after the other, to each side."""
 
 CLIENTS: Final = {1000: 100, 20_000: 1000}
-"""How many stay connected, and how many connect and close per second: evenly, or one log entry would take many of them."""
+"""Maps the number of clients that stay connected to the number that connect and close per second.
+
+The connects are spread evenly, because one log entry would otherwise hold many of them.
+"""
 
 PING_S: Final = 5
 """Between the pings of a client, seconds: the default of all client libraries (B148)."""
 
 
 def channels_of(group: int) -> str:
-    """The only entry in its list: the last part of a channel is the number of its group."""
+    """The only entry in a cluster group's channel list. The last token of a channel name is the group's number."""
     return f"*.*.*.{group}"
 
 
@@ -87,7 +91,7 @@ def target_of(groups: Sequence[ThreeNodes]) -> Target:
 
 
 def write_steadily(*sides: Sequence[ThreeNodes], count: int) -> None:
-    """Has each store so many messages, divided as the load is."""
+    """Prefill the stores with the given number of messages, divided in the same way as the load."""
     for groups in sides:
         fill(groups[0].nats, "before.the.load", count, cluster_id=groups[0].cluster_id, channels=GROUPS)
 
@@ -95,7 +99,7 @@ def write_steadily(*sides: Sequence[ThreeNodes], count: int) -> None:
 def dividing_rows(
     one: Sequence[ThreeNodes], three: Sequence[ThreeNodes], sizes: Sequence[int], scale: Scale, suffix: str = ""
 ) -> Iterator[Row]:
-    """The same load for one group and for three, with messages of these sizes."""
+    """Compare one cluster group with three under the same load, for each of the given message sizes."""
     base, divided = target_of(one), target_of(three)
     for index, (name, load) in enumerate(LOADS.items()):
         if load.size not in sizes:
@@ -131,7 +135,7 @@ def idle_rows(alone: Sequence[ThreeNodes], beside: Sequence[ThreeNodes], scale: 
 
 
 async def _connect(nats: NatsProcess, cluster_id: str, name: str) -> tuple[float, float]:
-    """Seconds to the answer, and to the last of the PubAcks of a message to each group; NATS is connected before."""
+    """Seconds to the connect response, and to a PubAck from every cluster group. NATS is connected beforehand."""
     async with await RawNats.connect(nats.url) as connection:
         client = RawClient(connection, ClientIdentity(name), cluster_id)
         await connection.flush()
@@ -148,7 +152,7 @@ async def _connect(nats: NatsProcess, cluster_id: str, name: str) -> tuple[float
 
 
 async def _connects(nats: NatsProcess, cluster_ids: Sequence[str], count: int) -> dict[str, list[tuple[float, float]]]:
-    """Of clients that come one after the other, to each cluster in turn."""
+    """Time the connects of consecutive clients, alternating between the clusters."""
     found: dict[str, list[tuple[float, float]]] = {cluster_id: [] for cluster_id in cluster_ids}
     for number in range(count):
         for cluster_id in cluster_ids if number % 2 else reversed(cluster_ids):
@@ -173,7 +177,7 @@ def connect_rows(one: Sequence[ThreeNodes], three: Sequence[ThreeNodes], count: 
 
 
 def idle_row(groups: Sequence[ThreeNodes], watch_s: float) -> Row:
-    """What a group uses while no cluster has anything to do, all its nodes together."""
+    """The resources that all nodes of a cluster group use together while every cluster is idle."""
     pids = target_of(groups).pids[1:]
     settle(*pids)
     before = [cpu_s(pid) for pid in pids]
@@ -187,16 +191,17 @@ def idle_row(groups: Sequence[ThreeNodes], watch_s: float) -> Row:
 
 
 def client_row(groups: Sequence[ThreeNodes], clients: int, per_s: int, watch_s: float) -> Row:
-    """CPU for clients that connect, do nothing but answer heartbeats and ping, and close: of each group, and of the NATS server.
+    """Measure the CPU time that idle clients cost each cluster group and the NATS server.
 
-    What the processes use without clients is taken off.
+    The clients only connect, answer heartbeats, ping and close. The CPU time that the processes use without clients is
+    subtracted.
     """
     nats, pids = groups[0].nats, target_of(groups).pids
     settle(*pids)
     marks = [(time.monotonic(), [cpu_s(pid) for pid in pids])]
 
     def used_s() -> list[float]:
-        """Of each process since the last call; the first one is without clients."""
+        """The CPU time of each process since the last call. The first call covers a period without clients."""
         now = (time.monotonic(), [cpu_s(pid) for pid in pids])
         marks.append(now)
         return [after - before for after, before in zip(now[1], marks[-2][1], strict=True)]
@@ -205,7 +210,7 @@ def client_row(groups: Sequence[ThreeNodes], clients: int, per_s: int, watch_s: 
     idle = [used / watch_s for used in used_s()]
 
     def more_us(count: float) -> tuple[float, float]:
-        """Of the NATS server, and of a group, for each of so many things."""
+        """The additional CPU time per item, for the NATS server and for one cluster group."""
         used = used_s()
         seconds = marks[-1][0] - marks[-2][0]
         own = [one - rate * seconds for one, rate in zip(used, idle, strict=True)]
@@ -231,7 +236,7 @@ def client_row(groups: Sequence[ThreeNodes], clients: int, per_s: int, watch_s: 
 
 
 def route_rows(configuration: str, directory: Path, scale: Scale) -> Iterator[Row]:
-    """Clients at another NATS server than the group, against clients at the same one. All CPU counts, of both NATS servers."""
+    """Compare clients on the cluster group's NATS server with clients on another. Both NATS servers' CPU counts."""
     with two_connected(configuration) as servers:
         yield from subscription_rows(servers, scale.count)
         far, near = servers
@@ -250,7 +255,7 @@ def route_rows(configuration: str, directory: Path, scale: Scale) -> Iterator[Ro
 
 
 def rows(nats: NatsProcess, directory: Path, scale: Scale, configuration: str) -> Iterator[Row]:
-    """All; `configuration` is that of NATS servers."""
+    """Yield all rows. `configuration` is the configuration of the NATS servers."""
     lists = [[channels_of(group)] for group in range(GROUPS)]
     whole = [[channels_of(group) for group in range(GROUPS)]]
     share, pairs = scale.count / 200_000, min(scale.pairs, 3)

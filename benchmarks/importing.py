@@ -1,4 +1,4 @@
-"""Measures how fast a folder of the original is taken over. Prints one JSON line for each step.
+"""Measures how fast a data directory of the original is imported. Prints one JSON line for each step.
 
 usage: python benchmarks/importing.py [--messages 1000000] [--size 128] [--channels 1]
 """
@@ -13,8 +13,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from server.migrate.importing import examine, import_data
-from server.migrate.source import ReadOptions, opened
+from server.storage.migrate.importing import examine, import_data
+from server.storage.migrate.source import ReadOptions, opened
 from tests.support.original_store import OriginalStore
 
 SLICE_MESSAGES = 250_000

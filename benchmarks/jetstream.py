@@ -1,4 +1,4 @@
-"""Runs NATS servers with JetStream, the peer that others would take."""
+"""Runs NATS servers with JetStream, the usual alternative to this server, for comparison."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -13,11 +13,11 @@ from tests.support.nats_process import NatsProcess
 
 @dataclass(frozen=True, slots=True)
 class Variant:
-    """How it runs. `share` is that of the messages, see `comparison.Side`."""
+    """A JetStream configuration. `share` is its fraction of the messages; see `comparison.Side`."""
 
     replicas: int
     options: str = ""
-    """Of the section `jetstream` of the configuration."""
+    """Options for the `jetstream` section of the configuration."""
     share: float = 1.0
 
 
@@ -27,7 +27,7 @@ VARIANTS: Final = {
     "three without syncs": Variant(3),
     "three with syncs": Variant(3, "sync_interval: always", share=0.05),
 }
-"""Our server syncs before every ack. JetStream does so with `sync_interval: always` only, by default every two minutes."""
+"""This server fsyncs before every ack. JetStream fsyncs every two minutes unless `sync_interval: always` is set."""
 
 LOADS: Final = {
     f"{name} {size} B": Load(size, subscribers=subscribers)
@@ -42,7 +42,10 @@ def running(variant: Variant, directory: Path, configuration: str) -> Iterator[T
     routes = free_routes(variant.replicas)
     servers = []
     for number, port in enumerate(routes):
-        text = f'{configuration}server_name: "n{number}"\njetstream {{\n  store_dir: "{directory}/{number}"\n  {variant.options}\n}}\n'
+        text = (
+            f'{configuration}server_name: "n{number}"\n'
+            f'jetstream {{\n  store_dir: "{directory}/{number}"\n  {variant.options}\n}}\n'
+        )
         if variant.replicas > 1:
             text += cluster_section(port, routes)
         servers.append(NatsProcess(configuration=text))

@@ -1,7 +1,7 @@
-"""Runs one load of publishers and subscribers against a server and measures rate and CPU.
+"""Runs one load of publishers and subscribers against a server and measures the rate and the CPU time.
 
-CPU is that of the server's process, and of the NATS server's, from the start of the load until the server is quiet again:
-what it writes behind is in.
+The CPU time of the server and of the NATS server is counted from the start of the load until the server is idle again,
+so it includes deferred writes.
 """
 
 import statistics
@@ -17,12 +17,12 @@ WINDOW: Final = 16384
 """Publishes that one publisher has outstanding."""
 
 WINDOW_BYTES: Final = 16 << 20
-"""The same in bytes, for large messages."""
+"""The limit of outstanding publishes in bytes, for large messages."""
 
 MAX_IN_FLIGHT: Final = 1024
 
 LATENCIES: Final = ("p50_us", "p90_us", "p99_us", "max_us")
-"""Of synchronous publishers."""
+"""The latency fields that synchronous publishers report."""
 
 Row = dict[str, Any]
 
@@ -40,7 +40,7 @@ class Load:
     subscribers: int = 0
     """Processes with one NATS connection and client each."""
     subscriptions: int = 1
-    """Of each subscriber."""
+    """The number of subscriptions of each subscriber."""
     group: str = ""
     channels: int = 1
     synchronous: bool = False
@@ -64,7 +64,7 @@ class Load:
 
     @property
     def keeps_channels(self) -> bool:
-        """Whether it needs messages that are there before."""
+        """Whether the load needs messages that were stored beforehand."""
         return self.replay or self.channels > 1
 
     @property
@@ -75,25 +75,25 @@ class Load:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """What is under load: a NATS server, and our server on it, or the responder. Without `pid` it is JetStream."""
+    """The system under load: a NATS server with this server or the responder. Without `pid`, it is JetStream."""
 
     nats: NatsProcess
     pid: int | None
     cluster_id: str = ""
     others: tuple[int, ...] = ()
-    """Processes of the other nodes: our followers, or NATS servers."""
+    """The PIDs of the other nodes: followers of this server, or NATS servers."""
 
     @property
     def pids(self) -> tuple[int, ...]:
-        """Every process on the server's side, the NATS server first and then ours, the one that answers ahead."""
+        """All server-side PIDs: first the NATS server, then the node that answers, then the other nodes."""
         return (self.nats.pid, *([] if self.pid is None else [self.pid]), *self.others)
 
 
 def run_load(target: Target, load: Load, channel: str, count: int) -> Row:
-    """Publishes about `count` messages and waits for every ack and delivery; figures per published message.
+    """Publish about `count` messages and wait for every ack and delivery. Results are per published message.
 
-    With `replay` the channel has `count` messages already, and a message read counts like one published. The names of the
-    clients follow from `channel`: loads at the same time need different ones.
+    With `replay`, the channel already holds `count` messages, and a message that is read counts as one published.
+    Client names are derived from `channel`, so concurrent loads need different channels.
     """
     published_count = count // load.publishers * load.publishers if load.publishers else 0
     total = published_count + (count if load.replay else 0)
@@ -117,7 +117,7 @@ def run_load(target: Target, load: Load, channel: str, count: int) -> Row:
 
 
 def _subscribers(target: Target, load: Load, channel: str, count: int) -> list[Generator]:
-    """Each ends when it has `count` different messages, or its part of them when it has a channel of its own."""
+    """Each subscriber exits after `count` distinct messages, or after its share if it has its own channel."""
     options: dict[str, object] = {"max_in_flight": MAX_IN_FLIGHT}
     if load.subscriptions > 1:
         options["subscriptions"] = load.subscriptions
@@ -150,7 +150,7 @@ def _publishers(target: Target, load: Load, channel: str, count: int) -> list[Ge
 
 
 def _channel_of(load: Load, channel: str, number: int) -> str:
-    """Where this publisher or subscriber is."""
+    """The channel of this publisher or subscriber."""
     return f"{channel}.{number}" if load.apart else channel
 
 

@@ -1,9 +1,9 @@
-"""Measures what monitoring costs clients, and how fast a server starts.
+"""Measures what monitoring costs clients, and how long `--version` and `--help` take.
 
     python benchmarks/operators.py [--channels 10000] [--subscriptions 100000]
 
-One JSON line per figure. Absolute figures belong to one machine at one time; what compares are those of one run: PubAcks
-beside a page and without it, our start and that of the NATS server alone.
+Prints one JSON line per measurement. Absolute values hold only for one machine at one time. Compare values from the
+same run: PubAcks with and without a concurrent request to an endpoint.
 """
 
 import argparse
@@ -20,8 +20,6 @@ from typing import Final
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from benchmarks.processes import cpu_s, settle
-from server.natsd.binary import find
-from tests.support.ports import HOST, free_port, wait_served
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 
@@ -34,7 +32,7 @@ STARTS: Final = 7
 
 
 def figure(name: str, **values: float) -> None:
-    """One line of output."""
+    """Print one line of output."""
     print(json.dumps({"row": name, **{key: round(value, 5) for key, value in values.items()}}), flush=True)
 
 
@@ -49,7 +47,7 @@ async def fill(client: RawClient, channels: int, subscriptions: int) -> None:
 
 
 async def latencies(client: RawClient, seconds: float) -> list[float]:
-    """Seconds from each publish to its PubAck, on a beat that does not wait for them."""
+    """The seconds from each publish to its PubAck. Publishes are sent at a fixed interval, without waiting."""
     found: list[float] = []
 
     async def one() -> None:
@@ -77,7 +75,7 @@ def summary(found: list[float]) -> dict[str, float]:
 
 
 def read(url: str) -> int:
-    """Size of a page, bytes."""
+    """Fetch an endpoint and return the response size in bytes."""
     with urllib.request.urlopen(url, timeout=120) as answer:
         size = 0
         while data := answer.read(1 << 16):
@@ -86,7 +84,7 @@ def read(url: str) -> int:
 
 
 async def beside_pages(client: RawClient, url: str, name: str) -> None:
-    """PubAcks while one reader asks for `url` again and again."""
+    """Time PubAcks while one reader requests `url` repeatedly."""
     # A process of its own: a reader in this one would take the publisher's time.
     program = (
         "import sys,time,urllib.request\n"
@@ -102,7 +100,7 @@ async def beside_pages(client: RawClient, url: str, name: str) -> None:
 
 
 async def monitoring(channels: int, subscriptions: int) -> None:
-    """A full server: PubAcks alone, and beside its largest pages."""
+    """Time the PubAcks of a full server, alone and during requests to its largest endpoints."""
     options = ("-mc", "0", "-msu", "0", "-hbi", "1h")
     with ServerProcess(store="FILE", monitoring=True, options=options) as server:
         async with await RawClient.connect(server.url, "bench") as client:
@@ -148,32 +146,8 @@ async def scraping(channels: int) -> None:
                 )
 
 
-def starts() -> None:
-    """Median seconds from the start of the process to readiness: the NATS server alone, and ours with it."""
-    alone = []
-    for _ in range(STARTS):
-        port = free_port()
-        begin = time.perf_counter()
-        process = subprocess.Popen(
-            [find(), "-a", HOST, "-p", str(port)], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-        )
-        wait_served(port, served=True, timeout_s=20)
-        alone.append(time.perf_counter() - begin)
-        process.terminate()
-        process.wait()
-    for monitoring in (False, True):
-        ours = []
-        for _ in range(STARTS):
-            server = ServerProcess(store="FILE", monitoring=monitoring)
-            begin = time.perf_counter()
-            with server:
-                ours.append(time.perf_counter() - begin)
-        figure(
-            f"start{', monitoring' if monitoring else ''}",
-            ours_s=median(ours),
-            nats_s=median(alone),
-            allowed_s=2 * median(alone) + 0.5,
-        )
+def information() -> None:
+    """Median seconds that `--version` and `--help` take. `starts.py` measures the start of a server."""
     for option in ("--version", "--help"):
         found = []
         for _ in range(STARTS):
@@ -184,14 +158,14 @@ def starts() -> None:
 
 
 def main() -> None:
-    """All figures."""
-    parser = argparse.ArgumentParser(prog="operators.py", description="Measures monitoring and starts.")
+    """Take all measurements."""
+    parser = argparse.ArgumentParser(prog="operators.py", description="Measures what monitoring costs.")
     parser.add_argument("--channels", type=int, default=10_000)
     parser.add_argument("--subscriptions", type=int, default=100_000)
     parser.add_argument("--only-pages", action="store_true", help="PubAcks beside pages only")
     arguments = parser.parse_args()
     if not arguments.only_pages:
-        starts()
+        information()
         asyncio.run(scraping(1000))
     asyncio.run(monitoring(arguments.channels, arguments.subscriptions))
 

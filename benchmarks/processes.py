@@ -1,4 +1,4 @@
-"""Builds and runs the C programs and reads what a process has used: CPU seconds and memory."""
+"""Builds and runs the C programs, and reads the CPU time and memory use of a process."""
 
 import json
 import subprocess
@@ -45,9 +45,10 @@ def _compile(program: str, *parts: str, options: Sequence[str] = ()) -> None:
 
 
 def cpu_s(pid: int) -> float:
-    """User and system seconds of one process with all its threads, its children excluded; resolution a nanosecond.
+    """The user and system seconds of a process, including its threads but not its children.
 
-    The kernel's clock of the process's CPU time, see clock_getcpuclockid(3): /proc/PID/stat has the same in ticks of 10 ms.
+    The value comes from the process's CPU-time clock (see clock_getcpuclockid(3)), which has nanosecond resolution.
+    /proc/PID/stat reports the same time only in ticks of 10 ms.
     """
     return time.clock_gettime(~pid << 3 | CPUCLOCK_SCHED)
 
@@ -68,7 +69,7 @@ def memory(pid: int) -> Memory:
 
 
 def settle(*pids: int) -> None:
-    """Waits until each process is quiet (what it writes behind is done), at most SETTLE_MAX_S."""
+    """Wait until each process is idle and has finished its deferred writes, for at most SETTLE_MAX_S."""
     deadline = time.monotonic() + SETTLE_MAX_S
     before = [cpu_s(pid) for pid in pids]
     while time.monotonic() < deadline:
@@ -80,14 +81,14 @@ def settle(*pids: int) -> None:
 
 
 class GeneratorError(Exception):
-    """A program could not run; the text has its command and what it printed."""
+    """A program could not run. The message contains its command and output."""
 
 
 class LoadProgram:
     """One of the C programs that put load on a server: registered, and waiting for `go`."""
 
     def __init__(self, program: str, *words: str, prefix: Sequence[str] = (), **options: object) -> None:
-        """`prefix` is what stands before the command, to run it in another place."""
+        """`prefix` is prepended to the command, to run it in another place."""
         self.command = [*prefix, str(OUT / program), *words]
         for name, value in options.items():
             self.command.append(f"--{name.replace('_', '-')}")
@@ -102,7 +103,7 @@ class LoadProgram:
         self.wait_ready()
 
     def wait_ready(self) -> None:
-        """Returns at its next "ready"; a subscriber without acks says it a second time when it has received all."""
+        """Wait for the next "ready" line. A subscriber that does not ack prints it again after the last message."""
         assert self._process.stdout is not None
         line = self._process.stdout.readline()
         if line != "ready\n":
@@ -167,6 +168,6 @@ class Responder:
             raise GeneratorError("the responder did not start")
 
     def stop(self) -> None:
-        """Ends it."""
+        """Stop the responder."""
         self._process.terminate()
         self._process.communicate()

@@ -1,8 +1,9 @@
-"""Compares the Python client with asyncio-nats-streaming: messages published and received per second of the client's processor time.
+"""Compares the Python client with asyncio-nats-streaming: messages published and received per client CPU second.
 
 usage: .venv/bin/python benchmarks/python_clients.py
 
-Both get the same load from one server in turn, in pairs: messages of 128 bytes, 512 unanswered publishes at most. One JSON line for each pair.
+The two libraries alternately run the same load against one server: messages of 128 bytes, with at most 512
+unacknowledged publishes. Prints one JSON line for each pair of runs.
 """
 
 import json

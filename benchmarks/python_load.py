@@ -1,4 +1,7 @@
-"""The load of python_clients.py, on the library that PYTHONPATH has: python_load.py URL COUNT. Prints messages per second of processor time."""
+"""Runs the load of python_clients.py with the client library on PYTHONPATH, and prints messages per CPU second.
+
+usage: python_load.py URL COUNT
+"""
 
 import asyncio
 import importlib.util
@@ -27,14 +30,14 @@ if importlib.util.find_spec("stan.aio.lane") is None:  # the old library passes 
 
 
 class Count:
-    """Ends when so many have come."""
+    """A counter that completes when the given number of messages has arrived."""
 
     def __init__(self, number: int) -> None:
         self.left = number
         self.over = asyncio.Event()
 
     async def __call__(self, _one: object) -> None:
-        """One has come."""
+        """Count one message."""
         self.left -= 1
         if not self.left:
             self.over.set()

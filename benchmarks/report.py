@@ -1,7 +1,6 @@
-"""What a run says about itself, and the table of its rows."""
+"""Describes the conditions of a benchmark run, and formats its rows as a table."""
 
 import argparse
-import importlib
 import importlib.metadata
 import os
 import platform
@@ -73,7 +72,6 @@ def header(options: argparse.Namespace) -> Row:
     """The machine, the versions and the parameters."""
     processor = [line for line in Path("/proc/cpuinfo").read_text().splitlines() if line.startswith("model name")]
     memory_kb = int(Path("/proc/meminfo").read_text().split()[1])
-    compiled = not (importlib.import_module("server.hot.core").__file__ or "").endswith(".py")
     return {
         "kind": "run",
         "revision": _git(REPOSITORY, "rev-parse", "HEAD"),
@@ -91,7 +89,6 @@ def header(options: argparse.Namespace) -> Row:
         .stdout.strip()
         .removeprefix("nats-server: "),
         "packages": {name: importlib.metadata.version(name) for name in PACKAGES},
-        "hot_module": "compiled" if compiled else "pure Python",
         "window": WINDOW,
         "max_in_flight": MAX_IN_FLIGHT,
         "store": options.store,

@@ -1,4 +1,4 @@
-"""Rows about NATS servers that are connected with one another: what clients and messages cost those that they are not at."""
+"""Measures what clients and messages on one NATS server cost the other NATS servers that have routes to it."""
 
 import asyncio
 from collections.abc import Iterator, Sequence
@@ -17,19 +17,19 @@ ROUTED_TIMEOUT_S: Final = 20.0
 
 
 def free_routes(number: int) -> list[int]:
-    """Ports for as many NATS servers to reach one another."""
+    """Allocate route ports for the given number of NATS servers."""
     return [free_port() for _ in range(number)]
 
 
 def cluster_section(port: int, routes: Sequence[int]) -> str:
-    """Of the configuration of the one that has `port` of them."""
+    """The `cluster` configuration section of the NATS server whose route port is `port`."""
     urls = ", ".join(f'"nats://{HOST}:{route}"' for route in routes)
     return f'cluster {{\n  name: "peer"\n  listen: "{HOST}:{port}"\n  routes: [{urls}]\n}}\n'
 
 
 @contextmanager
 def two_connected(configuration: str) -> Iterator[tuple[NatsProcess, NatsProcess]]:
-    """Two NATS servers; what one knows, the other one knows soon."""
+    """Two NATS servers that are connected by a route."""
     ports = free_routes(2)
     with ExitStack() as stack:
         first, second = (

@@ -1,11 +1,14 @@
 """Runs the benchmark: JSON lines on standard output, a table on standard error.
 
-    python benchmarks/run.py [--store FILE|MEMORY] [--dir PATH] [--repeat N] [--quick] [--only GROUP,...] [--against DIR]
-    python benchmarks/run.py --only jetstream,limits,cluster,groups,failover,takeover,catchup,stability [--kills N] [--stops N] [--messages N]
+    python benchmarks/run.py [--store FILE|MEMORY] [--dir PATH] [--repeat N] [--quick] [--only GROUP,...]
+                             [--against DIR]
+    python benchmarks/run.py --only jetstream,limits,cluster,groups,failover,takeover,catchup,stability
+                             [--kills N] [--stops N] [--messages N]
 
-Starts a NATS server of its own, our server on it (option -ns, so that each process is accounted by itself) and the
-trivial responder. Absolute figures belong to one machine at one time; the ratios to the responder, to the other side of a
-comparison, and CPU per message are what may be compared. Exit status 1 if a generator got an error, a wrong answer or none.
+Starts a NATS server, the streaming server (with -ns, so that each process is accounted separately) and the trivial
+responder. Absolute values hold only for one machine at one time. The comparable values are the ratios to the responder,
+the ratios between the sides of a comparison, and the CPU time per message. The exit status is 1 if a generator got an
+error, a wrong reply or no reply.
 """
 
 import argparse
@@ -37,7 +40,7 @@ from tests.support.nats_process import NatsProcess
 from tests.support.server_process import ServerProcess
 
 NATS_CONFIGURATION = 'max_pending: 512MB\nwrite_deadline: "30s"\n'
-"""Four publishers with full windows of 1 KiB are more than the default max_pending of 64 MB: it would cut us off."""
+"""Four publishers with full windows of 1 KiB messages exceed the default max_pending (64 MB), causing a disconnect."""
 
 BASE_CLUSTER = "base"
 UNLIMITED = ("-mc", "0", "-msu", "0", "-mm", "0", "-mb", "0")
@@ -99,7 +102,7 @@ class Benchmark:
     def two_servers(
         self, options: Sequence[str] = UNLIMITED, *, checkout: Path | None = None
     ) -> Iterator[tuple[ServerProcess, ServerProcess]]:
-        """The one to compare with (of the code in `checkout`), and the other."""
+        """Start the baseline server, from the code in `checkout`, and the server to compare with it."""
         with (
             self.warm_server(BASE_CLUSTER, options=options, checkout=checkout) as base,
             self.warm_server(options=options) as other,
@@ -116,7 +119,7 @@ class Benchmark:
 
     @property
     def scale(self) -> Scale:
-        """Of the loads in comparisons."""
+        """The scale of the loads in comparisons."""
         return Scale(20_000, 1, watch_s=1.0) if self.options.quick else Scale(200_000, 5)
 
     def add(self, repeat: int, row: Row) -> None:
@@ -149,7 +152,7 @@ class Benchmark:
         self.publishing(workloads.SYNC, number)
 
     def limits(self, number: int) -> None:
-        """What no server can save: the NATS server, the kernel's copies, and the same bytes written and synced."""
+        """The lower bound for any server: the NATS server, the kernel's copies, and a write and fsync of the data."""
         with (
             tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir) as directory,
             self.warm_server(options=RECYCLING) as server,
@@ -247,7 +250,7 @@ class Benchmark:
         self.idle_things(number, ("clients", "channels"))
 
     def idle_things(self, number: int, kinds: Sequence[str]) -> None:
-        """Each kind by tens; how idle the server is, is watched with the most of them."""
+        """Measure each kind at counts that grow tenfold. Idle CPU use is measured at the largest count."""
         counts = (100, 1000) if self.options.quick else (100, 1000, 10_000)
         for kind in kinds:
             for count in counts:
@@ -320,7 +323,7 @@ class Benchmark:
                 yield nodes
 
     def write_steadily(self, *targets: Target) -> None:
-        """Has each of them store STEADY_COUNT messages."""
+        """Store STEADY_COUNT messages on each target."""
         for target in targets:
             count = self.scaled(cluster_loads.STEADY_COUNT)
             workloads.fill(self.nats, "steady", count, cluster_id=target.cluster_id)
@@ -344,7 +347,7 @@ class Benchmark:
                 self.add(number, {**row, "leader_changes": nodes.leaderships - leaderships})
 
     def jetstream(self, number: int) -> None:
-        """Ours against JetStream: one node, and three."""
+        """This server against JetStream, with one node and with three."""
         for kind, variant in jetstream.VARIANTS.items():
             with ExitStack() as stack:
                 directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir))
@@ -367,13 +370,13 @@ class Benchmark:
                     self.add(number, row)
 
     def failover(self, number: int) -> None:
-        """Time without PubAck after the end of the leader."""
+        """The time without a PubAck after the leader stops."""
         with self.three_nodes() as nodes:
             self.add(number, failover.failover_row(nodes, signal.SIGKILL, self.options.kills))
             self.add(number, failover.failover_row(nodes, signal.SIGTERM, self.options.stops))
 
     def takeover(self, number: int) -> None:
-        """Time without PubAck after the end of the active server of a fault tolerance group."""
+        """The time without a PubAck after the active server of an FT group stops."""
         with (
             tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir) as directory,
             FtPair(self.nats.url, Path(directory)) as pair,
@@ -451,7 +454,7 @@ GROUPS: Mapping[str, Callable[[Benchmark, int], None]] = {
     "stability": Benchmark.stability,
 }
 ASKED_FOR = ("limits", "jetstream", "sql", "cluster", "groups", "failover", "takeover", "catchup", "stability")
-"""Groups that run only when asked for."""
+"""Benchmark groups that run only on request."""
 
 NEED_FILES = ("restart", "durables", *ASKED_FOR)
 """Groups that restart a server on its directory, or need one on disk."""
@@ -465,7 +468,7 @@ class ServerCode(TypedDict):
 
 
 def server_code(checkout: Path | None) -> ServerCode:
-    """Of `checkout`, or of this one: -P keeps the current directory, which is this one, out of the other one's path."""
+    """The code in `checkout`, or in this checkout. -P keeps the current directory off the other checkout's path."""
     if checkout is None:
         return {"command": [sys.executable, "-m", "server"], "environment": None}
     return {
@@ -504,7 +507,8 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--against",
         type=Path,
-        help=f"another checkout: the rows on its server and on this one in turn; --only out of {','.join(COMPARED)}, default: sizes",
+        help=f"another checkout: the rows on its server and on this one in turn; "
+        f"--only out of {','.join(COMPARED)}, default: sizes",
     )
     options = parser.parse_args(arguments)
     allowed = COMPARED if options.against else GROUPS
@@ -536,7 +540,7 @@ def _left_out(store: str) -> tuple[str, ...]:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Runs all; the exit status."""
+    """Run the benchmarks and return the exit status."""
     options = parse(arguments)
     build()
     if "jetstream" in options.only:

@@ -1,4 +1,4 @@
-"""The SQL store against the FILE store, and encrypted against plain, with real databases on this machine that sync their commits."""
+"""Compares the SQL store with the FILE store, and encrypted with plain, on local databases that fsync commits."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -16,7 +16,7 @@ SYNCED: Final = {
     "postgres": ("fsync=on",),
     "mysql": ("--innodb-flush-log-at-trx-commit=1", "--innodb-flush-method=fsync", "--skip-debug-no-sync"),
 }
-"""The tests' servers do not sync."""
+"""Options that enable fsync, which the tests' database servers disable."""
 
 LOADS: Final = {
     "publish+ack": Load(128),
@@ -26,7 +26,7 @@ LOADS: Final = {
 
 @contextmanager
 def sql_servers(nats: NatsProcess, driver: str) -> Iterator[tuple[Target, Target]]:
-    """Our server twice, each on a database of its own on one database server; the second one encrypts."""
+    """Two streaming servers, each with its own database on one database server. The second one encrypts."""
     database = new_server(driver, *SYNCED[driver])
     targets = []
     with ExitStack() as stack:

@@ -1,6 +1,7 @@
-"""Measures how long clients of a fault tolerance group get no PubAck when its active server dies, or is stopped in order.
+"""Measures how long the clients of an FT group get no PubAck when its active server is killed or shut down.
 
-As `benchmarks.failover` does it; the next server's first PubAck is the first one behind its log line that it is active.
+The method is that of `benchmarks.failover`. The next server's first PubAck is the first one after that server has
+logged that it is active.
 """
 
 import asyncio
@@ -11,13 +12,13 @@ import time
 from benchmarks.cluster import last_logged_s
 from benchmarks.failover import INTERVAL_S, OUTAGE_MAX_S, Outage, SteadyPublisher, outage_of, outage_row
 from benchmarks.loads import Row
-from server.ft.group import ACTIVE_LINE
+from server.cluster.ft.group import ACTIVE_LINE
 from tests.support.ft_pair import FtPair
 from tests.support.raw_client import RawClient
 
 
 async def _one_takeover(pair: FtPair, publisher: SteadyPublisher, number: signal.Signals) -> Outage:
-    """Ends the active server and measures. Returns when the other serves and the ended one stands by."""
+    """Stop the active server and measure the outage. Return when the other is active and the first is a standby."""
     signal_s = time.monotonic()
     os.kill(pair.active.pid, number)
     async with asyncio.timeout(OUTAGE_MAX_S):

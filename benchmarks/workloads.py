@@ -1,6 +1,6 @@
-"""The rows with fixed meaning: throughput, latency, memory and restart.
+"""The standard benchmark rows: throughput, latency, memory and restart.
 
-Every publish row runs with the same generators against the trivial responder first; ratios are within one run.
+Every publish row first runs the same generators against the trivial responder, so each ratio comes from one run.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ RETRY_S: Final = 0.02
 
 
 def _streams(sizes: Iterable[int], parties: int) -> dict[str, Load]:
-    """By name: so many publishers, without and with as many subscribers."""
+    """Return loads by name: `parties` publishers for each size, without subscribers and with equally many."""
     return {
         f"{'publish+deliver+ack' if subscribed else 'publish+ack'} {parties}x {size} B": Load(
             size, publishers=parties, subscribers=parties * subscribed
@@ -53,7 +53,7 @@ REPLAY: Final = {
 
 
 def message_count(load: Load, most: int) -> int:
-    """How many messages a run needs to take about a second, where `most` are right for a publisher of small ones."""
+    """The message count for a run of about one second, given that `most` suits one publisher of small messages."""
     if load.replay:
         return 5 * most
     if load.synchronous:
@@ -76,7 +76,7 @@ def throughput(ours: Target, yardstick: Target, name: str, load: Load, count: in
 def fill(
     nats: NatsProcess, channel: str, count: int, *, cluster_id: str = OUR_CLUSTER, channels: int = 1, size: int = 128
 ) -> None:
-    """Stores messages, with `channels` above 1 in channels `channel`.0 and so on; raises RuntimeError without its acks."""
+    """Store messages, in `channel`.0, `channel`.1, … if `channels` exceeds 1. Missing acks raise RuntimeError."""
     generator = Generator(
         "pub",
         port=nats.port,

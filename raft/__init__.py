@@ -1,1 +1,1 @@
-"""Replicates opaque log entries and applies them in order. Knows no STAN and no NATS."""
+"""Replicates opaque log entries with Raft and applies them in order. This package is independent of STAN and NATS."""

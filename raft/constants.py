@@ -1,35 +1,47 @@
-"""Sizes and bounds of the journal, with the relations they must keep."""
+"""Size limits and tuning constants of the Raft journal and of cluster membership."""
 
 from typing import Final
 
 JOURNAL_FORMAT_VERSION: Final = 2
-"""Format of the journal's identity file, frames and records. Any other is refused."""
+"""Version of the journal's on-disk format (identity file, frames and records). Any other version is rejected."""
 
 ENTRY_MAX_BYTES: Final = 64 * 1024 * 1024
-"""Largest command of a log entry, bytes, its type byte included."""
+"""Maximum size of a log entry's command in bytes, including its type byte."""
 
 SEALING_MAX_BYTES: Final = 256
-"""Most that encryption may add to a command on disk, bytes."""
+"""Maximum number of bytes by which encryption may enlarge a log entry's command on disk."""
 
 NODE_ID_MAX_BYTES: Final = 1024
-"""Longest cluster or node id, bytes of UTF-8."""
+"""Maximum length of a cluster ID or node ID, in bytes of UTF-8."""
 
 MEMBERS_MAX: Final = 63
-"""Most members of a cluster: far above what makes sense, so that outside data cannot make it absurd."""
+"""Maximum number of cluster members. It is far above any sensible size, and only bounds untrusted input."""
 
 SEGMENT_BYTES: Final = 64 * 1024 * 1024
-"""Size at which the next segment file of the journal is begun, bytes. A larger group gets a file of its own size."""
+"""Size of a journal segment file on a large volume, in bytes (see `raft.journal.sizing`).
+
+A batch of records (write group) that exceeds this size gets a segment file of its own, as large as it needs.
+"""
 
 SEGMENT_MIN_BYTES: Final = 4096
-"""Smallest segment size that makes sense, bytes."""
+"""Minimum size of a journal segment file, in bytes."""
 
 SPARE_SEGMENTS_MAX: Final = 2
-"""Files kept for reuse once everything in them is trimmed; more are deleted."""
+"""Maximum number of obsolete journal segment files that are kept to be overwritten later. Others are deleted."""
 
 PREPARE_STEP_BYTES: Final = 1024 * 1024
-"""Zeros written ahead of the journal in one idle step, bytes: delays a group that comes meanwhile by about 1 ms."""
+"""Number of zero bytes that the idle journal writer preallocates in one step.
+
+A journal write that arrives during a step is delayed by about 1 ms.
+"""
+
+BALLAST_BYTES: Final = PREPARE_STEP_BYTES
+"""Size in bytes of the ballast file, which only occupies disk space so that it can be deleted to start on a full disk.
+
+When the journal frees disk space, it deletes its other unused files but keeps this one.
+"""
 
 PREPARE_IDLE_S: Final = 0.005
-"""How long the writer must have been idle before it writes zeros ahead, seconds."""
+"""Time in seconds for which the journal writer must be idle before it preallocates file space."""
 
 assert SEGMENT_MIN_BYTES <= PREPARE_STEP_BYTES <= SEGMENT_BYTES

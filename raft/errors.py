@@ -1,41 +1,44 @@
-"""Classes the errors of `raft` by who must act.
+"""The exceptions of `raft`, with the party that must act on each.
 
     RaftError
-    ├── NotLeaderError           the caller: ask `leader_id`
-    ├── RecoveryError            the operator: journal and store do not fit together
-    ├── CorruptionError          the operator: the disk does not hold what was written
-    ├── VersionError             the operator: the files are of another release
-    ├── IdentityError            the operator: the directory is another node's
-    ├── JournalInUseError        the operator: another process has the directory
-    ├── SyncFailedError          the operator: the disk refused a write; the node has stopped
-    ├── WireError                the sender: bytes from the network that are no message of ours
-    ├── SelfCheckError           the operator: an installed library is not the one we were proven with
-    └── InvariantError           us: a bug
+    ├── NotLeaderError      caller: send the request to `leader_id`
+    ├── RecoveryError       operator: the journal and the store do not match
+    ├── CorruptionError     operator: the data on disk differs from what was written
+    ├── VersionError        operator: the files were written by an incompatible release
+    ├── IdentityError       operator: the directory belongs to another node
+    ├── JournalInUseError   operator: another process has locked the directory
+    ├── SyncFailedError     operator: a write or fsync failed, and the node has stopped
+    ├── WireError           sending node: the bytes received are not a valid message
+    ├── SelfCheckError      operator: an installed library is not the tested version
+    └── InvariantError      developer: a bug
 
-Facts are in attributes, prose is in `str()`.
+Programs should read an exception's attributes. `str()` returns the message for people.
 """
 
 from pathlib import Path
 
 
 class RaftError(Exception):
-    """Root of everything `raft` raises on purpose."""
+    """The base class of all exceptions that `raft` raises deliberately."""
 
 
 class NotLeaderError(RaftError):
-    """Only the leader takes proposals. Nothing was logged. `leader_id` is None while no leader is known."""
+    """A proposal was refused, and not logged, because this node is not the serving leader.
+
+    `leader_id` is the node ID of the current leader, or None if no leader is known.
+    """
 
     def __init__(self, leader_id: str | None) -> None:
-        super().__init__(f"this node does not lead; leader: {'unknown' if leader_id is None else leader_id}")
+        super().__init__(f"this node is not the leader (leader: {'unknown' if leader_id is None else leader_id})")
         self.leader_id = leader_id
 
 
 class RecoveryError(RaftError):
-    """The journal cannot continue the store; starting would lose or invent entries."""
+    """The journal does not continue from the store's last applied entry. Starting would lose or invent entries."""
 
 
 class CorruptionError(RaftError):
-    """`file` does not hold at `offset` (bytes) what must be there. The node must not start: acked entries are missing."""
+    """`file` is damaged at byte `offset`. The node must not start, because acknowledged entries are missing."""
 
     def __init__(self, file: Path | str, offset: int, *, expected: str, found: str) -> None:
         super().__init__(f"{file} is damaged at byte {offset}: expected {expected}, found {found}")
@@ -43,19 +46,19 @@ class CorruptionError(RaftError):
 
 
 class VersionError(RaftError):
-    """`file` was written in format version `found`; this release reads `supported` only."""
+    """`file` was written in format version `found`, but this release reads only version `supported`."""
 
     def __init__(self, file: Path | str, *, found: int, supported: int) -> None:
-        super().__init__(f"{file} has journal format version {found}, this release reads version {supported} only")
+        super().__init__(f"{file} has journal format version {found}, but this release reads only version {supported}")
         self.file, self.found, self.supported = Path(file), found, supported
 
 
 class IdentityError(RaftError):
-    """`directory` belongs to another node: its `field` is `found`, while `expected` was configured."""
+    """`directory` belongs to another node: its `field` is `found`, but this node is configured with `expected`."""
 
     def __init__(self, directory: Path | str, *, field: str, expected: str, found: str) -> None:
         super().__init__(
-            f"journal directory {directory} has {field} {found!r}, this node has {expected!r}:"
+            f"journal directory {directory} has {field} {found!r}, but this node has {expected!r}:"
             " point the node to its own directory"
         )
         self.directory, self.field, self.expected, self.found = Path(directory), field, expected, found
@@ -70,9 +73,10 @@ class JournalInUseError(RaftError):
 
 
 class SyncFailedError(RaftError):
-    """The journal's `file` could not be written durably; `__cause__` is the system's error.
+    """A write or fsync of the journal's `file` failed. `__cause__` is the operating system's error.
 
-    Never retried: the kernel may have dropped the pages, so a later sync that succeeds would prove nothing.
+    The operation is never retried: the kernel may have dropped the dirty pages, so a later successful fsync would prove
+    nothing.
     """
 
     def __init__(self, file: Path | str, reason: str) -> None:
@@ -81,12 +85,12 @@ class SyncFailedError(RaftError):
 
 
 class WireError(RaftError):
-    """Bytes from another node are not what our release sends: they are dropped, with a log line."""
+    """Data received from another node is malformed. The receiver logs the error and drops the data."""
 
 
 class SelfCheckError(RaftError):
-    """An installed library is not the one `raft` was proven with."""
+    """An installed library is not the version that `raft` was tested with."""
 
 
 class InvariantError(RaftError):
-    """Something that only a bug can bring about. The node stops before it does more."""
+    """An internal invariant was violated, which indicates a bug. The node stops to avoid further damage."""

@@ -1,12 +1,15 @@
-"""Says who the members of a cluster are, and which configuration of the log counts. Pure.
+"""Cluster members, cluster configurations, and the choice of the configuration that is in effect. Pure.
 
-A member is one journal: its node id, and the incarnation drawn when that journal was created. A node that lost its
-journal comes back with another incarnation, hence as another member: nobody counts its votes or acks as those of the old
-one. A member without incarnation was added before it was ever seen: it makes majorities larger and is never part of one.
+A member is identified by its node ID and its incarnation, a random value that is chosen when its journal is created. A
+node that loses its journal returns with a new incarnation, and is therefore a different member: its votes and
+acknowledgements do not count as the old member's. A member with an empty incarnation was added before it ever
+connected. It increases the quorum size, but cannot contribute to a quorum.
 
-Rules (Raft dissertation, section 4.1): a configuration counts as soon as it is in the log, committed or not; configurations
-differ by one member; the next one may be proposed only when the last one is committed. Cutting off the log brings the one
-before back.
+Rules (Raft dissertation, section 4.1):
+- A configuration takes effect as soon as it is in the log, whether or not it is committed.
+- Consecutive configurations differ by one member, and a change may be proposed only after the previous one is
+  committed.
+- Truncating the log restores the preceding configuration.
 """
 
 import struct
@@ -23,60 +26,69 @@ from raft.errors import WireError
 from raft.journal.identity import INCARNATION_DIGITS
 
 GENESIS_BYTES: Final = 16
-"""Random bytes that name a cluster's beginning: two clusters that began apart never mix, whatever they are called."""
+"""The length in bytes of a cluster's random formation ID, called its genesis.
+
+The ID is chosen when the cluster is formed. It keeps separately formed clusters apart even if they have the same
+cluster ID.
+"""
 
 
 class Member(NamedTuple):
-    """One journal of one node. `incarnation`: 32 hexadecimal digits, or empty for a member not seen yet."""
+    """The identity of a cluster member: its node ID and its incarnation, the random ID of its journal.
+
+    A node that loses its journal therefore becomes a different member.
+
+    `incarnation` has 32 hexadecimal digits, or is empty for a member that has never connected.
+    """
 
     node_id: str
     incarnation: str
 
     @property
     def key(self) -> str:
-        """What votes and the engine call it."""
+        """The string that identifies this member in recorded votes and in PySyncObj."""
         return f"{self.node_id}@{self.incarnation}"
 
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The voters of a cluster, ordered by node id, and the cluster's beginning."""
+    """The voting members of a cluster, sorted by node ID, and the random ID (`genesis`) chosen at its formation."""
 
     genesis: bytes
     members: tuple[Member, ...]
 
     @classmethod
     def of(cls, genesis: bytes, members: Iterable[Member]) -> "Configuration":
-        """A configuration of `members` in any order; node ids must differ."""
+        """Create a configuration from `members`, given in any order. Their node IDs must be unique."""
         ordered = tuple(sorted(members))
         assert len({member.node_id for member in ordered}) == len(ordered), ordered
         return cls(genesis, ordered)
 
     @property
     def node_ids(self) -> tuple[str, ...]:
-        """The ids of its nodes, ascending."""
+        """The node IDs of the members, in ascending order."""
         return tuple(member.node_id for member in self.members)
 
     @property
     def majority(self) -> int:
-        """How many members make a majority."""
+        """The number of members that form a quorum."""
         return len(self.members) // 2 + 1
 
     def find(self, node_id: str) -> Member | None:
-        """The member of that node."""
+        """Return the member with this node ID, or None."""
         return next((member for member in self.members if member.node_id == node_id), None)
 
     def with_member(self, member: Member) -> "Configuration":
-        """One more; a member of that node that was never seen is replaced."""
+        """Return a copy that includes `member`, in place of any existing member with the same node ID."""
         others = [one for one in self.members if one.node_id != member.node_id]
         return Configuration.of(self.genesis, [*others, member])
 
     def without(self, node_id: str) -> "Configuration":
-        """One less."""
+        """Return a copy without the member that has this node ID."""
         return Configuration.of(self.genesis, [one for one in self.members if one.node_id != node_id])
 
     def encode(self) -> bytes:
-        """The command of a configuration entry, without type byte."""
+        """Serialize the configuration as the command of a log entry, without the type byte."""
         record = pb.Configuration(genesis=self.genesis)
         for member in self.members:
             record.members.add(node_id=member.node_id, incarnation=member.incarnation)
@@ -84,7 +96,7 @@ class Configuration:
 
 
 def decode_configuration(data: bytes | memoryview) -> Configuration:
-    """What `encode` wrote. Raises WireError naming what is wrong: it may come from the network."""
+    """Parse the output of `Configuration.encode`. Raises WireError if `data`, which may be untrusted, is invalid."""
     try:
         record = pb.Configuration.FromString(bytes(data))
     except DecodeError as error:
@@ -92,7 +104,7 @@ def decode_configuration(data: bytes | memoryview) -> Configuration:
     if len(record.genesis) != GENESIS_BYTES:
         raise WireError(f"genesis of {len(record.genesis)} bytes; allowed: {GENESIS_BYTES}")
     if not 0 < len(record.members) <= MEMBERS_MAX:
-        raise WireError(f"configuration of {len(record.members)} members; allowed: 1 to {MEMBERS_MAX}")
+        raise WireError(f"invalid cluster configuration of {len(record.members)} members; allowed: 1 to {MEMBERS_MAX}")
     members = [Member(one.node_id, one.incarnation) for one in record.members]
     for member in members:
         check_member(member)
@@ -101,65 +113,68 @@ def decode_configuration(data: bytes | memoryview) -> Configuration:
     return Configuration.of(record.genesis, members)
 
 
-def decode_last(data: bytes) -> Configuration | None:
-    """As `decode_configuration`; None for no bytes, which stand for none."""
+def decode_optional_configuration(data: bytes) -> Configuration | None:
+    """Parse an encoded configuration, or return None if `data` is empty."""
     return decode_configuration(data) if data else None
 
 
 def check_member(member: Member) -> None:
-    """Raise WireError unless node id and incarnation have the allowed form; an empty incarnation is allowed."""
+    """Raise WireError unless the node ID and the incarnation (journal ID, which may be empty) are well-formed."""
     if not 0 < len(member.node_id.encode()) <= NODE_ID_MAX_BYTES:
         raise WireError(f"node id of {len(member.node_id.encode())} bytes; allowed: 1 to {NODE_ID_MAX_BYTES}")
     if member.incarnation and not is_incarnation(member.incarnation):
-        raise WireError(f"incarnation {member.incarnation!r}; allowed: {INCARNATION_DIGITS} hexadecimal digits or none")
+        raise WireError(
+            f"invalid journal ID: incarnation {member.incarnation!r}; "
+            f"allowed: {INCARNATION_DIGITS} hexadecimal digits or none"
+        )
 
 
 def is_incarnation(text: str) -> bool:
-    """Whether `text` is a drawn incarnation."""
+    """Return whether `text` is a valid incarnation, the random ID of a journal: 32 lower-case hexadecimal digits."""
     return len(text) == INCARNATION_DIGITS and set(text) <= set("0123456789abcdef")
 
 
 class Configurations:
-    """The configurations that the log holds behind what is applied, and the applied one before them."""
+    """Tracks the last applied configuration, and the configurations in log entries that are not yet applied."""
 
     def __init__(self, applied: Configuration | None) -> None:
-        """Begin with the configuration of the state machine, if it has one."""
+        """`applied` is the configuration stored in the state machine, if there is one."""
         self._items: list[tuple[int, Configuration]] = [] if applied is None else [(0, applied)]
 
     @property
     def current(self) -> Configuration | None:
-        """The one that counts; None on a node that was never told."""
+        """The configuration in effect, or None if this node has never received one."""
         return self._items[-1][1] if self._items else None
 
     @property
     def index(self) -> int:
-        """Index of the current one; 0 when it is the applied one this node started with, or none."""
+        """The log index of the current configuration, or 0 if there is none or it came from the state machine."""
         return self._items[-1][0] if self._items else 0
 
     def added(self, index: int, configuration: Configuration) -> None:
-        """The log has a configuration at `index`, above all known ones."""
+        """Record a configuration entry at `index`, which must be higher than that of every known configuration."""
         assert index > self.index
         self._items.append((index, configuration))
 
     def truncated(self, index: int) -> bool:
-        """The log was cut off from `index` on; whether that brought an earlier configuration back."""
+        """Drop the configurations at `index` and later, and return whether the current configuration changed."""
         count = len(self._items)
         while self._items and self._items[-1][0] >= index:
             self._items.pop()
         return len(self._items) != count
 
     def applied(self, index: int) -> None:
-        """Everything up to `index` is applied: what came before the last of these is history."""
+        """Drop the configurations that are superseded now that all entries up to `index` are applied."""
         while len(self._items) > 1 and self._items[1][0] <= index:
             self._items.pop(0)
 
     def restored(self, applied: Configuration | None, index: int) -> None:
-        """The state machine was replaced by a snapshot up to `index`, with this configuration."""
+        """Replace the configurations up to `index` with `applied`, the configuration of an installed snapshot."""
         kept = [item for item in self._items if item[0] > index]
         self._items = ([] if applied is None else [(0, applied)]) + kept
 
 
 def digest_of_peers(node_ids: Sequence[str]) -> int:
-    """A checksum of the initial peers, whatever their order, to find nodes that were started with different ones."""
+    """Return an order-independent checksum of the initial peers, to detect nodes started with different peer lists."""
     names = sorted(set(node_ids))
     return int(google_crc32c.value(b"".join(struct.pack("<I", len(name.encode())) + name.encode() for name in names)))

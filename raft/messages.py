@@ -1,7 +1,7 @@
-"""The messages that members exchange, as values. Their bytes are `raft.peers.wire`'s business, their rules those of who handles them.
+"""The messages that cluster members exchange, as plain values. `raft.peers.wire` encodes and decodes them.
 
-`round` numbers what a leader sends to one member within a term; the answer echoes it, so that the leader knows which of
-its messages an answer belongs to and when that was sent.
+`round` is a number that increases with each append or snapshot offer that a leader sends within a term. The response
+echoes it, so that the leader can tell which message is being answered and when that message was sent.
 """
 
 from dataclasses import dataclass, field
@@ -10,15 +10,18 @@ from typing import Final, TypeAlias
 from raft.journal.log import LogEntry
 
 SNAPSHOT_ID_BYTES: Final = 16
-"""Length of a snapshot's random id."""
+"""The length of a snapshot's random ID, in bytes."""
 
 SNAPSHOT_KEY_MAX_BYTES: Final = 64 * 1024
-"""Longest key of a snapshot."""
+"""The maximum length of a snapshot's encryption key, in bytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class AppendEntries:
-    """A leader's entries behind (`previous_index`, `previous_term`), or none: a heartbeat (Raft paper, section 5.3)."""
+    """The leader's entries that follow the entry (`previous_index`, `previous_term`) (Raft paper, section 5.3).
+
+    A message without entries is a heartbeat.
+    """
 
     term: int
     commit_index: int
@@ -30,7 +33,12 @@ class AppendEntries:
 
 @dataclass(frozen=True, slots=True)
 class AppendResponse:
-    """Answer to an append or an offer: everything below `next_index` is durable and matches; or a rejection, or just a sign of life."""
+    """A follower's response to `AppendEntries` or `SnapshotOffer`.
+
+    With `is_success`, all entries below `next_index` are durable on the follower and match the leader's. With
+    `is_rejection`, the logs do not match, and the leader should retry from `next_index`. With neither, the response is
+    only a keepalive.
+    """
 
     term: int
     next_index: int
@@ -41,7 +49,11 @@ class AppendResponse:
 
 @dataclass(frozen=True, slots=True)
 class VoteRequest:
-    """A candidate asks for a vote. `is_forced`: its leader asked it to take over, so no living leader counts."""
+    """A candidate's request for a vote.
+
+    `is_forced` is set during a leadership transfer: the receiver then votes even if it has recently heard from a
+    leader.
+    """
 
     term: int
     last_index: int
@@ -51,14 +63,17 @@ class VoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class VoteResponse:
-    """A vote granted in `term`; there is no message for a refusal."""
+    """A vote granted in `term`. A node that refuses its vote does not send this message."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class PreVoteRequest:
-    """Would you vote for me? `term` is the current one: nothing changes by asking (Raft dissertation, section 9.6)."""
+    """Asks whether the receiver would vote for the sender (Raft dissertation, section 9.6).
+
+    `term` is the sender's current term. The request changes no state on either node.
+    """
 
     term: int
     last_index: int
@@ -67,28 +82,31 @@ class PreVoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class PreVoteResponse:
-    """I would, in the term after `term`."""
+    """A granted pre-vote: the sender would vote for the receiver in the term after `term`."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class TermNotice:
-    """Your term is over: this is the current one."""
+    """The reply to a message from an outdated term. `term` is the sender's current term."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class TimeoutNow:
-    """The leader asks a follower that has everything to take over (Raft dissertation, section 3.10)."""
+    """The leader's request that an up-to-date follower start an election at once (Raft dissertation, section 3.10)."""
 
     term: int
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotOffer:
-    """What follows your log is no longer in mine, which begins behind (`base_index`, `base_term`): fetch a snapshot."""
+    """Directs a follower to fetch a snapshot, because the leader has trimmed the entries that the follower needs.
+
+    The leader can send only the entries after (`base_index`, `base_term`).
+    """
 
     term: int
     round: int
@@ -98,7 +116,10 @@ class SnapshotOffer:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotRequest:
-    """Asks for `length` bytes from `offset` of a snapshot; with an empty id for any, which the answer then names."""
+    """A request for `length` bytes of a snapshot, starting at `offset`.
+
+    An empty `snapshot_id` lets the leader choose the snapshot, and the response carries its ID.
+    """
 
     snapshot_id: bytes
     offset: int
@@ -107,7 +128,7 @@ class SnapshotRequest:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk:
-    """A piece of the snapshot up to entry (`index`, `term`), which has `size` bytes in all."""
+    """One chunk of a snapshot. The snapshot ends with entry (`index`, `term`), and has `size` bytes in total."""
 
     snapshot_id: bytes
     index: int
@@ -115,22 +136,23 @@ class SnapshotChunk:
     size: int
     offset: int
     checksum: int
-    """CRC-32C of `data`."""
+    """The CRC-32C of `data`."""
     data: bytes | memoryview
     key: bytes = field(default=b"", repr=False)
-    """In the first chunk: what the state machine needs to read the snapshot, which may be encrypted. Never on a disk."""
+    """The key that decrypts the snapshot, if it is encrypted. Sent in the first chunk only, and never stored on disk.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotGone:
-    """There is no snapshot of that id here (any more): begin anew."""
+    """The reply that the requested snapshot is not available, so the transfer must start again."""
 
     snapshot_id: bytes
     reason: str
 
 
 SnapshotMessage: TypeAlias = SnapshotRequest | SnapshotChunk | SnapshotGone
-"""What fetching a snapshot takes."""
+"""The messages of a snapshot transfer."""
 
 Message: TypeAlias = (
     AppendEntries

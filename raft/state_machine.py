@@ -1,8 +1,8 @@
-"""The ports behind which committed entries become state: what `raft` needs from `store`, and nothing more.
+"""The interfaces that `raft` requires of the store, which turns committed entries into state.
 
-Rule: every committed entry is applied exactly once, in log order, on every node; replay after a restart begins behind
-`last_applied`. Entries without data are the log's own (the no-op of a new leader): they change nothing but `last_applied`.
-Configurations are the log's own as well, and the state keeps the newest one: a snapshot without it would lose the members.
+Every committed entry is applied exactly once, in log order, on every node. After a restart, replay begins with the
+entry after `last_applied`. An entry without data is a new leader's no-op, and changes only `last_applied`. The store
+also keeps the newest cluster configuration, because a snapshot without it would lose the list of members.
 """
 
 from collections.abc import Iterable, Sequence
@@ -11,81 +11,89 @@ from typing import NamedTuple, Protocol
 
 
 class CommittedEntry(NamedTuple):
-    """One committed entry. `data` is a view of the journal's bytes without the type byte: valid as long as it is held."""
+    """A committed log entry, as it is passed to the state machine."""
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody wants of an entry
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is never called on an entry
     term: int
     data: memoryview
+    """A view of the entry's command without the type byte. It stays valid for as long as it is referenced."""
     is_configuration: bool = False
-    """`data` is a configuration of the cluster, not a command."""
-    made_of: object = None
-    """What `data` was encoded from, if this process did that: it need not be decoded and checked again."""
+    """Whether `data` is a cluster configuration rather than a batch of operations."""
+    encoded_from: object = None
+    """The object that this process encoded into `data`, or None. It saves decoding and validating `data` again."""
 
 
 class StateMachine(Protocol):
-    """Applies committed entries. Called on the event loop's thread only, never from inside itself."""
+    """Applies committed entries. Its methods are called only on the event loop's thread, and never reentrantly."""
 
     def last_applied(self) -> tuple[int, int]:
-        """Index and term of the last applied entry, durable or not; (0, 0) when nothing was ever applied."""
+        """Return the index and term of the last applied entry, durable or not, or (0, 0) if there is none."""
 
     def configuration(self) -> bytes:
-        """Encoded configuration as of `last_applied`; empty if none was ever applied."""
+        """Return the encoded cluster configuration as of `last_applied`, or empty bytes if none has been applied."""
 
     def apply(self, entries: Iterable[CommittedEntry]) -> Sequence[object]:
-        """Apply `entries`, whose first index is `last_applied` + 1 and which have no gap; one result for each.
+        """Apply consecutive entries that start at `last_applied` + 1, and return one result for each.
 
-        Each is to be applied before the next one is taken: how many come depends on how long that takes.
+        Each entry must be applied before the next is taken from the iterator, which ends when its time slice is used
+        up.
 
-        A refusal is a result. Any exception stops the node, and no later entry is applied.
+        A refused operation is reported as a result. Any exception stops the node, and no later entry is applied.
         """
 
     def is_full(self) -> bool:
-        """Whether the next entry would have to wait until more is durable: the node is told that by `trim`, and goes on then."""
+        """Return whether too much applied data is not yet on disk, so that applying further entries must pause.
+
+        `RaftNode.trim` resumes applying when more data has become durable.
+        """
 
     def durable_index(self) -> int:
-        """Index of the last applied entry that survives a power failure; the journal is trimmed only behind it."""
+        """Return the index of the last applied entry that survives a power failure. Later ones are never trimmed."""
 
 
 class PreparedSnapshot(Protocol):
-    """A copy of another node's state, checked, loaded and made this node's own: ready to be installed."""
+    """A snapshot from another node that has been verified, loaded and given this node's identity, ready to install."""
 
     @property
     def index(self) -> int:
-        """Index of the last entry it contains."""
+        """The index of the last entry that the snapshot contains."""
 
     @property
     def term(self) -> int:
-        """Term of that entry."""
+        """The term of the last entry that the snapshot contains."""
 
     @property
     def configuration(self) -> bytes:
-        """Encoded configuration as of `index`; empty if none."""
+        """The encoded cluster configuration as of `index`, or empty bytes if there is none."""
 
     def discard(self) -> None:
-        """Let go of it and remove its files; does nothing once it is installed. Any thread."""
+        """Close the snapshot and delete its files, unless it has been installed. Callable from any thread."""
 
 
 class SnapshotStore(Protocol):
-    """Copies the state, and takes over a copy that another node made."""
+    """Creates snapshots of the store, and installs snapshots that another node created."""
 
     def copy(self, directory: Path) -> tuple[int, int]:
-        """Write a consistent copy of the durable state into `directory`, which exists and is empty.
+        """Write a consistent copy of the durable state into `directory`, which must exist and be empty.
 
-        Returns index and term of the last entry the copy contains. Blocks; any thread. Any error leaves no file.
+        Returns the index and term of the last entry in the copy. The call blocks, and may be made from any thread.
+        After an error, no file is left in the directory.
         """
 
     def copy_key(self) -> bytes:
-        """What another node needs to read a copy that was made before, if it is encrypted. Any thread."""
+        """Return the key that another node needs to read an existing encrypted copy. Callable from any thread."""
 
     def prepare(self, directory: Path, key: bytes = b"") -> PreparedSnapshot:
-        """Check and load a copy made by another node with its key, and give it this node's identity, durably.
+        """Verify and load another node's copy, using `key`, and durably give it this node's identity.
 
-        Takes `directory`, which lies on the file system of the data, over: it is gone after a failure, after `discard`
-        and after `install`. Blocks; any thread. Raises an error of the store for damage, or for another cluster's copy.
+        The store takes ownership of `directory`, which must be on the same file system as the data directory. The
+        directory is removed after a failure, `discard` or `install`. The call blocks, and may be made from any thread.
+        It raises a store error if the copy is damaged or belongs to another cluster.
         """
 
     def install(self, prepared: PreparedSnapshot) -> None:
-        """From now on the state is the copy's, durably, and `last_applied` its index. On the event loop's thread.
+        """Durably replace the state with the snapshot, and set `last_applied` to the snapshot's index.
 
-        Any exception stops the node, which then has the old state or the copy's.
+        Called on the event loop's thread. Any exception stops the node, which then has either the old state or the new
+        one.
         """

@@ -1,1 +1,1 @@
-"""Serves STAN clients over NATS: connections, delivery, process and operator."""
+"""The NATS Streaming (STAN) server: client protocol, message delivery, clustering, monitoring and operator tools."""

@@ -1,53 +1,75 @@
-"""Reads time: the only module of the server that does.
+"""Provides the wall clock and the monotonic clocks, and converts local times to Unix time.
 
-Everything that decides takes `now_ns` as a parameter; everything that runs takes a `Clock`, so that tests can move it.
+Pure code takes the time as a parameter. Code with timers takes a `Clock` or a clock function, so that tests can control
+time.
 """
 
 import time
+from datetime import UTC, datetime
 from typing import Protocol
 
 from store.files import system
 
 
 class Clock(Protocol):
-    """Port of time. All readings are nanoseconds."""
+    """The interface for reading the time. All readings are in nanoseconds."""
 
     def now_ns(self) -> int:
-        """Wall clock since the Unix epoch. May jump either way: it stamps messages, it never measures."""
+        """Return the time since the Unix epoch.
+
+        It may jump either way, so use it for timestamps, never for intervals.
+        """
         ...
 
     def monotonic_ns(self) -> int:
-        """Clock without jumps from an arbitrary origin. It measures intervals and deadlines."""
+        """Return the monotonic time since an arbitrary origin, for intervals and deadlines."""
         ...
 
     def uptime_ns(self) -> int:
-        """The same, but that it goes on while the machine is suspended: for what others may have done meanwhile."""
+        """Return a monotonic time that also advances while the machine is suspended.
+
+        Use it for deadlines after which another machine may have acted, such as the expiry of a lock.
+        """
         ...
 
 
 class SystemClock:
-    """The clocks of the operating system."""
+    """The `Clock` that reads the operating system's clocks."""
 
     __slots__ = ()
 
     def now_ns(self) -> int:
-        """Wall clock, nanoseconds since the Unix epoch."""
         return time.time_ns()
 
     def monotonic_ns(self) -> int:
-        """Monotonic clock, nanoseconds."""
         return time.monotonic_ns()
 
     def uptime_ns(self) -> int:
-        """Monotonic clock that never stands still, nanoseconds."""
         return system.uptime_ns()
 
 
 def now_ns() -> int:
-    """Wall clock, nanoseconds since the Unix epoch, for code that has no `Clock`."""
+    """Return the wall clock time in nanoseconds since the Unix epoch, for code that has no `Clock`."""
     return time.time_ns()
 
 
 def monotonic_ns() -> int:
-    """Monotonic clock, nanoseconds, for code that has no `Clock`."""
+    """Return the monotonic time in nanoseconds, for code that has no `Clock`."""
     return time.monotonic_ns()
+
+
+def local_to_unix_times(reading_s: int) -> list[int]:
+    """Return the Unix times at which the local clock showed `reading_s`, given in seconds as if it were UTC.
+
+    Daylight saving time skips some readings and repeats others, so there may be none or two.
+    """
+    try:
+        reading = datetime.fromtimestamp(reading_s, UTC).replace(tzinfo=None)
+        candidates = sorted({int(reading.replace(fold=fold).timestamp()) for fold in (0, 1)})
+        return [
+            candidate
+            for candidate in candidates
+            if datetime.fromtimestamp(candidate, UTC).astimezone().replace(tzinfo=None) == reading
+        ]
+    except (ValueError, OverflowError, OSError):  # outside the range of `datetime`
+        return []

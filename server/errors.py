@@ -1,44 +1,44 @@
-"""Classes the errors of the server by who must act.
+"""Defines the server's exception hierarchy.
 
     ServerError
-    ├── ConfigError              the operator gave a value that cannot be used
-    ├── RequestError             a client asked for something we refuse
-    ├── ProtocolError            the NATS server sent bytes we cannot read: the connection is made anew
-    ├── UnavailableError         try again later
-    │   └── NatsUnavailableError     no NATS server to be reached
-    ├── SelfCheckError           an installed library is not the one we were proven with
-    ├── AnotherServerError       a second server has our cluster id
-    ├── AnotherBootstrapError    a second node was told to begin the cluster
-    ├── GroupError               the store is not this server's alone any more
-    ├── PartitioningError        another server has one of our channels, or cannot be asked
-    ├── JoinError                nobody has accepted this node as a member
-    ├── DataError                the data directory cannot be used as it is
-    ├── BackupError              a file is no backup that can be used
-    ├── InvariantError           a bug of ours: the node stops
-    └── ChildError               the nats-server we run for the operator
-        ├── ChildNotFoundError       its program is missing
-        └── ChildStartError          it did not get ready
+    ├── ConfigError              a configuration value is invalid
+    ├── RequestError             a client request is refused
+    ├── ProtocolError            the NATS server sent invalid data, so the server reconnects
+    ├── UnavailableError         a temporary failure: retry later
+    │   └── NatsUnavailableError     no NATS server is reachable
+    ├── SelfCheckError           an installed library differs from the tested version
+    ├── AnotherServerError       a second server has the same cluster ID
+    ├── AnotherBootstrapError    a second node was started with --cluster_bootstrap
+    ├── FtGroupError             another server in the FT group may be using the store
+    ├── PartitioningError        another server owns one of this server's channels, or the check failed
+    ├── JoinError                no leader has accepted this node as a cluster member
+    ├── DataError                the data directory cannot be used in its current state
+    ├── BackupError              a file is not a usable backup
+    ├── InvariantError           an internal bug, so the node stops
+    └── ChildError               the embedded NATS server has failed
+        ├── ChildNotFoundError       its executable was not found
+        └── ChildStartError          it did not become ready
 
-Facts are in attributes, prose is in `str()`.
+Attributes hold the details for programs. `str()` returns the message for people.
 """
 
 from collections.abc import Sequence
 from typing import Final
 
 LINE_SHOWN_MAX: Final = 128
-"""Bytes of an unreadable line that are shown: it comes from outside and may be as long as a read."""
+"""The number of bytes of an invalid protocol line that an error shows. The line may be as long as a socket read."""
 
 
 class ServerError(Exception):
-    """Root of everything the server raises on purpose."""
+    """The base class of all errors that the server raises deliberately."""
 
 
 class ConfigError(ServerError):
-    """The operator must change a value: the text names it, and what is allowed."""
+    """A configuration value is invalid. The message names the value and says what is allowed."""
 
 
 class RequestError(ServerError):
-    """The client asked for something we refuse. `wire_text` is sent verbatim: clients compare it (B120)."""
+    """The server refuses a client request. `wire_text` is sent verbatim, because clients compare it (B120)."""
 
     def __init__(self, wire_text: str, *, field: str, value: object) -> None:
         super().__init__(f"{wire_text} ({field}={value!r})")
@@ -46,20 +46,20 @@ class RequestError(ServerError):
 
 
 class ProtocolError(ServerError):
-    """The NATS server sent `line`, which is no line of the protocol. Only its beginning is kept."""
+    """The NATS server sent a `line` that violates the NATS protocol. Only the start of the line is kept."""
 
     def __init__(self, reason: str, *, line: bytes) -> None:
         self.reason, self.line = reason, bytes(line[:LINE_SHOWN_MAX])
         more = "..." if len(line) > LINE_SHOWN_MAX else ""
-        super().__init__(f"unreadable NATS protocol: {reason}: {self.line!r}{more}")
+        super().__init__(f"NATS protocol error: {reason}: {self.line!r}{more}")
 
 
 class UnavailableError(ServerError):
-    """What is needed is not there at the moment; the same may work later."""
+    """A required resource is temporarily unavailable. The operation may succeed if it is retried later."""
 
 
 class NatsUnavailableError(UnavailableError):
-    """No NATS server is connected. `reasons` are the failures of the servers tried, without credentials."""
+    """There is no connection to NATS. `reasons` holds the error from each server tried, without credentials."""
 
     def __init__(self, text: str, *, reasons: Sequence[str] = ()) -> None:
         super().__init__(text)
@@ -67,23 +67,23 @@ class NatsUnavailableError(UnavailableError):
 
 
 class SelfCheckError(ServerError):
-    """An installed library differs from the release we were proven with; the text names release and difference."""
+    """An installed library differs from the tested version. The message names the version and the difference."""
 
 
 class ChildError(ServerError):
-    """The nats-server that we run as a child process failed."""
+    """The embedded NATS server, which runs as a child process, has failed."""
 
 
 class ChildNotFoundError(ChildError):
-    """There is no nats-server program in any of `places`."""
+    """The nats-server executable was not found in any of `places`."""
 
     def __init__(self, places: Sequence[str]) -> None:
-        super().__init__(f"nats-server program not found, looked at: {'; '.join(places)}")
+        super().__init__(f"nats-server executable not found, searched: {'; '.join(places)}")
         self.places = tuple(places)
 
 
 class ChildStartError(ChildError):
-    """The child did not get ready. `output` are its last lines; they were relayed as they came (O116)."""
+    """The embedded NATS server did not become ready. `output` holds its last lines, which are already logged (O116)."""
 
     def __init__(self, text: str, *, host: str, port: int, output: Sequence[str] = ()) -> None:
         super().__init__(text)
@@ -91,7 +91,7 @@ class ChildStartError(ChildError):
 
 
 class AnotherServerError(ServerError):
-    """Another server with our cluster id answers on the same NATS servers (B146)."""
+    """Another streaming server with the same cluster ID responds on the same NATS servers (B146)."""
 
     def __init__(self, *, cluster_id: str) -> None:
         super().__init__(f'discovered another streaming server with cluster ID "{cluster_id}"')
@@ -106,16 +106,19 @@ class AnotherBootstrapError(ServerError):
         self.server_id = server_id
 
 
-class GroupError(ServerError):
-    """Another server of our fault tolerance group is active, or may be: this one must end (O456, O566)."""
+class FtGroupError(ServerError):
+    """Another server in the FT group is active, or may be, so this server must exit (O456, O566)."""
 
 
 class PartitioningError(ServerError):
-    """Another server of the cluster id has one of our channels, or our list cannot be sent (O467 to O469)."""
+    """Another server with this cluster ID owns one of this server's channels, or the check failed (O467 to O469).
+
+    The check fails if this server cannot send its channel list.
+    """
 
 
 class JoinError(ServerError):
-    """No leader of the cluster has accepted this node (O403)."""
+    """No leader has accepted this node's request to join the cluster (O403)."""
 
     def __init__(self, cluster_id: str) -> None:
         super().__init__(f"failed to join Raft group {cluster_id}")
@@ -123,11 +126,11 @@ class JoinError(ServerError):
 
 
 class DataError(ServerError):
-    """The operator must act on the data directory; the text names it and what is allowed."""
+    """The data directory cannot be used in its current state. The message names it and says what is allowed."""
 
 
 class BackupError(ServerError):
-    """The file `path` is no backup that can be used: `expected` and `found`."""
+    """The file at `path` is not a usable backup. `expected` and `found` describe the mismatch."""
 
     def __init__(self, path: str, expected: str, found: str) -> None:
         super().__init__(f'"{path}" cannot be used as a backup: expected {expected}, found {found}')
@@ -135,4 +138,4 @@ class BackupError(ServerError):
 
 
 class InvariantError(ServerError):
-    """A bug of ours: stopped is better than wrong."""
+    """An internal invariant is violated, which is a bug. The node stops rather than continue with incorrect state."""

@@ -1,1 +1,4 @@
-"""The replicated state: what a log entry does to it, and its durable form. Knows neither event loop nor network."""
+"""The replicated state: its log entries, its state machine and its storage backends.
+
+This package does not use the event loop, NATS or the connections between nodes. `store.store.Store` is its entry point.
+"""

@@ -1,7 +1,8 @@
-"""Copies the fields that a dataclass and a protobuf message both have, in both directions. Pure.
+"""Generates functions that copy fields between a dataclass and the matching protobuf message. Pure.
 
-Names and types are compared, and the copying functions compiled, when the module that asks for them is imported: what does not fit
-stops the start. They are compiled, like the methods of dataclasses, because a loop over the names takes half as long again.
+A codec is built when the module that uses it is imported, so a mismatch in field names or types prevents startup. The
+functions are compiled from source, like the methods of dataclasses, because a loop over the field names takes 50 %
+longer.
 """
 
 from collections.abc import Callable, Iterable, Mapping, MutableMapping
@@ -14,17 +15,24 @@ V = TypeVar("V")
 
 
 class Codec(NamedTuple, Generic[V]):
-    """`read(message)` makes a value; `write(message, value)` fills a message, which may be part of another, and returns it."""
+    """The generated functions for one dataclass and its protobuf message.
+
+    `read(message)` returns a dataclass instance. `write(message, value)` fills in the message, which may be nested in
+    another message, and returns it.
+    """
 
     read: Callable[..., V]
     write: Callable[..., Message]
 
 
-def codec_of(value_class: type[V], message_class: type[Message], *apart: str, inside: str = "") -> Codec[V]:
-    """The codec of a dataclass and a message with the same fields; what the dataclass has beyond them must have a default.
+def codec_of(value_class: type[V], message_class: type[Message], *manual: str, inside: str = "") -> Codec[V]:
+    """Build the codec for a dataclass and a protobuf message whose fields have the same names.
 
-    `apart` are fields of either that the caller sees to: `read` takes those of the dataclass as arguments. `inside`: the codec is given
-    another message, which has this one in a field of that name. Raises TypeError naming the field that does not fit.
+    A dataclass field that the message lacks must have a default. `manual` names the fields, of either class, that the
+    caller handles itself; `read` takes those of the dataclass as extra arguments. If `inside` is set, the codec's
+    functions take an outer message that contains this message in the field of that name.
+
+    Raises TypeError, naming the field that does not match.
     """
     types, hints = _field_types(message_class), get_type_hints(value_class)
     scope: dict[str, object] = {"value_class": value_class}
@@ -33,7 +41,7 @@ def codec_of(value_class: type[V], message_class: type[Message], *apart: str, in
         name, hint = field.name, hints[field.name]
         kind = types.pop(name, None)
         source = f"message.{name}"
-        if name in apart:
+        if name in manual:
             parameters.append(name)
             source = name
         elif kind is hint:
@@ -42,20 +50,22 @@ def codec_of(value_class: type[V], message_class: type[Message], *apart: str, in
             statements += [f"message.{name}.clear()", f"message.{name}.update(value.{name})"]
             source = f"dict(message.{name})"
         elif kind is not None and issubclass(kind, Message):
-            part_class, *optional = get_args(hint) or [hint]
-            scope[f"read_{name}"], scope[f"write_{name}"] = codec_of(part_class, kind)
+            nested_class, *optional = get_args(hint) or [hint]
+            scope[f"read_{name}"], scope[f"write_{name}"] = codec_of(nested_class, kind)
             condition = f"if value.{name} is not None: " if optional else ""
             statements.append(f"{condition}write_{name}(message.{name}, value.{name})")
             source = f"read_{name}(message.{name})" + (f" if message.HasField('{name}') else None" if optional else "")
         elif kind is None and (field.default is not MISSING or field.default_factory is not MISSING):
             continue
         else:
-            raise TypeError(f"{value_class.__name__}.{name} is {hint}, in message {message_class.__name__} {kind}")
-        # By position, which is faster, as long as none was left out.
+            raise TypeError(
+                f"{value_class.__name__}.{name} is {hint}, but in message {message_class.__name__} it is {kind}"
+            )
+        # Positional arguments are faster, so use them until a field has been skipped.
         arguments.append(f"{name}={source}" if field.kw_only or len(arguments) < position else source)
-    if odd := types.keys() ^ set(apart).difference(hints):
+    if unmatched := types.keys() ^ set(manual).difference(hints):
         raise TypeError(
-            f"{value_class.__name__} and message {message_class.__name__} do not fit together: {sorted(odd)}"
+            f"{value_class.__name__} and message {message_class.__name__} differ in these fields: {sorted(unmatched)}"
         )
     enter = f" message = message.{inside}" if inside else ""
     lines = [
@@ -67,30 +77,32 @@ def codec_of(value_class: type[V], message_class: type[Message], *apart: str, in
         *(f" {statement}" for statement in statements or ["message.SetInParent()"]),
         " return message",
     ]
-    exec("\n".join(lines), scope)  # noqa: S102  # nothing but names of fields
+    exec("\n".join(lines), scope)  # noqa: S102  # the source is built from field names only
     return Codec(cast("Callable[..., V]", scope["read"]), cast("Callable[..., Message]", scope["write"]))
 
 
-def registers(
+def oneof_codecs(
     message_class: type[Message],
     classes: Iterable[type[V]],
     by_hand: Mapping[type, tuple[Callable[..., V], Callable[..., object]]],
 ) -> tuple[dict[str, Callable[..., V]], dict[type, Callable[..., object]]]:
-    """What reads by name of the field, and what writes by class, for a message that is one of several, each named like its class.
+    """Build the codecs for a protobuf `oneof` whose alternatives have the same type names as `classes`.
 
-    Raises TypeError or KeyError naming the one that has no counterpart.
+    Return the read functions keyed by field name and the write functions keyed by class. `by_hand` supplies
+    hand-written (read, write) pairs for some classes. Raises TypeError or KeyError, naming the class or field that has
+    no counterpart.
     """
     fields_by_type = {kind.__name__: (name, kind) for name, kind in _field_types(message_class).items()}
     readers, writers = {}, {}
     for one in classes:
         name, kind = fields_by_type[one.__name__]
         readers[name], writers[one] = by_hand.get(one) or codec_of(one, kind, inside=name)
-    if odd := {field.name for field in message_class.DESCRIPTOR.oneofs[0].fields} - readers.keys():
-        raise TypeError(f"message {message_class.__name__} has fields without a class: {sorted(odd)}")
+    if unmatched := {field.name for field in message_class.DESCRIPTOR.oneofs[0].fields} - readers.keys():
+        raise TypeError(f"message {message_class.__name__} has fields without a class: {sorted(unmatched)}")
     return readers, writers
 
 
 def _field_types(message_class: type[Message]) -> dict[str, type]:
-    """What reading each field of an empty message gives."""
+    """Return the Python type of each field of a protobuf message class, keyed by field name."""
     empty = message_class()
     return {field.name: type(getattr(empty, field.name)) for field in empty.DESCRIPTOR.fields}

@@ -1,64 +1,82 @@
-"""Sizes, bounds and versions of the store, with the relations they must keep."""
+"""The store's format versions, size limits and timeouts. The assertions at the end state how they must relate."""
 
 from typing import Final
 
 ENTRY_FORMAT_VERSION: Final = 1
-"""Format of the log entry: `version` of its envelope."""
+"""The format version of Raft log entries, stored in the `version` field of each entry's protobuf header."""
 
 STORE_FORMAT_VERSION: Final = 1
-"""Format of the records in LMDB."""
+"""The format version of the records in LMDB."""
 
 NEW_STORE_INDEX: Final = 2
-"""The state that a new cluster begins with stands for that many entries of the log at least. Every log has the same entry 1: who joins
-with an empty one would seem to have the state already."""
+"""The lowest Raft log index that a store created with initial data, as by an import, may record as applied.
+
+Entry 1 is identical in every log. If the data were at index 1, a node that joins with an empty log would appear to have
+it already, and would not be sent a snapshot.
+"""
 
 SEALING_BYTES: Final = 64
-"""Most that encryption adds to a stored block, bytes."""
+"""The maximum number of bytes that encryption at rest adds to a stored block of messages."""
 
 BLOCK_MAX_BYTES: Final = 16 * 4096 - 16 - SEALING_BYTES
-"""Largest block of more than one message, bytes: 16 pages of LMDB with its page header. Larger ones cost a memory mapping
-each (measured)."""
+"""The maximum size in bytes of a block, a run of consecutive messages that is stored as one LMDB value.
+
+It is 16 LMDB pages, less the page header and the encryption overhead. Measurements showed that each larger block needs
+a memory mapping of its own. A block with a single message may be larger.
+"""
 
 BLOCK_SMALL_BYTES: Final = 8 * 1024
-"""A channel's last stored block below this size is extended instead of adding another, bytes."""
+"""The size in bytes below which new messages are merged into a channel's last stored block of messages.
+
+If that block is larger, they start a new one.
+"""
 
 TAIL_MAX_BYTES: Final = 64 * 1024 * 1024
-"""Default bound of the recent blocks kept in memory, all channels together, bytes."""
+"""The default size limit of the in-memory cache of the newest messages, for all channels together, in bytes."""
 
 SPLIT_MAX_BYTES: Final = 8 * 1024 * 1024
-"""Blocks whose messages are kept apart as well, for delivery, bytes: the most recent ones."""
+"""Byte limit on the newest message blocks that are also cached as lists of single messages, for fast delivery."""
 
 READ_CACHE_MAX_BYTES: Final = 8 * 1024 * 1024
-"""Blocks read and split for slow subscribers, bytes."""
+"""The size limit of the cache of older messages that were read from storage for slow subscribers, in bytes."""
 
 PENDING_MAX_BYTES: Final = 128 * 1024 * 1024
-"""Blocks not yet in LMDB, bytes. A leader stops proposing earlier; in replay and followers entries wait in the log then."""
+"""The size limit of the message data that is applied in memory but not yet written to LMDB or SQL, in bytes.
+
+A leader stops proposing before this limit. On followers and during replay, applying pauses when it is reached.
+"""
 
 WRITE_PAUSE_S: Final = 0.02
-"""Pause between two transactions, seconds: few large ones, since each gives up and re-acquires the GIL (measured)."""
+"""The pause between two of the store's write transactions to LMDB or SQL, in seconds.
+
+The pause makes transactions fewer and larger. That is faster (measured), because each transaction has to release and
+reacquire the GIL.
+"""
 
 WAIT_MAX_S: Final = 20.0
-"""How long the state machine waits for a database that is away, seconds. Nothing else happens meanwhile, not even the end of the
-process; so behind that the node ends with the reason."""
+"""The longest time that the state machine waits for an unreachable database, in seconds.
+
+The wait blocks everything else, including shutdown, so the node exits with an error when it times out.
+"""
 
 SEND_AHEAD_MAX: Final = 32 * 1024
-"""Sequences a leader may send beyond the replicated `last_sent` (B394): 20 ms of progress delay and a slow sync at
-300,000 messages/s. After an unclean stop at most so many new messages per subscription are flagged as redelivered."""
+"""How many messages a leader may send a subscription beyond the last delivery recorded in the Raft log (B394).
+
+The value covers the 20 ms delay before deliveries are recorded, plus a slow fsync at 300,000 messages/s. After an
+unclean stop, at most this many new messages per subscription are flagged as redelivered.
+"""
 
 LMDB_MAP_MIN_BYTES: Final = 512 * 1024**2
-"""Least address space to start with when the system refuses more, bytes."""
+"""The smallest LMDB map size to fall back to if the operating system refuses a larger one, in bytes."""
 
 MEMORY_DIRECTORY_FREE_MIN_BYTES: Final = 1024**3
-"""Free space below which a memory file system is not used for the MEMORY store, bytes."""
-
-ARCHIVE_FREE_MIN_BYTES: Final = 128 * 1024 * 1024
-"""Free disk space below which nothing is archived, bytes: journal and store need the rest. Publishes are refused earlier."""
+"""The free space that a tmpfs must have to be used for the MEMORY store, in bytes."""
 
 ARCHIVE_RETRY_S: Final = 10.0
-"""Least time between two tries to archive what could not be written, seconds."""
+"""The minimum interval in seconds between retries after a failure to archive messages that limits removed."""
 
 FILE_MESSAGE_OVERHEAD: Final = 40
-"""Bytes that max_bytes counts per message beside its encoding with the FILE store, as the original does (O511)."""
+"""Bytes of overhead that the FILE store counts per message against max_bytes, like the original Go server (O511)."""
 
 assert BLOCK_SMALL_BYTES < BLOCK_MAX_BYTES
 assert SPLIT_MAX_BYTES <= TAIL_MAX_BYTES <= PENDING_MAX_BYTES

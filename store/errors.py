@@ -1,29 +1,29 @@
-"""Classes the errors of the store by who must act.
+"""The exceptions that the store raises, and how each is handled.
 
     StoreError
-    ├── DirectoryInUseError      operator: another process works on this data directory
-    │   └── OriginalAtWorkError      operator: the original server works on this database
-    ├── LockLostError            operator: another process may work on it as well, so this one must end
-    │   └── LostCommitsError         operator: the database went back to an earlier state
-    ├── ForeignDirectoryError    operator: the directory holds data of the Go server
-    ├── IdentityError            operator: the directory belongs to another cluster or node
-    ├── FormatVersionError       operator: written by a newer version of this program
-    ├── EncryptionKeyError       operator: no encryption key, or not the store's
-    ├── DecryptionError          operator: encrypted with another key, or damaged
-    ├── EncryptedSourceError     operator: messages to import are encrypted, and there is no key
-    ├── CorruptionError          operator: bytes on disk are not what was written
-    │   └── UnreadableError          retry: the database does not answer
-    ├── SourceError              operator: the data source of the SQL database cannot be used
-    ├── DatabaseError            the SQL database refused a statement
-    │   ├── DatabaseConflictError    retry: another transaction was in the way
-    │   ├── RowExistsError           operator: a row is there already, which only another server can have written
-    │   └── DatabaseLostError        retry: the connection broke, or no answer in time
-    │       └── DatabaseUnreachableError no connection can be made
-    ├── EntryError               stop the node: a log entry cannot be read
-    ├── WriteError               stop the node: a transaction failed; never retried
-    └── InvariantError           our bug: stop the node before it becomes durable
+    ├── DirectoryInUseError           operator: another process is using the data directory
+    │   └── OriginalRunningError      operator: the original server is using the database
+    ├── LockLostError                 operator: the lock was lost, so this process must exit
+    │   └── LostCommitsError          operator: the database reverted to an earlier state
+    ├── ForeignDirectoryError         operator: the directory contains the original server's data
+    ├── IdentityError                 operator: the directory belongs to another cluster or node
+    ├── FormatVersionError            operator: the data was written by a newer release
+    ├── EncryptionKeyError            operator: the encryption key is missing or wrong
+    ├── DecryptionError               operator: data is damaged or was encrypted with another key
+    ├── EncryptedSourceError          operator: messages to import are encrypted, and no key matches
+    ├── CorruptionError               operator: stored data is damaged
+    │   └── UnreadableError           retry: the database is not responding
+    ├── SourceError                   operator: the SQL data source name is invalid
+    ├── DatabaseError                 the SQL database rejected a statement
+    │   ├── DatabaseConflictError     retry: conflict with a concurrent transaction
+    │   ├── RowExistsError            operator: duplicate key, so another server must have written the row
+    │   └── DatabaseLostError         retry: the connection broke or timed out
+    │       └── DatabaseUnreachableError  no connection can be established
+    ├── EntryError                    stop the node: a log entry cannot be decoded
+    ├── WriteError                    stop the node: a transaction failed, and it is never retried
+    └── InvariantError                stop the node before the state is written: this is a bug
 
-A refused operation is no error: it is a result (`store.machine.state.Refusal`).
+A refused operation is not an exception but a result: see `store.machine.state.Refusal`.
 """
 
 from textwrap import shorten
@@ -32,65 +32,68 @@ from typing import Final
 from store.go_text import quote
 
 STATEMENT_MAX_CHARACTERS: Final = 250
-"""What errors show of a statement, which may name a thousand rows."""
+"""The maximum length of an SQL statement in an error message. A statement can contain a thousand rows."""
 
 
 class StoreError(Exception):
-    """Root of everything the store raises on purpose."""
+    """The base class of all exceptions that the store raises deliberately."""
 
 
-def _named(place: str) -> str:
-    """A folder in quotes; the place of a database has the name in quotes already."""
+def _quoted(place: str) -> str:
+    """Put a directory path in quotes. A database description already quotes its name and is returned unchanged."""
     return place if '"' in place else f'"{place}"'
 
 
 class DirectoryInUseError(StoreError):
-    """Another process holds the lock of `directory`, a folder or the place of a database (O459)."""
+    """Another process holds the store's lock. `directory` is a path or a description of a database (O459)."""
 
     def __init__(self, directory: str) -> None:
-        super().__init__(f"store {_named(directory)} is in use by another process")
+        super().__init__(f"store {_quoted(directory)} is in use by another process")
         self.directory = directory
 
 
-class OriginalAtWorkError(DirectoryInUseError):
-    """The original server works on the database at `place`, which it need not lock; `session` of it is there."""
+class OriginalRunningError(DirectoryInUseError):
+    """The original server is using the database `place`, possibly without holding its lock.
+
+    `session` describes the original server's database session.
+    """
 
     def __init__(self, place: str, session: str) -> None:
         super().__init__(place)
-        self.args = (f"store {_named(place)} is in use by another process: the original server as {session}",)
+        self.args = (f"store {_quoted(place)} is in use by another process: the original server as {session}",)
         self.session = session
 
 
 class LockLostError(StoreError):
-    """The lock of `place` was ours, and keeps nobody out any more."""
+    """This process has lost the lock on the store `place`, so another process may be writing to it."""
 
     def __init__(self, place: str) -> None:
-        super().__init__(f"the lock of store {_named(place)} is gone")
+        super().__init__(f"lost the lock on store {_quoted(place)}")
         self.place = place
 
 
 class LostCommitsError(LockLostError):
-    """The database at `place` has an earlier state than the one that it had committed."""
+    """The database `place` has reverted to a state older than its last acknowledged commit."""
 
     def __init__(self, place: str) -> None:
         super().__init__(place)
-        reason = "as after a failover to a server that was behind"
-        self.args = (f"{place} has lost what it had committed, {reason}: start anew, to go on with what is left",)
+        reason = "for example after a failover to a lagging standby"
+        self.args = (f"{place} has lost committed transactions, {reason}: restart to continue with the remaining data",)
 
 
 class ForeignDirectoryError(StoreError):
-    """The directory holds files of the original server and none of ours (O531)."""
+    """The data directory contains files of the original server, and no store of this server (O531)."""
 
     def __init__(self, directory: str) -> None:
         super().__init__(
-            f'"{directory}" holds data of the Go server: take it over with "nats-streaming-server import stan-file'
-            f' {directory} --dir <new directory>", or use an empty directory'
+            f'"{directory}" contains data of the original server: import it with "nats-streaming-server import'
+            f' stan-file {directory} --dir <new directory>", or use an empty directory'
         )
         self.directory = directory
 
 
 class IdentityError(StoreError):
-    """`field` of the recovered store is `recovered`, the configuration says `given`."""
+    """An identity field in the store, such as the cluster ID, differs from the configured value."""
 
     def __init__(self, field: str, given: str, recovered: str) -> None:
         super().__init__(f'{field} "{given}" does not match recovered value of "{recovered}"')
@@ -98,7 +101,7 @@ class IdentityError(StoreError):
 
 
 class FormatVersionError(StoreError):
-    """`what` was written in format `found`; this program reads up to `supported` (O533)."""
+    """Data has the format version `found`, but this release reads only versions up to `supported` (O533)."""
 
     def __init__(self, what: str, found: int, supported: int) -> None:
         super().__init__(f"{what} has format version {found}, this program supports versions 1 to {supported}")
@@ -106,11 +109,11 @@ class FormatVersionError(StoreError):
 
 
 class EncryptionKeyError(StoreError):
-    """What is encrypted cannot be read with what the operator gave (O576, O577)."""
+    """The store is encrypted, and the operator supplied no key or the wrong key (O576, O577)."""
 
 
 class DecryptionError(StoreError, ValueError):
-    """`what` does not come out whole with the key that was given."""
+    """A value cannot be decrypted, because it is damaged or was encrypted with another key."""
 
     def __init__(self, what: str) -> None:
         super().__init__(f"{what} cannot be decrypted: it was encrypted with another key, or is damaged")
@@ -118,18 +121,19 @@ class DecryptionError(StoreError, ValueError):
 
 
 class EncryptedSourceError(StoreError):
-    """The original's file `name` has encrypted messages, the first one that was seen is `seq`, and no key opens any (O580)."""
+    """The original Go server's file `name` contains encrypted messages that no supplied key decrypts (O580).
+
+    `seq` is the first such message that was found.
+    """
 
     def __init__(self, name: str, seq: int, *, has_key: bool = False) -> None:
-        reason = (
-            "is encrypted with another key than the given one" if has_key else "looks encrypted, and no key was given"
-        )
+        reason = "was encrypted with a different key" if has_key else "looks encrypted, and no key was given"
         super().__init__(f"{name}: message {seq} {reason}")
         self.name, self.seq, self.has_key = name, seq, has_key
 
 
 class CorruptionError(StoreError):
-    """`where` (a file, or a channel and sequence) holds `found`; `expected` was written."""
+    """Stored data is damaged. `where` identifies the data, for example a file, or a channel and sequence."""
 
     def __init__(self, where: str, expected: str, found: str) -> None:
         super().__init__(f"{where} is damaged: expected {expected}, found {found}")
@@ -137,7 +141,7 @@ class CorruptionError(StoreError):
 
 
 class UnreadableError(CorruptionError):
-    """`where` cannot be read now, for this reason; whoever asks again later may get it."""
+    """The data at `where` is temporarily unreadable. A later attempt may succeed."""
 
     def __init__(self, where: str, reason: str) -> None:
         super().__init__(where, "an answer", "none")
@@ -148,11 +152,14 @@ class UnreadableError(CorruptionError):
 
 
 class SourceError(StoreError):
-    """The text that says how to reach the SQL database cannot be used (O563, O564). Never shows a part that may be secret."""
+    """The SQL data source name is invalid (O563, O564). The message never includes parts that may be secret."""
 
 
 class DatabaseError(StoreError):
-    """The SQL database refused `statement`; `reason` are its words (O565). Neither holds passwords or values."""
+    """The SQL database rejected `statement` with the error message `reason` (O565).
+
+    Neither contains passwords or parameter values.
+    """
 
     def __init__(self, statement: str, reason: str) -> None:
         shown = shorten(statement, STATEMENT_MAX_CHARACTERS, placeholder=" …")
@@ -161,22 +168,22 @@ class DatabaseError(StoreError):
 
 
 class DatabaseConflictError(DatabaseError):
-    """Another transaction was in the way, and went on: the same may work at once."""
+    """The transaction lost a conflict with a concurrent transaction. It can be retried immediately."""
 
 
 class RowExistsError(DatabaseError):
-    """A row with the same key is there already."""
+    """A row with the same key already exists."""
 
 
 class DatabaseLostError(DatabaseError):
-    """The connection broke, or there was no answer in time: the same may work later.
+    """The database connection broke or timed out. The transaction can be retried later.
 
-    If `statement` is COMMIT, the transaction may have been done or not.
+    If `statement` is COMMIT, it is unknown whether the transaction was committed.
     """
 
 
 class DatabaseUnreachableError(DatabaseLostError):
-    """No connection to the database at `place` can be made."""
+    """No connection to the database `place` can be established."""
 
     def __init__(self, place: str, reason: str) -> None:
         super().__init__("BEGIN", reason)
@@ -185,11 +192,11 @@ class DatabaseUnreachableError(DatabaseLostError):
 
 
 class EntryError(StoreError):
-    """A log entry is not what `store.entries.entry.encode` makes."""
+    """A log entry is malformed and cannot be decoded."""
 
 
 class WriteError(StoreError):
-    """Writing to `path` failed: what the disk holds of it is unknown, so the process must end."""
+    """A write to `path` failed. The contents of the disk are now unknown, so the process must exit."""
 
     def __init__(self, path: str, reason: BaseException) -> None:
         super().__init__(f"writing to {path} failed: {reason}")
@@ -197,4 +204,4 @@ class WriteError(StoreError):
 
 
 class InvariantError(StoreError):
-    """Something that only a bug can bring about."""
+    """An internal invariant was violated, which indicates a bug."""

@@ -1,6 +1,6 @@
-"""Reads durations and quotes texts the way Go does: the forms operators know from the original. Pure.
+"""Parses durations and quotes strings as Go does, to match the formats of the original Go server. Pure.
 
-Durations are ints in nanoseconds (O4) and fit into 64 bits, as they did there.
+Durations are integers in nanoseconds (O4) and, as in Go, must fit into 64 bits.
 """
 
 import re
@@ -29,7 +29,7 @@ _UNITS_NS: Final = {
 
 _TERM = re.compile(r"([0-9]*)(?:\.([0-9]*))?([^0-9.]*)", re.DOTALL)
 _FRACTION_DIGITS_MAX: Final = 18
-"""Digits read behind a decimal point; those beyond are below a nanosecond even for hours."""
+"""The number of digits read after a decimal point. Further digits are below a nanosecond, even for hours."""
 
 _ESCAPES: Final = {
     "\a": "\\a",
@@ -45,9 +45,9 @@ _ESCAPES: Final = {
 
 
 def parse_duration(text: str) -> int:
-    """Nanoseconds of a duration such as `2h45m`, `1.5h`, `-1s` or `0` (O4). Parts of a nanosecond are dropped.
+    """Parse a duration such as `2h45m`, `1.5h`, `-1s` or `0` into nanoseconds, dropping any fraction (O4).
 
-    Raises ValueError with Go's words (O153), for example `time: missing unit in duration "10"`.
+    Raises ValueError with Go's error text (O153), for example `time: missing unit in duration "10"`.
     """
     rest = text[1:] if text[:1] in ("+", "-") else text
     if rest == "0":
@@ -79,7 +79,7 @@ def parse_duration(text: str) -> int:
 
 
 def quote(text: str) -> str:
-    """`text` in double quotes with Go's escapes, so that a message stays on one line."""
+    """Return `text` in double quotes with Go's escape sequences, so that an error message stays on one line."""
     return '"' + "".join(_ESCAPES.get(char) or _escape(char) for char in text) + '"'
 
 

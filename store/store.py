@@ -1,13 +1,16 @@
-"""The store: the replicated state in memory, applied entry by entry, and its durable form, written behind.
+"""Applies committed log entries to the state in memory, and writes that state to a backend in the background.
 
-Rules: the journal is the commit point, so applying never waits for the disk, unless it goes on when `is_full`. One transaction
-is written at a time, with the last applied entry in it; what changes meanwhile is the next one. After an
-error in applying or writing nothing more is written: stopped is better than wrong.
+An entry is normally durable in the journal (the Raft log on disk) before it is applied, so applying an entry does not
+wait for the disk unless the store `is_full`. One transaction is written at a time, and it records the last applied
+entry. Changes made in the meantime go into the next transaction. After an error in applying or writing, nothing more is
+written, because stopping is safer than persisting a wrong state.
 
-Where the store is the commit point itself, each turn's entries are one transaction without a pause, and messages are hidden from
-subscribers until they are durable; whoever proposes holds back the results as well.
+Without a journal, an entry is durable only once the store has written it. The entries of each loop iteration are then
+written as one transaction without a pause, and messages are hidden from subscribers until they are durable. The
+proposer must hold back the results of the operations in the same way.
 
-All methods but `copy` and `prepare` are for one thread, the first one to apply. Completions come back to it through `post`.
+Unless a method says otherwise, it must be called on the owner's thread, which is the first thread that applies entries.
+The writer thread reports back to that thread through `Callbacks.post`.
 """
 
 import logging
@@ -20,70 +23,71 @@ from pathlib import Path
 from typing import Protocol, cast
 
 from store.constants import PENDING_MAX_BYTES, TAIL_MAX_BYTES, WAIT_MAX_S
-from store.durable.backend import Backend, Prepared
-from store.durable.writer import Writer
 from store.encryption.operator_key import OperatorKey
-from store.entries.entry import decode, own
+from store.entries.entry import decode, decode_own
 from store.entries.operations import Operation
 from store.errors import InvariantError, StoreError
 from store.files.directory import DataDirectory, private_directory
 from store.lmdb.archiver import Archiver
-from store.lmdb.backend import LmdbBackend
+from store.lmdb.backend import LmdbBackend, Space
+from store.lmdb.compaction import STEP_BYTES
 from store.lmdb.environment import StoreIdentity, open_environment
-from store.lmdb.snapshot import LETTING_GO
+from store.lmdb.snapshot import CLOSER_THREAD_NAME
 from store.machine import cluster
 from store.machine.apply import apply_entry
-from store.machine.reading import Reading
+from store.machine.reading import ChannelReader
 from store.machine.state import Block, Channel, Result, State
+from store.persistence.backend import Backend, Prepared
+from store.persistence.writer import Writer
 
 logger = logging.getLogger(__name__)
 
 
 class EncodedEntry(Protocol):
-    """One committed log entry. Without data it is a no-op, with which a leader begins."""
+    """A committed log entry. An entry without data is the no-op with which a leader starts its term."""
 
     @property
     def index(self) -> int:
-        """Its place in the log, from 1."""
+        """The entry's position in the log, starting at 1."""
         ...
 
     @property
     def term(self) -> int:
-        """The term of the leader that made it."""
+        """The Raft term of the leader that created the entry."""
         ...
 
     @property
     def data(self) -> memoryview:
-        """What `store.entries.entry.encode` made, or a configuration."""
+        """The entry's content: serialized operations (see `store.entries.entry.encode`), or a Raft configuration."""
         ...
 
     @property
     def is_configuration(self) -> bool:
-        """`data` is a configuration, which only the log understands."""
+        """True if `data` is a Raft configuration, which is opaque to the store."""
         ...
 
     @property
-    def made_of(self) -> object:
-        """The operations that `data` was encoded from, if this process did that."""
+    def encoded_from(self) -> object:
+        """The operations serialized in `data`, or None unless this process created the entry. Saves decoding them."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Callbacks:
-    """How the store reaches its owner, from any thread by `post` only."""
+    """The callbacks through which the store notifies its owner. Only `post` is called from other threads."""
 
     post: Callable[[Callable[[], None]], None]
-    """Run a function on the owner's thread, soon; callable from any thread."""
+    """Schedules a function to run on the owner's thread. Must be thread-safe."""
     on_durable: Callable[[int], None]
-    """Entries up to this index are durable."""
+    """Called with a log index when all entries up to that index are durable."""
     on_fatal: Callable[[BaseException], None]
-    """Writing failed: end the process with the reason."""
+    """Called with the error when a write has failed. The owner must stop the process."""
 
 
 class Store:
-    """The state machine behind the log. Made by `open_store`.
+    """The Raft state machine: the replicated state together with its backend. Create it with `open_store`.
 
-    `state` is another object after `install`: nobody may keep parts of it across that.
+    `install` replaces `state` with a new object, so callers must not keep references into the state across that call.
     """
 
     def __init__(
@@ -105,73 +109,72 @@ class Store:
         self._broken: BaseException | None = None
         self._is_closed = False
         self._thread_id: int | None = None
-        self._begin(backend, *backend.load())
+        self._start_from(backend, *backend.load())
 
-    def _begin(self, backend: Backend, state: State, index: int, term: int) -> None:
-        """Go on from `state`, which is what `backend` holds: after entry `index`, all of it durable and told."""
+    def _start_from(self, backend: Backend, state: State, index: int, term: int) -> None:
+        """Adopt `backend` and its `state`, which is durable up to entry `index`, and start the writer thread."""
         self.state = state
         self.state.tail.max_bytes = self._tail_max_bytes
         self._index, self._term = index, term
         self._durable_index = self._written_index = self._reported_index = index
         self._writing_bytes = 0
         self._is_collecting = False
-        """Another turn of collecting was posted."""
+        """True if a callback is already scheduled to encode more state changes for the next backend transaction."""
         self._backend = backend
-        self._reading = Reading(backend)
+        self._reading = ChannelReader(backend)
         guard = None if self._directory is None else self._directory.guard
         self._writer = Writer(backend.place, self._wake, has_pause=not self.is_commit_point, guard=guard)
         self._hidden: deque[Block] = deque()
 
-    # ---- the state machine of the log
+    # ---- the Raft state machine interface
 
     def last_applied(self) -> tuple[int, int]:
-        """Index and term of the last applied entry, durable or not; (0, 0) before the first."""
+        """Return the index and term of the last applied entry, durable or not, or (0, 0) if there is none."""
         return self._index, self._term
 
     def durable_index(self) -> int:
-        """Index of the last applied entry that survives a power failure."""
+        """Return the index of the last applied entry that would survive a power failure."""
         return self._durable_index
 
     def is_full(self) -> bool:
-        """Whether the next entry would wait for the disk in `apply`."""
+        """Return whether so much data is unwritten that `apply` would block until the backend catches up."""
         return self.pending_bytes > self._pending_max_bytes
 
     def configuration(self) -> bytes:
-        """Data of the last configuration entry up to `last_applied`; empty if there was none."""
+        """Return the data of the last applied Raft configuration entry, or b"" if there has been none."""
         return self.state.configuration
 
     def apply(self, entries: Iterable[EncodedEntry]) -> list[list[Result]]:
-        """Apply entries, in log order from `last_applied` + 1 on; the results of their operations, one list for each.
+        """Apply consecutive entries that follow the last applied one. Return a list of results for each entry.
 
         Raises:
-            StoreError: the node must stop; nothing that was applied since the last transaction becomes durable by us.
-
+            StoreError: the node must stop. The store will not write anything applied since the last transaction.
         """
         self._check_usable()
         results: list[list[Result]] = []
-        is_much = False
+        has_backlog = False
         try:
             for entry in entries:
                 results.append(self._apply_one(entry))
-                is_much = self._collect_part()
+                has_backlog = self._collect_part()
         except BaseException as error:
             self._broken = error
             raise
-        if not is_much:
-            self._hand_over()
+        if not has_backlog:
+            self._submit_changes()
         return results
 
     def _apply_one(self, entry: EncodedEntry) -> list[Result]:
         if entry.index != self._index + 1:
-            raise InvariantError(f"entry {entry.index} is to be applied after {self._index}")
+            raise InvariantError(f"cannot apply entry {entry.index}: the last applied entry is {self._index}")
         while self.is_full():
             self._wait()
         results: list[Result] = []
         if entry.is_configuration:
             cluster.configure(self.state, bytes(entry.data))
         elif entry.data:
-            made_of = cast("list[Operation] | None", entry.made_of)
-            decoded = decode(entry.data) if made_of is None else own(entry.data, made_of)
+            encoded_from = cast("list[Operation] | None", entry.encoded_from)
+            decoded = decode(entry.data) if encoded_from is None else decode_own(entry.data, encoded_from)
             results = apply_entry(self.state, decoded, entry.index, self._backend)
         self._index, self._term = entry.index, entry.term
         if self.is_commit_point:
@@ -180,136 +183,178 @@ class Store:
         return results
 
     def _hide(self, results: Sequence[Result]) -> None:
-        """Nobody may get these messages before they are durable: after a crash others could have their sequences."""
+        """Withhold new messages from delivery until they are durable.
+
+        Otherwise a crash could lose a delivered message, and a different message would reuse its sequence.
+        """
         for created in results:
             if isinstance(created, Block) and created.channel_id in self.state.channels_by_id:
                 self.state.channels_by_id[created.channel_id].hidden += created.count
                 self._hidden.append(created)
 
-    def _show(self) -> None:
-        """What is durable may be delivered."""
+    def _reveal_durable(self) -> None:
+        """Allow delivery of the new messages that were withheld until they were durable and are now on disk."""
         while self._hidden and self._hidden[0].index <= self._durable_index:
             created = self._hidden.popleft()
             channel = self.state.channels_by_id.get(created.channel_id)
             if channel is not None:
                 channel.hidden -= created.count
 
-    # ---- figures
+    # ---- status and sizes
 
     @property
     def message_max_bytes(self) -> int:
-        """Largest encoded message that can be stored: larger ones must not be proposed."""
+        """The size of the largest encoded message that can be stored. Larger messages must not be proposed."""
         return self._backend.message_max_bytes
 
     @property
-    def trouble(self) -> str:
-        """Why nothing becomes durable at the moment, though it is being tried; empty if it does."""
-        return self._backend.trouble
+    def write_error(self) -> str:
+        """The error that is currently blocking writes while the backend retries. Empty if writes succeed."""
+        return self._backend.write_error
 
     def sizes(self) -> tuple[int, int]:
-        """Bytes of the durable form, and up to which it may grow; see `Backend`."""
+        """Return the bytes that the backend uses and the size to which it can currently grow. 0 means unknown."""
         return self._backend.sizes()
 
     def free_bytes(self) -> int:
-        """Bytes that can still be stored, behind what waits to be written."""
+        """Return how many more bytes can be stored, allowing for the messages that are still waiting to be written."""
         return self._backend.free_bytes() - self.pending_bytes
+
+    def reusable_bytes(self) -> int:
+        """Return the disk space that the store occupies but does not use. It is filled before the file grows."""
+        return self._backend.reusable_bytes()
+
+    # ---- compaction
+
+    def space(self) -> Space | None:
+        """Return the space usage of the LMDB data file, or None for an SQL database, which manages its own space."""
+        return self._backend.space() if isinstance(self._backend, LmdbBackend) else None
+
+    def compact(self, reserve_bytes: int, step_bytes: int = STEP_BYTES) -> None:
+        """Start rewriting the data file without its free pages, in the background.
+
+        The compaction leaves at least `reserve_bytes` of the disk free.
+        """
+        assert isinstance(self._backend, LmdbBackend)
+        self._backend.compact(reserve_bytes, step_bytes)
+        self._wake()
+
+    def resume_work(self) -> None:
+        """Start a backend transaction if removed messages are still waiting to be written to archive files.
+
+        Archiving only happens during transactions, so it would otherwise wait for the next log entry.
+        """
+        self._wake()
 
     # ---- reading
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes of applied blocks that are not in LMDB yet."""
+        """The size of the messages that are applied in memory but not yet written to the backend, in bytes."""
         return self._writing_bytes + self.state.changes.block_bytes
 
     def read_messages(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
-        """Consecutive messages from the first one that exists at or behind `seq`, and its sequence.
+        """Return the first existing sequence at or after `seq`, and consecutive messages starting there.
 
-        At most `max_count`, and `max_bytes` together unless the first one alone is larger. None behind the channel's end.
-        Raises CorruptionError naming channel and sequence.
+        The result has at most `max_count` messages and `max_bytes` bytes, but a first message that is larger is still
+        returned. It is empty beyond the end of the channel. Raises CorruptionError, naming the channel and the
+        sequence.
         """
         return self._reading.messages(channel, seq, max_count, max_bytes)
 
     def next_block(self, channel: Channel, seq: int) -> int:
-        """Where messages may be readable again behind `seq`, which is not; last_seq + 1 if nowhere. Raises CorruptionError."""
+        """Return the first sequence of the next block after the unreadable message `seq`, so that it can be skipped.
+
+        Return `last_seq + 1` if there is no further block. Raises CorruptionError.
+        """
         recent = channel.tail.oldest()
         end = channel.last_seq + 1 if recent is None or recent.first_seq <= seq else recent.first_seq
         return min(self._backend.next_block(channel.channel_id, seq) or end, end)
 
     def first_message_at_or_after(self, channel: Channel, timestamp_ns: int) -> int:
-        """Sequence of the first message that is not older; last_seq + 1 when all are (B220, B221)."""
+        """Return the first sequence with a timestamp >= `timestamp_ns`, or `last_seq + 1` if none (B220, B221)."""
         return self._reading.first_at_or_after(channel, timestamp_ns)
 
     def timestamp_of(self, channel: Channel, seq: int) -> int:
-        """Timestamp of a message that exists, Unix nanoseconds."""
+        """Return the timestamp of message `seq`, which must exist, in Unix nanoseconds."""
         return self._reading.timestamp_ns(channel, seq)
 
     # ---- snapshots
 
     def copy(self, directory: Path) -> tuple[int, int]:
-        """Write a consistent copy of what is durable into `directory`; index and term of the last entry it contains.
+        """Write a snapshot of the durable state into `directory`. Return the index and term of its last entry.
 
-        Blocks, beside everything else; any thread. Raises StoreError; then no file is left.
+        Blocks the calling thread, which may be any thread, while the store continues to work. Raises StoreError, in
+        which case no file is left.
         """
         return self._backend.copy(directory)
 
+    def copy_bytes(self) -> int:
+        """Estimate the size of a snapshot in bytes. An SQL database reports no size, so its messages are added up."""
+        space = self.space()
+        return sum(one.total_bytes for one in self.state.channels.values()) if space is None else space.live_bytes
+
     def copy_key(self) -> bytes:
-        """What another node needs to read copies that were made before; empty if they are not encrypted. Any thread."""
+        """Return the data keys that another node needs to read the snapshots written so far. Thread-safe.
+
+        The result is empty if the snapshots are not encrypted.
+        """
         return self._backend.copy_key()
 
     def prepare(self, directory: Path, key: bytes = b"") -> Prepared:
-        """Check and load a copy that another node made into `directory`, and make it this node's own, durably.
+        """Verify and load another node's snapshot in `directory`, and durably give it this node's identity.
 
-        `key` is what that node's `copy_key` was.
-
-        Shares nothing with this store. Takes `directory` over: it is gone when this raises, and after `install` or
-        `discard`. For a FILE store it must lie on the data directory's file system. Blocks; any thread.
+        `key` decrypts the snapshot, and comes from that node's `copy_key`. The returned object shares nothing with this
+        store. It takes ownership of `directory`, which is removed on failure and by `install` or `discard`. For a FILE
+        store, `directory` must be on the same file system as the data directory. Blocks, and may be called from any
+        thread.
 
         Raises:
-            CorruptionError, FormatVersionError, IdentityError, StoreError: it cannot be used.
-
+            CorruptionError, FormatVersionError, IdentityError, StoreError: the snapshot cannot be used.
         """
         return self._backend.prepare(directory, key)
 
     def install(self, prepared: object) -> None:
-        """Let what `prepare` returned replace the state, durably. What was not written of the old state is dropped.
+        """Durably replace the state with a snapshot returned by `prepare`. Unwritten changes are discarded.
 
-        `on_durable` is told the copy's index, and nothing of the old state any more. Waits for a transaction that is
-        being written.
+        Waits for a transaction in progress. Afterwards `on_durable` is called with the snapshot's index, and no longer
+        for the old state.
 
         Raises:
-            InvariantError: the copy is older than this store, which is as it was.
-            WriteError: the node must stop: it has the old state or the copy's.
-
+            InvariantError: the snapshot is older than the current state. The store is unchanged.
+            WriteError: the node must stop. The backend holds either the old state or the snapshot.
         """
         self._check_usable()
         assert isinstance(prepared, Prepared)
         if prepared.index < self._index:
-            raise InvariantError(f"a copy up to entry {prepared.index} is to replace the state after {self._index}")
+            raise InvariantError(
+                f"cannot install a snapshot at entry {prepared.index}: the state is already at entry {self._index}"
+            )
         self._writer.stop()
         try:
             backend = self._backend.install(prepared)
         except BaseException as error:
             self._broken = error
             raise
-        threading.Thread(target=_let_go, args=[self.state], name=LETTING_GO).start()
-        self._begin(backend, prepared.state, prepared.index, prepared.term)
+        threading.Thread(target=_free_gradually, args=[self.state], name=CLOSER_THREAD_NAME).start()
+        self._start_from(backend, prepared.state, prepared.index, prepared.term)
         self._reported_index = prepared.index - 1
         self._wake()
-        logger.debug("another node's state was installed index=%d term=%d", prepared.index, prepared.term)
+        logger.debug("installed a snapshot from another node index=%d term=%d", prepared.index, prepared.term)
 
-    # ---- writing behind
+    # ---- background writes
 
     def flush(self) -> None:
-        """Block until everything applied is durable; raises WriteError."""
+        """Block until all applied entries are durable. Raises WriteError."""
         self._check_usable()
         while self._durable_index < self._index:
             self._wait()
 
     def close(self) -> None:
-        """Make everything applied durable, unless broken, and let go of thread, files and lock."""
+        """Flush the store unless it has failed, then stop the writer thread, close the backend and release the lock."""
         if self._is_closed:
             return
-        self._backend.hurry()
+        self._backend.begin_shutdown()
         try:
             if self._broken is None:
                 self.flush()
@@ -321,42 +366,51 @@ class Store:
                 self._directory.unlock()
 
     def _wait(self) -> None:
-        """Block until the writer has said something; give it what is there when it is idle."""
-        self._hand_over()
+        """Submit outstanding changes if the writer is idle, then block until the writer reports an event."""
+        self._submit_changes()
         if not self._writer.is_idle:
-            if not self._writer.wait(WAIT_MAX_S) and self.trouble:
-                self._broken = StoreError(self.trouble)
+            if not self._writer.wait(WAIT_MAX_S) and self.write_error:
+                self._broken = StoreError(self.write_error)
             self._take_events()
         if self._broken is not None:
             raise self._broken
 
-    def _hand_over(self) -> None:
-        """Give the writer everything that changed, if it is idle and that is not much."""
+    def _submit_changes(self) -> None:
+        """Pass all state changes to the writer thread as one transaction, unless it is busy.
+
+        A large backlog of changes is first encoded over several event loop iterations.
+        """
         if self._collect_part() or not self._writer.is_idle:
             return
-        if self._index > self._written_index or self._backend.is_behind:
+        if self._index > self._written_index or self._backend.has_background_work:
             transaction = self._backend.collect(self.state, self._index, self._term)
             self._written_index = self._index
             self._writing_bytes = transaction.block_bytes
             self._writer.submit(transaction)
 
     def _collect_part(self) -> bool:
-        """If much has changed, collect a part of it, and go on in a later turn of the owner's loop; whether it was so."""
-        is_much = self._backend.collect_part(self.state)
-        if is_much and not self._is_collecting:
+        """Encode part of a large backlog of state changes for the next transaction. Return whether there was a backlog.
+
+        The rest is encoded in later callbacks, which keeps the event loop responsive.
+        """
+        has_backlog = self._backend.collect_part(self.state)
+        if has_backlog and not self._is_collecting:
             self._is_collecting = True
             self._wake()
-        return is_much
+        return has_backlog
 
     def _wake(self) -> None:
-        """Called by the writer's thread, which has something to say; and by this one, to go on later."""
-        with suppress(
-            RuntimeError
-        ):  # the owner's loop is closed: only flush and close are left, which wait by themselves
-            self._callbacks.post(self._turn)
+        """Schedule `_process_events` on the owner's thread. May be called from any thread."""
+        # RuntimeError means that the owner's loop is closed. Only `flush` and `close` can follow, and they wait
+        # for the writer directly.
+        with suppress(RuntimeError):
+            self._callbacks.post(self._process_events)
 
-    def _turn(self) -> None:
-        """On the owner's thread, posted by the writer's. Only here callbacks are made: never from inside a method."""
+    def _process_events(self) -> None:
+        """Handle the writer's events on the owner's thread, and start the next transaction.
+
+        `on_durable` and `on_fatal` are called only from here, so they never run inside another method of the store.
+        """
         self._is_collecting = False
         if self._is_closed:
             return
@@ -368,14 +422,14 @@ class Store:
             self._is_failure_reported = True
             self._callbacks.on_fatal(self._writer.failure)
         if self._broken is None:
-            self._hand_over()
+            self._submit_changes()
 
     def _take_events(self) -> None:
         for transaction in self._writer.take_events():
             self._writing_bytes = 0
             self._durable_index = transaction.index
             self.state.tail.evict(transaction.index)
-            self._show()
+            self._reveal_durable()
         if self._writer.failure is not None and self._broken is None:
             self._broken = self._writer.failure
             logger.critical("the store cannot be written: %s", self._broken)
@@ -388,8 +442,8 @@ class Store:
             raise StoreError(f"the store is {'closed' if self._is_closed else 'broken'}") from self._broken
 
 
-def _let_go(state: State) -> None:
-    """Free a state that was replaced record by record: freed at once, a large one would stop all threads meanwhile."""
+def _free_gradually(state: State) -> None:
+    """Free a replaced state one record at a time. Freeing a large state at once would stall all threads."""
     for channel in state.channels.values():
         state.tail.drop_all(channel.tail)
     for mapping in (
@@ -406,7 +460,7 @@ def _let_go(state: State) -> None:
             mapping.popitem()
 
 
-def open_store(  # noqa: PLR0913 - keywords, each a fact of its own
+def open_store(  # noqa: PLR0913 - independent keyword arguments
     directory: DataDirectory | None,
     *,
     cluster_id: str,
@@ -422,20 +476,20 @@ def open_store(  # noqa: PLR0913 - keywords, each a fact of its own
     is_commit_point: bool = False,
     archiver: Archiver | None = None,
 ) -> Store:
-    """Open or create the store: in `database` (SQL), else below `directory` (FILE), or in a private place without a name (MEMORY).
+    """Open or create the store.
 
-    `is_commit_point`: nobody else keeps what is applied until it is durable here. The store closes `database`, also when this
-    raises.
+    The backend is `database` if given (SQL), otherwise LMDB in `directory` (FILE), or LMDB in an unlinked temporary
+    file if `directory` is None (MEMORY).
 
-    With `archiver`, for a FILE store, messages that limits remove are archived.
+    - `is_commit_point` means that there is no journal, so an entry is not durable until the store has written it.
+    - `operator_key` is the key for encryption at rest, or None if there is no key.
+    - `archiver` archives the messages that limits remove from a FILE store.
 
-    `operator_key` is for encryption at rest; None: there is no key.
-
-    The store unlocks `directory` when it is closed; when this raises, the caller does.
+    The store closes `database`, even if this function raises. The store unlocks `directory` when it is closed, but if
+    this function raises, the caller must unlock it.
 
     Raises:
         IdentityError, FormatVersionError, CorruptionError, EncryptionKeyError, StoreError: see `open_environment`.
-
     """
     callbacks = Callbacks(post, on_durable, on_fatal)
     if database is not None:

@@ -1,6 +1,7 @@
-"""What holds for all tests: the signals of a program in the foreground, and no search for garbage among the tests themselves.
+"""Setup for all tests: the signal handling of a foreground program, and less work for the garbage collector.
 
-Environment variable TEST_FAILURES: a file that gets the reason of each failure, for a check that consists of several runs.
+The environment variable TEST_FAILURES names a file that receives the reason for each failure. It is meant for checks
+that consist of several pytest runs.
 """
 
 import gc
@@ -20,7 +21,10 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell does that to `c
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """Thousands of tests and their modules stay to the end: going through them again and again takes a fifth of the CPU time."""
+    """Keep the garbage collector from rescanning the collected tests, which would take a fifth of the CPU time.
+
+    The thousands of tests and their modules stay alive until the end of the run.
+    """
     gc.disable()
     try:
         return (yield)
@@ -30,7 +34,7 @@ def pytest_collection() -> Iterator[None]:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    """Of each error the beginning and the end, which is where logs tell most."""
+    """Write the beginning and end of each error to TEST_FAILURES, because those parts are the most informative."""
     if "TEST_FAILURES" not in os.environ or hasattr(config, "workerinput"):
         return
     with Path(os.environ["TEST_FAILURES"]).open("a", encoding="utf-8") as file:

@@ -1,12 +1,14 @@
-"""Breaks three-node clusters, round after round, and checks every promise after each: one line per round.
+"""Injects faults into three-node clusters, checks every invariant after each round, and prints one line per round.
 
     python tools/cluster_campaign.py --rounds 17 --seed 1
     python tools/cluster_campaign.py --rounds 10 --seed 7 --classes F4,F1+F11 --ledger campaigns.md
 
-Round k has the seed S + k - 1 and takes the fault classes in turn; `F3+F9` is two classes at the same time. The first
-failed round leaves a folder (seed, timeline, history, deliveries, logs, stores) and prints the command that repeats
-it; the rounds go on. A class that this machine does not allow is reported with the reason and counted as not run. Exit
-status 1 on violations. Run as root; docs/design/simulation.md says how to run without, and what is missed then.
+With `--seed S`, round k uses the seed S + k - 1. The rounds cycle through the fault classes, and `F3+F9` injects two
+classes at once. The first failed round leaves a directory (seed, timeline, history, deliveries, logs and stores) and
+prints the command that reproduces it. The remaining rounds still run. A class that this machine does not support is
+reported with the reason and counted as not run. The exit status is 1 if any invariant was violated.
+
+Run the script as root. docs/design/simulation.md explains how to run it without root, and which faults are skipped.
 """
 
 import argparse
@@ -35,7 +37,7 @@ LEDGER_HEAD: Final = """\
 
 @dataclass(slots=True)
 class Campaign:
-    """What came of all rounds so far."""
+    """The results of all rounds so far."""
 
     results: list[RoundResult] = field(default_factory=list)
 
@@ -46,28 +48,28 @@ class Campaign:
 
     @property
     def violations(self) -> Counter[str]:
-        """How many, by invariant."""
+        """The number of violations of each invariant."""
         return Counter(violation.invariant for result in self.run for violation in result.violations)
 
     @property
     def acked(self) -> int:
-        """Publishes acked and checked."""
+        """The number of publishes that were acknowledged and verified."""
         return sum(result.acked for result in self.run)
 
     @property
     def kills(self) -> int:
-        """Servers killed without warning."""
+        """The number of times that a server was killed."""
         return sum(result.kills for result in self.run)
 
     def classes(self, *, run: bool) -> str:
-        """The classes that were run, or could not be, in the order of the fault table."""
+        """Return the classes that were run (or, if `run` is false, were skipped) in the order of the fault table."""
         labels = {result.settings.label for result in self.results if (not result.unavailable) is run}
         order = list(FAULTS)
         return " ".join(sorted(labels, key=lambda label: [order.index(name) for name in label.split("+")]))
 
 
 def line_of(result: RoundResult) -> str:
-    """One round."""
+    """Format the summary line of one round."""
     settings = result.settings
     if result.unavailable:
         return f"seed {settings.seed} {settings.label}: not run: {result.unavailable}"
@@ -75,12 +77,14 @@ def line_of(result: RoundResult) -> str:
     return (
         f"seed {settings.seed} {settings.label}: {result.faults} faults, {result.acked} acked, {result.unknown} not, "
         f"{result.kills} kills, {result.terms} terms, {takeovers}"
-        f"{f'{result.moves} moves, ' if settings.groups else ''}{result.seconds:.0f} s, {len(result.violations)} violations"
+        f"{result.compactions} compactions and {result.interrupted_compactions} interrupted, "
+        f"{f'{result.moves} moves, ' if settings.groups else ''}"
+        f"{result.seconds:.0f} s, {len(result.violations)} violations"
     )
 
 
 def row_of(campaign: Campaign, commit: str, moment: datetime) -> str:
-    """The ledger's row."""
+    """Format the totals of a campaign as a row of the ledger."""
     broken = " ".join(f"{invariant}:{times}" for invariant, times in sorted(campaign.violations.items()))
     cells = (
         f"{moment:%Y-%m-%d}",
@@ -96,13 +100,13 @@ def row_of(campaign: Campaign, commit: str, moment: datetime) -> str:
 
 
 def write_row(ledger: Path, row: str) -> None:
-    """Append it; a new file begins with the table's head."""
+    """Append a row to the ledger. A new file gets the table header first."""
     with ledger.open("a", encoding="utf-8") as file:
         file.write(row if file.tell() else LEDGER_HEAD + row)
 
 
 def commit_of(repository: Path) -> str:
-    """The commit that was tested, with `+` when files were changed; `unknown` outside a checkout."""
+    """Return the tested commit, with `+` if there are uncommitted changes, or `unknown` outside a checkout."""
     command = ["git", "describe", "--always", "--dirty=+", "--exclude=*"]
     try:
         return subprocess.run(command, cwd=repository, capture_output=True, text=True, check=True).stdout.strip()
@@ -111,7 +115,7 @@ def commit_of(repository: Path) -> str:
 
 
 def parse_classes(text: str) -> list[tuple[str, ...]]:
-    """`F1,F3+F9` as [(F1,), (F3, F9)]; raises ValueError naming an unknown one."""
+    """Parse `F1,F3+F9` into [(F1,), (F3, F9)]. Raises ValueError for an unknown class."""
     found = [tuple(label.split("+")) for label in text.split(",")]
     unknown = [name for label in found for name in label if name not in FAULTS]
     if unknown:
@@ -120,7 +124,7 @@ def parse_classes(text: str) -> list[tuple[str, ...]]:
 
 
 def run_rounds(options: argparse.Namespace, classes: Sequence[tuple[str, ...]]) -> Campaign:
-    """All rounds; prints as they end."""
+    """Run all rounds, and print the result of each one when it finishes."""
     campaign = Campaign()
     has_kept = False
     for number in range(options.rounds):
@@ -134,26 +138,32 @@ def run_rounds(options: argparse.Namespace, classes: Sequence[tuple[str, ...]]) 
         campaign.results.append(result)
         print(line_of(result), flush=True)
         for violation in result.violations:
-            print(f"  {str(violation).splitlines()[0]}", flush=True)  # with logs, if any, in the folder
+            print(f"  {str(violation).splitlines()[0]}", flush=True)  # the full text is in the kept directory
         if result.folder is not None:
             has_kept = True
-            print(f"  kept {result.folder}; again: {artefacts.repeat_command(settings)}", flush=True)
+            print(f"  kept {result.folder}; to reproduce: {artefacts.repeat_command(settings)}", flush=True)
     return campaign
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Parses the command line and runs; the exit status."""
+    """Run the campaign and return the exit status."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rounds", type=int, default=len(FAULTS))
-    parser.add_argument("--seed", type=int, default=1, help="of the first round; each next one has the next seed")
-    parser.add_argument("--classes", default=",".join(FAULTS), help="in turn, e.g. F1,F4,F3+F9 (default: each class)")
-    parser.add_argument("--seconds", type=float, default=20.0, help="how long new faults begin in a round")
-    parser.add_argument("--groups", action="store_true", help="two cluster groups on the same machines; channels move")
+    parser.add_argument("--seed", type=int, default=1, help="seed of the first round, incremented for each round")
+    parser.add_argument(
+        "--classes", default=",".join(FAULTS), help="fault classes to cycle through, such as F1,F4,F3+F9 (default: all)"
+    )
+    parser.add_argument("--seconds", type=float, default=20.0, help="duration of fault injection in each round")
+    parser.add_argument(
+        "--groups",
+        action="store_true",
+        help="run two cluster groups on the same machines, and move channels between them",
+    )
     parser.add_argument("--keep-on-failure", type=Path, default=Path(tempfile.gettempdir()), metavar="DIR")
-    parser.add_argument("--ledger", type=Path, help="Markdown file that gets a row with the totals")
+    parser.add_argument("--ledger", type=Path, help="Markdown file to which a row with the totals is appended")
     options = parser.parse_args(arguments)
     if options.rounds < 1:
-        parser.error(f"--rounds: at least 1, not {options.rounds}")
+        parser.error(f"--rounds: at least 1 is required, got {options.rounds}")
     try:
         classes = parse_classes(options.classes)
     except ValueError as error:

@@ -1,8 +1,8 @@
-"""Regenerates the protobuf modules (_pb2.py, _pb2.pyi) beside every .proto of our packages.
+"""Regenerates the protobuf modules (_pb2.py, _pb2.pyi) next to every .proto file in the packages.
 
 usage: python tools/generate_protobuf.py [--check]
 
---check changes nothing and fails, naming them, when generated files are missing or stale.
+With --check, the script writes nothing. It lists the generated files that are missing or stale, and fails if any are.
 """
 
 import argparse
@@ -17,17 +17,17 @@ REPOSITORY = Path(__file__).resolve().parents[1]
 PACKAGES = ("store", "raft", "server")
 
 STUB_HEAD = '# mypy: disable-error-code="type-arg"\n'
-"""protoc writes `Mapping` without its arguments, which strict checking refuses."""
+"""protoc writes `Mapping` without type arguments, which mypy rejects in strict mode."""
 
 
 def sources() -> list[Path]:
-    """Every .proto of our packages, relative to the repository."""
+    """Return every .proto file in the packages, relative to the repository."""
     found = [path for package in PACKAGES for path in (REPOSITORY / package).rglob("*.proto")]
     return sorted(path.relative_to(REPOSITORY) for path in found)
 
 
 def generate(proto: Path, target: Path) -> None:
-    """Write the modules of `proto` below `target`."""
+    """Write the modules for `proto` under `target`."""
     arguments = [
         "protoc",
         f"-I{REPOSITORY}",
@@ -43,12 +43,12 @@ def generate(proto: Path, target: Path) -> None:
 
 
 def outputs(proto: Path) -> list[Path]:
-    """The files made from `proto`."""
+    """Return the files generated from `proto`."""
     return [proto.with_name(f"{proto.stem}_pb2{suffix}") for suffix in (".py", ".pyi")]
 
 
 def stale() -> list[Path]:
-    """Generated files that are missing or differ from what their .proto gives."""
+    """Return the generated files that are missing or do not match their .proto file."""
     differing: list[Path] = []
     with tempfile.TemporaryDirectory() as directory:
         fresh = Path(directory)
@@ -63,7 +63,7 @@ def stale() -> list[Path]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--check", action="store_true", help="only compare")
+    parser.add_argument("--check", action="store_true", help="report stale files without writing them")
     if parser.parse_args().check:
         differing = stale()
         for path in differing:

@@ -1,8 +1,8 @@
-"""Writes the pages of `docs/reference` from the code; with `--check` only compares.
+"""Generates the pages in `docs/reference` from the code. With `--check`, only verifies that they are up to date.
 
-Nothing is written, and the exit status is 1, when code and descriptions do not fit: an option, key, field, metric or subject
-that is not described, or advice about a text that is in no source. With `--check` also when a page is not what would be
-written.
+The script writes nothing and exits with status 1 if the code and its descriptions disagree: an option, key, field,
+metric or subject is undocumented, or there is advice for a message that does not occur in the source. With `--check`,
+it also exits with status 1 if a page is out of date.
 """
 
 import sys
@@ -14,7 +14,8 @@ from typing import Final
 ROOT: Final = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
-from tools.reference import configuration, endpoints, errors, metrics, options, subjects  # noqa: E402  the checkout must be found first
+# The checkout must be on the module path before these imports.
+from tools.reference import admin, configuration, endpoints, errors, metrics, options, subjects  # noqa: E402
 from tools.reference.markdown import FaultError  # noqa: E402
 
 FOLDER: Final = "docs/reference"
@@ -23,7 +24,7 @@ Page = Callable[[], str]
 
 
 def pages(root: Path) -> Mapping[str, Page]:
-    """By file name, what makes each page. `root` is where the hand-written advice is."""
+    """Map each file name to the function that renders the page. The error advice is read from under `root`."""
     advice = root / FOLDER / errors.ADVICE_NAME
     return {
         options.NAME: options.page,
@@ -32,11 +33,12 @@ def pages(root: Path) -> Mapping[str, Page]:
         metrics.NAME: metrics.page,
         errors.NAME: lambda: errors.page(tomllib.loads(advice.read_text(encoding="utf-8"))),
         subjects.NAME: subjects.page,
+        admin.NAME: admin.page,
     }
 
 
 def main(argv: list[str], root: Path = ROOT) -> int:
-    """Write the pages below `root`, or compare them when `argv` is `--check`."""
+    """Write the pages under `root`, or compare them when `argv` is `--check`."""
     if argv not in ([], ["--check"]):
         print("usage: generate_reference.py [--check]", file=sys.stderr)
         return 2

@@ -1,15 +1,18 @@
-"""Kills the server under load, round after round, and checks that nothing acked is lost: R1 to R5, and R10 for durables.
+"""Repeatedly kills the server under load, and checks that no acked message is lost (R1 to R5, and R10 for durables).
 
     python tools/kill_rounds.py --rounds 20 [--seed N] [--external-nats] [--store FILE|postgres|mysql] [--encrypt]
 
-A round: publishers (with windows and one by one) load a few channels while a durable subscriber and a durable queue group,
-whose members belong to two clients, receive and ack; at a moment drawn from the seed the server gets kill -9; it is started again on the same directory and port; a fresh reader
-reads what is new and the checker compares it with the history. After the last round: an orderly stop, a start, and
-everything is read again from the first message. One line per round, then `N passed, M failed`. The first failure ends
-the run with exit status 1 and keeps the directory.
+In each round, pipelined and synchronous publishers write to a few channels. A durable subscriber and a durable queue
+group, whose members belong to two clients, receive and ack the messages. At a time derived from the seed, the server is
+killed with SIGKILL and restarted on the same directory and port. A new client then reads the new messages, which are
+compared with the publish history. After the last round, the server is shut down cleanly and restarted, and every
+channel is read again from its first message.
 
-With a database as the store it is killed, too: in some rounds before the server, which has to go on with it when it is back, in
-some at the same moment.
+The script prints one line per round, followed by `N passed, M failed`. At the first failure it exits with status 1 and
+keeps the data directory.
+
+With the SQL store, the database is killed too. In some rounds it is killed and restarted first, and the server must
+resume using it. In others it is killed at the same time as the server.
 """
 
 import argparse
@@ -37,19 +40,19 @@ from tests.support.server_process import SIGTERM_STATUS, ServerProcess
 
 CHANNELS = ("kill.a", "kill.b", "kill.c")
 WINDOWS = (1024, 256, 32, 1)
-"""Outstanding publishes of each publisher."""
+"""Maximum number of unacknowledged publishes, for each publisher."""
 
 LOAD_MIN_S, LOAD_MAX_S = 0.02, 0.8
-"""Bounds of the load's length before the kill."""
+"""Range of the time under load before the kill."""
 
 VICTIMS = ("server", "database", "both")
-"""What is killed in a round with a database; the server always is, at last."""
+"""The process that is killed first in a round with a database. Every round ends by killing the server."""
 
 RECOVERY_MAX_S = 2.0
-"""Bound of the time that the server has to go on with a database that is back."""
+"""Maximum time between restarting the database and killing the server."""
 
 OVERLAP = 16
-"""Sequences read again in the next round, to see that they still hold the same messages (R4)."""
+"""Number of messages that the next round reads again, to check that they have not changed (R4)."""
 
 DURABLE = "kill-durable"
 DURABLE_TIMEOUT_S = 60.0
@@ -57,7 +60,7 @@ DURABLE_TIMEOUT_S = 60.0
 
 @dataclass(slots=True)
 class Receiver:
-    """A durable, or a durable queue group with a member for each item of `clients`, and what came over all rounds."""
+    """A durable, or a durable queue group with one member per item of `clients`, and its deliveries in all rounds."""
 
     channel: str
     group: str
@@ -65,10 +68,10 @@ class Receiver:
     sequences: set[int] = field(default_factory=set)
     ids: set[str] = field(default_factory=set)
     subscriptions: list[RawSubscription] = field(default_factory=list)
-    """Of this round."""
+    """The subscriptions of the current round."""
 
     async def subscribe(self, clients: dict[str, RawClient]) -> None:
-        """Resume; raises RuntimeError with the text when it is refused."""
+        """Resume the durable. Raises RuntimeError with the server's error if the request is rejected."""
         self.subscriptions = [
             await clients[name].subscribe(self.channel, start=pb.First, durable_name=DURABLE, queue_group=self.group)
             for name in self.clients
@@ -78,11 +81,11 @@ class Receiver:
                 raise RuntimeError(f"{self}: refused: {subscription.error}")
 
     def received_ids(self) -> set[str]:
-        """Of this round."""
+        """Return the IDs of the messages received in the current round."""
         return {id_of(message.data) for one in self.subscriptions for message in one.received}
 
     def note(self) -> list[Violation]:
-        """Adds what came in this round; what came before and comes again without the flag is a violation (B420)."""
+        """Record this round's deliveries. A duplicate without the redelivered flag is a violation (B420)."""
         self.ids |= self.received_ids()
         unflagged = [m.sequence for one in self.subscriptions for m in one.received if not m.redelivered]
         doubled = [seq for seq, times in Counter(unflagged).items() if times > 1 or seq in self.sequences]
@@ -96,7 +99,7 @@ class Receiver:
 
 @dataclass(slots=True)
 class Run:
-    """What survives the rounds: the server, the publishers' history, and what readers saw."""
+    """State kept across rounds: the server, the publish history, and the messages that have been read."""
 
     server: ServerProcess
     random: random.Random
@@ -114,13 +117,13 @@ class Run:
     markers: int = 0
 
     def marker(self) -> str:
-        """An id for the next marker message."""
+        """Return an ID for the next marker message."""
         self.markers += 1
         return f"marker-{self.markers}"
 
 
 async def load_until_kill(run: Run) -> tuple[float, list[Violation]]:
-    """One load phase that ends with kill -9; its length in seconds and what the durable saw wrong."""
+    """Run the load until the server is killed. Returns its duration in seconds, and any delivery violations."""
     async with AsyncExitStack() as stack:
         clients = [
             await stack.enter_async_context(await RawClient.connect(run.server.url, worker.name))
@@ -140,7 +143,7 @@ async def load_until_kill(run: Run) -> tuple[float, list[Violation]]:
 
 
 async def connect_receivers(run: Run, stack: AsyncExitStack) -> list[RawClient]:
-    """Their clients, subscribed."""
+    """Connect and subscribe the receivers, and return their clients."""
     names = {name for receiver in run.receivers for name in receiver.clients}
     clients = {
         name: await stack.enter_async_context(await RawClient.connect(run.server.url, name)) for name in sorted(names)
@@ -151,7 +154,10 @@ async def connect_receivers(run: Run, stack: AsyncExitStack) -> list[RawClient]:
 
 
 def kill_after(run: Run, seconds: float) -> None:
-    """Kill -9 from a thread: in the loop it would always hit the moment when the publishers have nothing outstanding."""
+    """Send SIGKILL after a delay.
+
+    This runs in a thread, because on the event loop the kill would always occur while no publish is outstanding.
+    """
     time.sleep(seconds)
     victim = "server" if run.database is None else run.random.choice(VICTIMS)
     if run.database is not None and victim != "server":
@@ -166,7 +172,7 @@ def kill_after(run: Run, seconds: float) -> None:
 
 
 async def drain(client: RawClient, *, external: bool) -> None:
-    """Returns when every answer that reached the NATS server, or this connection's socket, was read."""
+    """Wait until every reply that reached the NATS server, or this connection's socket, has been read."""
     if external:
         await client.nats.flush()
     else:
@@ -174,7 +180,7 @@ async def drain(client: RawClient, *, external: bool) -> None:
 
 
 async def verify(run: Run, client_id: str, *, from_start: bool) -> list[Violation]:
-    """Reads the channels with a fresh client and compares with the history and with what was read before."""
+    """Read the channels with a new client, and compare them with the publish history and with earlier reads."""
     violations = []
     async with await RawClient.connect(run.server.url, client_id) as reader:
         for channel, known in run.read.items():
@@ -188,7 +194,7 @@ async def verify(run: Run, client_id: str, *, from_start: bool) -> list[Violatio
 
 
 async def one_round(run: Run, number: int) -> list[Violation]:
-    """Load, kill, restart, verification; prints the round's line."""
+    """Run one round (load, kill, restart, verify) and print its summary."""
     acked_before, all_before = run.history.count(Outcome.OK), len(run.history.publishes)
     load_s, violations = await load_until_kill(run)
     acked = run.history.count(Outcome.OK) - acked_before
@@ -207,7 +213,7 @@ async def one_round(run: Run, number: int) -> list[Violation]:
 
 
 async def final_check(run: Run) -> list[Violation]:
-    """Orderly stop, start, everything again; the durable must get every acked message it has not had (R10)."""
+    """Restart cleanly and verify all messages. The durables must receive every acked message they missed (R10)."""
     status = run.server.stop()
     violations = (
         [] if status == SIGTERM_STATUS else [Violation("stop", "server", f"exit status {status} after SIGTERM")]
@@ -225,7 +231,7 @@ async def final_check(run: Run) -> list[Violation]:
 
 
 async def await_missing(run: Run, receiver: Receiver) -> list[Violation]:
-    """Every acked message that did not come in any round comes now."""
+    """Wait for every acked message that the receiver did not get in any round."""
     acked = {
         p.unique_id for p in run.history.publishes.values() if p.outcome is Outcome.OK and p.channel == receiver.channel
     }
@@ -252,7 +258,7 @@ async def await_missing(run: Run, receiver: Receiver) -> list[Violation]:
 
 
 async def all_rounds(run: Run, rounds: int) -> tuple[int, bool]:
-    """Runs the rounds and the final check up to the first failure: how many passed, and whether one failed."""
+    """Run the rounds and the final check until one fails. Returns the number that passed, and whether one failed."""
     passed = 0
     for number in range(1, rounds + 2):
         violations = await (one_round(run, number) if number <= rounds else final_check(run))
@@ -268,16 +274,18 @@ async def all_rounds(run: Run, rounds: int) -> tuple[int, bool]:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Parses the command line and runs; the exit status."""
+    """Run the rounds and return the exit status."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--rounds", type=int, default=20)
-    parser.add_argument("--seed", type=int, default=1, help="draws the moments of the kills")
-    parser.add_argument("--external-nats", action="store_true", help="the NATS server is not the server's child")
-    parser.add_argument("--store", choices=("FILE", *DRIVERS), default="FILE", help="a database makes it the SQL store")
-    parser.add_argument("--encrypt", action="store_true", help="messages are encrypted at rest")
+    parser.add_argument("--seed", type=int, default=1, help="seed for the timing of the kills")
+    parser.add_argument("--external-nats", action="store_true", help="use an external NATS server")
+    parser.add_argument(
+        "--store", choices=("FILE", *DRIVERS), default="FILE", help="FILE, or the database to use with the SQL store"
+    )
+    parser.add_argument("--encrypt", action="store_true", help="encrypt messages at rest")
     options = parser.parse_args(arguments)
     if options.rounds < 1:
-        parser.error(f"--rounds: at least 1, not {options.rounds}")
+        parser.error(f"--rounds: at least 1 is required, got {options.rounds}")
     directory = Path(tempfile.mkdtemp(prefix="kill-rounds-"))
     with ExitStack() as stack:
         nats = stack.enter_context(NatsProcess()) if options.external_nats else None
@@ -299,7 +307,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         passed, failed = asyncio.run(all_rounds(run, options.rounds))
         if failed:
             (directory / "server.log").write_text(server.log)
-            print(f"kept {directory}; again: --store {options.store} --rounds {options.rounds} --seed {options.seed}")
+            print(
+                f"kept {directory}; to reproduce: "
+                f"--store {options.store} --rounds {options.rounds} --seed {options.seed}"
+            )
     if not failed:
         shutil.rmtree(directory)
     print(f"{passed} passed, {int(failed)} failed")

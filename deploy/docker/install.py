@@ -1,9 +1,9 @@
-"""Puts the packages and commands of this project into the environment that runs it; a step of the Dockerfile.
+"""Installs this project's packages and commands into the current Python environment. The Dockerfiles run this script.
 
-It does what `pip install .` does, without the tools that build a wheel.
+It is equivalent to `pip install .`, but needs no tools for building a wheel.
 """
 
-# ruff: noqa: INP001  a program, no module
+# ruff: noqa: INP001  this file is a script, not part of a package
 
 import compileall
 import runpy
@@ -23,12 +23,12 @@ sys.exit({function}())
 
 
 def main() -> int:
-    """Installs from the working directory; the exit status."""
+    """Install from the working directory and return the exit status."""
     project = tomllib.loads(Path("pyproject.toml").read_text(encoding="utf-8"))
     library, commands = (Path(sysconfig.get_path(kind)) for kind in ("purelib", "scripts"))
     for package in project["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]:
         shutil.copytree(package, library / package)
-        # Nobody may write there later, and without it each start would take twice as long.
+        # The directory is read-only at run time, and startup takes twice as long without cached bytecode.
         if not compileall.compile_dir(library / package, quiet=1):
             return 1
     names = runpy.run_path(str(library / "server" / "version.py"))

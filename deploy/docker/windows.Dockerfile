@@ -1,11 +1,11 @@
 # escape=`
-# The same server for Windows nodes: see docs/operate/docker.md. Continuous integration has no Windows and does not build it.
+# The image for Windows containers. See docs/operate/docker.md. CI has no Windows machine and does not build this image.
 #
 #     docker build -f deploy/docker/windows.Dockerfile -t nats-streaming-server .
 ARG BASE_IMAGE=docker.io/library/python:3.13-windowsservercore-ltsc2022
 FROM ${BASE_IMAGE}
 LABEL org.opencontainers.image.title="nats-streaming-server" `
-      org.opencontainers.image.version="0.1.0" `
+      org.opencontainers.image.version="0.3.0" `
       org.opencontainers.image.licenses="Apache-2.0"
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1
 WORKDIR C:\build
@@ -14,7 +14,7 @@ RUN python -m pip install --require-hashes -r requirements-build.lock && `
     python -m pip install --require-hashes --no-build-isolation -r requirements.lock
 COPY . .
 RUN python deploy\docker\install.py
-# Relative paths of the command line are below it.
+# Relative paths in options are resolved in this directory.
 WORKDIR C:\data
 VOLUME C:\data
 EXPOSE 4222 6222 8222

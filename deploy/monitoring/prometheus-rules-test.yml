@@ -1,13 +1,13 @@
 # Tests of the alert rules. Run: promtool test rules prometheus-rules-test.yml
 #
-# Each rule is seen to fire with its labels, and not to fire before its time or on a healthy cluster.
+# The tests check that each rule fires with the expected labels, and that it does not fire early or on a healthy cluster.
 rule_files:
   - prometheus-rules.yml
 
 evaluation_interval: 15s
 
 tests:
-  - name: a healthy cluster raises nothing but the sign of life
+  - name: a healthy cluster fires only the watchdog alert
     interval: 15s
     input_series:
       - series: up{job="stan", instance="a"}
@@ -34,7 +34,7 @@ tests:
         values: "1x240"
       - series: stan_raft_peer_lag_entries{job="stan", instance="a", peer="b"}
         values: "12x240"
-      # Full at every look, and gets on: one message at a time. Another one is offline.
+      # One subscription is at MaxInflight in every scrape but advances, one message at a time. Another is offline.
       - series: stan_subscription_stalled{job="stan", instance="a", channel="foo", client_id="me", subscription="1"}
         values: "1x240"
       - series: nss_chan_subs_pending_count{job="stan", instance="a", channel="foo", client_id="me", inbox="i", is_offline="false"}
@@ -71,7 +71,7 @@ tests:
         values: "1x240"
       - series: stan_event_loop_lag_seconds{job="stan", instance="a"}
         values: "0.001x100 0.9x3 0.001x137"
-      # Some busy minutes of the leader, and a follower that applies what it has missed.
+      # The leader is busy for a few minutes, and a follower is busy catching up.
       - series: stan_event_loop_busy_ratio{job="stan", instance="a"}
         values: "0.4x100 0.9x30 0.4x110"
       - series: stan_event_loop_busy_ratio{job="stan", instance="b"}
@@ -93,9 +93,9 @@ tests:
           - exp_labels: {severity: none}
             exp_annotations:
               summary: "Alerting works"
-              description: "Always firing. Let whoever watches over your alerts complain when it does not arrive any more; send it to nobody else."
+              description: "This alert always fires. Route it only to a dead man's switch that notifies you when the alert stops arriving."
 
-  - name: a node that was ours goes down
+  - name: a previously scraped node goes down
     interval: 15s
     input_series:
       - series: up{job="stan", instance="a"}
@@ -114,7 +114,7 @@ tests:
           - exp_labels: {severity: critical, job: stan, instance: a}
             exp_annotations:
               summary: "NATS Streaming node a is down"
-              description: "Prometheus has not reached a of stan for 2 minutes. A cluster serves clients as long as a majority of its nodes runs."
+              description: "Prometheus has not reached a of stan for 2 minutes. A cluster remains available as long as it has a quorum."
 
   - name: leadership
     interval: 15s
@@ -139,14 +139,167 @@ tests:
           - exp_labels: {severity: critical, job: stan}
             exp_annotations:
               summary: "stan has no leader"
-              description: "No node of stan has served clients for a minute. Look for nodes that are down, for a broken network between them, and at their logs."
+              description: "No node has served clients for a minute. Check that a quorum of nodes is running and connected, and read their logs."
       - alertname: StanLeaderChanges
         eval_time: 6m
         exp_alerts:
           - exp_labels: {severity: warning, job: stan}
             exp_annotations:
-              summary: "stan elects leaders again and again"
-              description: "There were 5 elections within 15 minutes. The usual causes are a slow or broken network, and nodes without enough CPU or with a slow disk."
+              summary: "stan has frequent leader elections"
+              description: "There were 5 elections within 15 minutes. The usual causes are a slow or unreliable network, too little CPU, or a slow disk."
+
+  - name: one cluster group of three has no leader, and all share a job
+    interval: 15s
+    input_series:
+      - series: stan_build_info{job="stan", instance="eu1", cluster_id="shop"}
+        values: "1x48"
+      - series: stan_cluster_group_info{job="stan", instance="eu1", cluster_id="shop", cluster_group="eu"}
+        values: "1x48"
+      - series: stan_serving{job="stan", instance="eu1"}
+        values: "0x48"
+      - series: stan_raft_term{job="stan", instance="eu1"}
+        values: "1x8 2 3 4 5 6x40"
+      - series: stan_build_info{job="stan", instance="eu2", cluster_id="shop"}
+        values: "1x48"
+      - series: stan_cluster_group_info{job="stan", instance="eu2", cluster_id="shop", cluster_group="eu"}
+        values: "1x48"
+      - series: stan_serving{job="stan", instance="eu2"}
+        values: "0x48"
+      - series: stan_build_info{job="stan", instance="us1", cluster_id="shop"}
+        values: "1x48"
+      - series: stan_cluster_group_info{job="stan", instance="us1", cluster_id="shop", cluster_group="us"}
+        values: "1x48"
+      - series: stan_serving{job="stan", instance="us1"}
+        values: "1x48"
+      - series: stan_raft_term{job="stan", instance="us1"}
+        values: "1x48"
+      - series: stan_build_info{job="stan", instance="us2", cluster_id="shop"}
+        values: "1x48"
+      - series: stan_cluster_group_info{job="stan", instance="us2", cluster_id="shop", cluster_group="us"}
+        values: "1x48"
+      - series: stan_serving{job="stan", instance="us2"}
+        values: "0x48"
+      - series: stan_build_info{job="stan", instance="asia1", cluster_id="shop"}
+        values: "1x48"
+      - series: stan_cluster_group_info{job="stan", instance="asia1", cluster_id="shop", cluster_group="asia"}
+        values: "1x48"
+      - series: stan_serving{job="stan", instance="asia1"}
+        values: "1x48"
+    alert_rule_test:
+      - alertname: StanNoLeader
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stan, cluster_id: shop, cluster_group: eu}
+            exp_annotations:
+              summary: "stan, cluster shop, group eu has no leader"
+              description: "No node has served clients for a minute. Check that a quorum of nodes is running and connected, and read their logs."
+      - alertname: StanLeaderChanges
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stan, cluster_id: shop, cluster_group: eu}
+            exp_annotations:
+              summary: "stan, cluster shop, group eu has frequent leader elections"
+              description: "There were 5 elections within 15 minutes. The usual causes are a slow or unreliable network, too little CPU, or a slow disk."
+      - alertname: StanMetricsMissing
+        eval_time: 6m
+        exp_alerts: []
+
+  - name: clusters that share a job differ by namespace or cluster ID
+    interval: 15s
+    input_series:
+      - series: stan_build_info{job="stan", instance="a", namespace="test", cluster_id="shop"}
+        values: "1x48"
+      - series: stan_serving{job="stan", instance="a", namespace="test"}
+        values: "1x48"
+      - series: stan_build_info{job="stan", instance="b", namespace="live", cluster_id="shop"}
+        values: "1x48"
+      - series: stan_serving{job="stan", instance="b", namespace="live"}
+        values: "0x48"
+      - series: stan_build_info{job="stan", instance="c", namespace="live", cluster_id="billing"}
+        values: "1x48"
+      - series: stan_serving{job="stan", instance="c", namespace="live"}
+        values: "1x48"
+    alert_rule_test:
+      - alertname: StanNoLeader
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stan, namespace: live, cluster_id: shop}
+            exp_annotations:
+              summary: "stan in live, cluster shop has no leader"
+              description: "No node has served clients for a minute. Check that a quorum of nodes is running and connected, and read their logs."
+
+  - name: all targets vanish
+    interval: 15s
+    input_series:
+      - series: stan_build_info{job="stan", instance="a", cluster_id="shop"}
+        values: "1x8 stale"
+    alert_rule_test:
+      - alertname: StanMetricsMissing
+        eval_time: 4m
+        exp_alerts: []
+      - alertname: StanMetricsMissing
+        eval_time: 4m30s
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stan, cluster_id: shop}
+            exp_annotations:
+              summary: "No metrics from stan, cluster shop"
+              description: "Prometheus has scraped no node for 2 minutes, so the other alerts cannot fire. The nodes are down or deleted, or service discovery does not find them."
+
+  - name: no target was ever found
+    interval: 15s
+    input_series:
+      - series: up{job="other", instance="x"}
+        values: "1x48"
+    alert_rule_test:
+      - alertname: StanMetricsMissing
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "No metrics from any NATS Streaming server"
+              description: "Prometheus has scraped no node for 2 minutes, so the other alerts cannot fire. The nodes are down or deleted, or service discovery does not find them."
+
+  - name: the targets of one cluster group vanish, while a pod of another gets a new address
+    interval: 15s
+    input_series:
+      - series: stan_build_info{job="stan", instance="eu1", cluster_id="shop"}
+        values: "1x8 stale"
+      - series: stan_cluster_group_info{job="stan", instance="eu1", cluster_id="shop", cluster_group="eu"}
+        values: "1x8 stale"
+      - series: stan_build_info{job="stan", instance="us1", cluster_id="shop"}
+        values: "1x8 stale"
+      - series: stan_cluster_group_info{job="stan", instance="us1", cluster_id="shop", cluster_group="us"}
+        values: "1x8 stale"
+      - series: stan_build_info{job="stan", instance="us2", cluster_id="shop"}
+        values: "_x10 1x38"
+      - series: stan_cluster_group_info{job="stan", instance="us2", cluster_id="shop", cluster_group="us"}
+        values: "_x10 1x38"
+    alert_rule_test:
+      - alertname: StanMetricsMissing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stan, cluster_id: shop, cluster_group: eu}
+            exp_annotations:
+              summary: "No metrics from stan, cluster shop, group eu"
+              description: "Prometheus has scraped no node for 2 minutes, so the other alerts cannot fire. The nodes are down or deleted, or service discovery does not find them."
+
+  - name: a recreated pod never starts
+    interval: 15s
+    input_series:
+      - series: stan_build_info{job="stan", namespace="live", pod="stan-0", instance="old"}
+        values: "1x8 stale"
+      - series: up{job="stan", namespace="live", pod="stan-0", instance="new"}
+        values: "_x10 0x38"
+      - series: up{job="stan", namespace="live", pod="other-0", instance="x"}
+        values: "0x48"
+    alert_rule_test:
+      - alertname: StanNodeDown
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stan, namespace: live, pod: stan-0, instance: new}
+            exp_annotations:
+              summary: "NATS Streaming node new is down"
+              description: "Prometheus has not reached new of stan for 2 minutes. A cluster remains available as long as it has a quorum."
 
   - name: nodes that are missing or behind
     interval: 15s
@@ -174,8 +327,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stan, instance: a, peer: b}
             exp_annotations:
-              summary: "Leader a does not hear node b"
-              description: "Node b of stan is down, or cut off from the leader a. When it comes back it catches up by itself."
+              summary: "Leader a cannot reach node b"
+              description: "Node b of stan is down or disconnected from the leader a. It will catch up automatically when it reconnects."
       - alertname: StanReplicationLag
         eval_time: 4m45s
         exp_alerts: []
@@ -185,7 +338,7 @@ tests:
           - exp_labels: {severity: warning, job: stan, instance: a, peer: b}
             exp_annotations:
               summary: "Node b is 12401 log entries behind"
-              description: "Node b of stan has not caught up with the leader a for 5 minutes. Until it has, fewer failures are survived."
+              description: "Node b of stan has not caught up with the leader a for 5 minutes. Until it does, the cluster tolerates fewer failures."
       - alertname: StanApplyLag
         eval_time: 4m45s
         exp_alerts: []
@@ -195,7 +348,7 @@ tests:
           - exp_labels: {severity: warning, job: stan, instance: b}
             exp_annotations:
               summary: "b applies its log too slowly"
-              description: "20000 committed log entries are not applied at b. It has too little CPU, or its store cannot keep up."
+              description: "20000 committed log entries are waiting to be applied on b. It has too little CPU, or its store cannot keep up."
       - alertname: StanNotReady
         eval_time: 4m45s
         exp_alerts: []
@@ -205,12 +358,12 @@ tests:
           - exp_labels: {severity: warning, job: stan, instance: b}
             exp_annotations:
               summary: "b is not ready"
-              description: "b runs, and its page /healthz says why it is not ready."
+              description: "b is running but not ready. Its /healthz endpoint reports the reason."
 
   - name: subscriptions
     interval: 15s
     input_series:
-      # Every node tells of it: one alert. At b, which does not serve, another one seems stalled for ever.
+      # Every node reports the subscription, but only one alert fires. Node b is not serving and reports a stale stall of another.
       - series: stan_serving{job="stan", instance="a"}
         values: "1x60"
       - series: nss_chan_subs_pending_count{job="stan", instance="a", channel="foo", client_id="me", inbox="m", queue_name="", is_offline="false", durable_name="d"}
@@ -239,7 +392,7 @@ tests:
         values: "2x60"
       - series: nss_chan_subs_last_sent{job="stan", instance="b", channel="foo", client_id="you", inbox="y", queue_name="", is_offline="false", durable_name=""}
         values: "1x60"
-      # Two are away and were the same on both nodes; then the second one came back.
+      # Two subscriptions are offline, with equal values on both nodes. Then the second one reconnects.
       - series: stan_subscription_lost_messages_total{job="stan", instance="a", channel="foo", client_id="me", durable_name="d", queue_name="", subscription="1"}
         values: "0x20 40x40"
       - series: stan_subscription_lost_messages_total{job="stan", instance="b", channel="foo", client_id="me", durable_name="d", queue_name="", subscription="1"}
@@ -260,7 +413,7 @@ tests:
         values: "0+600x60"
       - series: stan_redelivered_messages_total{job="stan", instance="a"}
         values: "0+540x60"
-      # Few messages, most of them again: no storm.
+      # Most messages are redeliveries, but the rate is too low for the alert.
       - series: stan_sent_messages_total{job="stan", instance="b"}
         values: "0+15x60"
       - series: stan_redelivered_messages_total{job="stan", instance="b"}
@@ -274,15 +427,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stan, channel: foo, client_id: me, durable_name: d}
             exp_annotations:
-              summary: "A subscription of channel foo acknowledges nothing"
-              description: "For 10 minutes the subscription of client me (durable d, queue group ) has had as many unacknowledged messages as are allowed, 2, and got no new ones. Look at that program."
+              summary: "A subscription of channel foo is not acknowledging messages"
+              description: "For 10 minutes the subscription of client me (durable d, queue group ) has been at its MaxInflight limit, with a pending count of 2, and has received no new messages. Check the subscriber."
       - alertname: StanJetStreamStopped
         eval_time: 12m
         exp_alerts:
           - exp_labels: {severity: warning, job: stan, instance: a, channel: foo, stream: foo, direction: to}
             exp_annotations:
-              summary: "Channel foo and its JetStream stream drift apart"
-              description: "For 5 minutes nothing has got to stream foo. `stan-admin jetstream status` says why."
+              summary: "Channel foo and its JetStream stream are out of sync"
+              description: "For 5 minutes no messages could be copied to stream foo. Run `stan-admin jetstream status` to see the error."
       - alertname: StanMessagesLost
         eval_time: 4m45s
         exp_alerts: []
@@ -291,8 +444,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stan, channel: foo, client_id: me, durable_name: d}
             exp_annotations:
-              summary: "A subscriber of channel foo loses messages"
-              description: "Limits removed 40 messages within 15 minutes before client me (durable d, queue group ) had them. It is away or too slow, or the limits of the channel are too low. Remove a durable that nobody needs."
+              summary: "A subscriber of channel foo is losing messages"
+              description: "Limits removed 40 messages within 15 minutes before client me (durable d, queue group ) received them. The subscriber is offline or too slow, or the channel limits are too low. If the durable is unused, remove it."
       - alertname: StanSubscriptionSilent
         eval_time: 1m45s
         exp_alerts: []
@@ -301,8 +454,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
-              summary: "Subscriptions wait for no reason at a"
-              description: "2 subscriptions or queue groups have room for messages, and messages are there, but nothing is sent. This is a fault of the server: please report it with its log."
+              summary: "Delivery has stopped unexpectedly on a"
+              description: "2 subscriptions or queue groups are below MaxInflight and have messages waiting, but the server is not sending them. This is a bug in the server. Please report it and include the server log."
       - alertname: StanWatchdogActed
         eval_time: 9m
         exp_alerts: []
@@ -312,7 +465,7 @@ tests:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
               summary: "The watchdog of a found silent subscriptions"
-              description: "Subscriptions waited for no reason and were made to go on. This is a fault of the server: please report it with its log."
+              description: "Delivery to some subscriptions stopped unexpectedly, and the watchdog restarted it. This is a bug in the server. Please report it and include the server log."
       - alertname: StanRedeliveryStorm
         eval_time: 9m
         exp_alerts: []
@@ -321,8 +474,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
-              summary: "Most of what a sends are redeliveries"
-              description: "36 messages per second are sent again. Subscribers do not acknowledge within their ack wait: they are too slow, have failed, or have a max in flight that is too large."
+              summary: "Most messages sent by a are redeliveries"
+              description: "36 messages per second are being redelivered. Subscribers are not acknowledging within their ack wait: they are too slow, have failed, or use too large a MaxInflight."
 
   - name: disks
     interval: 1m
@@ -337,7 +490,7 @@ tests:
         values: "0+15x60"
       - series: stan_journal_sync_seconds_count{job="stan", instance="a"}
         values: "0+60x60"
-      # No syncs: no mean.
+      # Without any fsync, the mean is undefined.
       - series: stan_journal_sync_seconds_sum{job="stan", instance="b"}
         values: "5x60"
       - series: stan_journal_sync_seconds_count{job="stan", instance="b"}
@@ -349,7 +502,7 @@ tests:
           - exp_labels: {severity: critical, job: stan, instance: a}
             exp_annotations:
               summary: "The disk of a is nearly full"
-              description: "a refuses publishes until there is more space on the file system of its data directory, or in its store: its log says which."
+              description: "a is low on disk space: as a leader it refuses publishes, and as a follower it may pause replication. Its /healthz endpoint reports which disk or store is affected."
       - alertname: StanDiskFillsUp
         eval_time: 25m
         exp_alerts: []
@@ -359,7 +512,7 @@ tests:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
               summary: "The disk of a will be full within a day"
-              description: "At the rate of the last 6 hours no space is left within 24 hours. Lower the limits of channels, or add space."
+              description: "At the rate of the last 6 hours, the disk will be full within 24 hours. Lower the channel limits or add disk space."
       - alertname: StanJournalSlow
         eval_time: 9m
         exp_alerts: []
@@ -369,7 +522,7 @@ tests:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
               summary: "The disk of a is slow"
-              description: "A sync of the journal takes 250ms on average. Publishes wait for it."
+              description: "An fsync of the journal takes 250ms on average. Every publish waits for an fsync."
 
   - name: the process and its NATS server
     interval: 15s
@@ -421,8 +574,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
-              summary: "a starts again and again"
-              description: "a has started 3 times within 15 minutes. The last line of the log of each run says why it ended."
+              summary: "a is restarting repeatedly"
+              description: "a has started 3 times within 15 minutes. The last log line of each run shows why it exited."
       - alertname: StanNatsServerRestarts
         eval_time: 5m
         exp_alerts: []
@@ -431,8 +584,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
-              summary: "The NATS server of a starts again and again"
-              description: "a started its NATS server 4 times within 15 minutes. Its log has what that server said."
+              summary: "The NATS server of a is restarting repeatedly"
+              description: "a started its NATS server 4 times within 15 minutes. The log of the streaming server includes the output of the NATS server."
       - alertname: StanEventLoopBlocked
         eval_time: 4m45s
         exp_alerts: []
@@ -442,7 +595,7 @@ tests:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
               summary: "a is overloaded"
-              description: "Its event loop has been late by more than 500ms all the time. It has too little CPU for its load."
+              description: "Its event loop has constantly lagged by at least 500ms. The server has too little CPU for its load."
       - alertname: StanEventLoopBusy
         eval_time: 9m45s
         exp_alerts: []
@@ -451,8 +604,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
-              summary: "a will soon have more load than it can take"
-              description: "All messages go through its event loop, which has been busy for more than 70% of the time, now 83%. If its machine has CPU to spare, divide the channels among several servers or clusters: docs/operate/partitioning.md. Else give it more."
+              summary: "a is close to its capacity"
+              description: "Its event loop, which handles all messages, has been more than 70% busy for 10 minutes and is now at 83%. If the machine has idle CPU, partition the channels among several servers or clusters (docs/operate/partitioning.md). Otherwise, give the server more CPU."
       - alertname: StanDescriptorsLow
         eval_time: 4m45s
         exp_alerts: []
@@ -462,4 +615,4 @@ tests:
           - exp_labels: {severity: warning, job: stan, instance: a}
             exp_annotations:
               summary: "a has nearly used up its file descriptors"
-              description: "90% of the file descriptors that a may have are open. Raise the limit."
+              description: "90% of the file descriptors that a may open are in use. Raise the limit."

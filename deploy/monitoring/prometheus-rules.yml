@@ -1,39 +1,71 @@
-# Alert rules for NATS Streaming servers, by what their page /metrics shows.
+# Alert rules for NATS Streaming servers, based on their /metrics endpoint.
 #
-# Labels: severity = critical: clients are not served, or soon will not be. warning: look at it in working hours.
-# A cluster is one job of Prometheus. Thresholds are starting points.
+# Severity "critical" means that clients are not being served, or soon will not be. A "warning" can wait for working hours.
+# A cluster is identified by job, namespace, cluster ID and cluster group, as far as its targets have them. Thresholds are
+# starting points.
 groups:
   - name: nats-streaming-cluster
     rules:
       - alert: StanNodeDown
-        # A target that was ours within a day, and then for as long as it is down.
+        # Matches a target that reported stan_build_info within the last day, and keeps firing for as long as it is down.
+        # A recreated pod has a new address, so it is recognised by its name.
         expr: >-
           up == 0 and on (job, instance)
           (last_over_time(stan_build_info[1d]) or last_over_time(ALERTS{alertname="StanNodeDown"}[1h]))
+          or up{pod!=""} == 0 and on (job, namespace, pod) last_over_time(stan_build_info[1d])
         for: 2m
         labels:
           severity: critical
         annotations:
           summary: "NATS Streaming node {{ $labels.instance }} is down"
-          description: "Prometheus has not reached {{ $labels.instance }} of {{ $labels.job }} for 2 minutes. A cluster serves clients as long as a majority of its nodes runs."
+          description: "Prometheus has not reached {{ $labels.instance }} of {{ $labels.job }} for 2 minutes. A cluster remains available as long as it has a quorum."
+
+      - alert: StanMetricsMissing
+        # When service discovery drops targets, even `up` disappears, and no other rule can fire. This rule reports a cluster
+        # for a day after its last node was scraped, and fires without labels for as long as there is no node at all.
+        expr: >-
+          group by (job, namespace, cluster_id, cluster_group) (
+            last_over_time(stan_cluster_group_info[1d]) or on (job, instance) last_over_time(stan_build_info[1d])
+          )
+          unless group by (job, namespace, cluster_id, cluster_group) (
+            (last_over_time(stan_cluster_group_info[1d]) or on (job, instance) last_over_time(stan_build_info[1d]))
+            and on (job, instance) stan_build_info
+          )
+          or on () absent(stan_build_info)
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No metrics from {{ if $labels.job }}{{ $labels.job }}{{ with $labels.namespace }} in {{ . }}{{ end }}{{ with $labels.cluster_id }}, cluster {{ . }}{{ end }}{{ with $labels.cluster_group }}, group {{ . }}{{ end }}{{ else }}any NATS Streaming server{{ end }}"
+          description: "Prometheus has scraped no node for 2 minutes, so the other alerts cannot fire. The nodes are down or deleted, or service discovery does not find them."
 
       - alert: StanNoLeader
-        expr: max by (job) (stan_serving) == 0
+        expr: >-
+          max by (job, namespace, cluster_id, cluster_group) (
+            stan_serving * on (job, instance) group_left (cluster_id, cluster_group)
+              group by (job, instance, cluster_id, cluster_group) (stan_cluster_group_info or on (job, instance) stan_build_info)
+            or on (job, instance) stan_serving
+          ) == 0
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.job }} has no leader"
-          description: "No node of {{ $labels.job }} has served clients for a minute. Look for nodes that are down, for a broken network between them, and at their logs."
+          summary: "{{ $labels.job }}{{ with $labels.namespace }} in {{ . }}{{ end }}{{ with $labels.cluster_id }}, cluster {{ . }}{{ end }}{{ with $labels.cluster_group }}, group {{ . }}{{ end }} has no leader"
+          description: "No node has served clients for a minute. Check that a quorum of nodes is running and connected, and read their logs."
 
       - alert: StanLeaderChanges
-        expr: max by (job) (changes(stan_raft_term[15m])) > 3
+        expr: >-
+          max by (job, namespace, cluster_id, cluster_group) (
+            changes(stan_raft_term[15m]) * on (job, instance) group_left (cluster_id, cluster_group)
+              group by (job, instance, cluster_id, cluster_group) (stan_cluster_group_info or on (job, instance) stan_build_info)
+            or on (job, instance) changes(stan_raft_term[15m])
+          ) > 3
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }} elects leaders again and again"
-          description: "There were {{ $value }} elections within 15 minutes. The usual causes are a slow or broken network, and nodes without enough CPU or with a slow disk."
+          summary: "{{ $labels.job }}{{ with $labels.namespace }} in {{ . }}{{ end }}{{ with $labels.cluster_id }}, cluster {{ . }}{{ end }}{{ with $labels.cluster_group }}, group {{ . }}{{ end }} has frequent leader elections"
+          description: "There were {{ $value }} elections within 15 minutes. The usual causes are a slow or unreliable network, too little CPU, or a slow disk."
 
       - alert: StanPeerUnreachable
         expr: stan_raft_peer_up == 0
@@ -41,8 +73,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Leader {{ $labels.instance }} does not hear node {{ $labels.peer }}"
-          description: "Node {{ $labels.peer }} of {{ $labels.job }} is down, or cut off from the leader {{ $labels.instance }}. When it comes back it catches up by itself."
+          summary: "Leader {{ $labels.instance }} cannot reach node {{ $labels.peer }}"
+          description: "Node {{ $labels.peer }} of {{ $labels.job }} is down or disconnected from the leader {{ $labels.instance }}. It will catch up automatically when it reconnects."
 
       - alert: StanReplicationLag
         expr: stan_raft_peer_lag_entries > 10000
@@ -51,7 +83,7 @@ groups:
           severity: warning
         annotations:
           summary: "Node {{ $labels.peer }} is {{ $value }} log entries behind"
-          description: "Node {{ $labels.peer }} of {{ $labels.job }} has not caught up with the leader {{ $labels.instance }} for 5 minutes. Until it has, fewer failures are survived."
+          description: "Node {{ $labels.peer }} of {{ $labels.job }} has not caught up with the leader {{ $labels.instance }} for 5 minutes. Until it does, the cluster tolerates fewer failures."
 
       - alert: StanApplyLag
         expr: stan_raft_commit_index - stan_raft_applied_index > 10000
@@ -60,7 +92,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} applies its log too slowly"
-          description: "{{ $value }} committed log entries are not applied at {{ $labels.instance }}. It has too little CPU, or its store cannot keep up."
+          description: "{{ $value }} committed log entries are waiting to be applied on {{ $labels.instance }}. It has too little CPU, or its store cannot keep up."
 
       - alert: StanNotReady
         expr: stan_ready == 0
@@ -69,15 +101,15 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          description: "{{ $labels.instance }} runs, and its page /healthz says why it is not ready."
+          description: "{{ $labels.instance }} is running but not ready. Its /healthz endpoint reports the reason."
 
   - name: nats-streaming-subscriptions
     rules:
       - alert: StanSubscriptionStalled
-        # A busy subscriber with a small max in flight is full at every look, too, but gets on. A node that is cut off shows
-        # what was, so only the one that serves counts.
+        # A busy subscriber with a small MaxInflight is also at its limit in every scrape, but its last_sent advances.
+        # A disconnected node reports stale values, so only the serving node counts.
         expr: >-
-          max by (job, channel, client_id, durable_name, queue_name) (
+          max by (job, namespace, channel, client_id, durable_name, queue_name) (
             nss_chan_subs_pending_count{is_offline="false"} >= nss_chan_subs_max_inflight
             and changes(nss_chan_subs_last_sent[2m]) == 0
             and on (job, instance) stan_serving == 1
@@ -86,21 +118,21 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A subscription of channel {{ $labels.channel }} acknowledges nothing"
-          description: "For 10 minutes the subscription of client {{ $labels.client_id }} (durable {{ $labels.durable_name }}, queue group {{ $labels.queue_name }}) has had as many unacknowledged messages as are allowed, {{ $value }}, and got no new ones. Look at that program."
+          summary: "A subscription of channel {{ $labels.channel }} is not acknowledging messages"
+          description: "For 10 minutes the subscription of client {{ $labels.client_id }} (durable {{ $labels.durable_name }}, queue group {{ $labels.queue_name }}) has been at its MaxInflight limit, with a pending count of {{ $value }}, and has received no new messages. Check the subscriber."
 
       - alert: StanMessagesLost
-        # Only the one that serves knows it of everybody.
+        # Only the serving node has current counts for all subscriptions.
         expr: >-
-          max by (job, channel, client_id, durable_name, queue_name) (
+          max by (job, namespace, channel, client_id, durable_name, queue_name) (
             increase(stan_subscription_lost_messages_total[15m]) > 0
             and on (job, instance) stan_serving == 1
           )
         labels:
           severity: warning
         annotations:
-          summary: "A subscriber of channel {{ $labels.channel }} loses messages"
-          description: "Limits removed {{ $value | humanize }} messages within 15 minutes before client {{ $labels.client_id }} (durable {{ $labels.durable_name }}, queue group {{ $labels.queue_name }}) had them. It is away or too slow, or the limits of the channel are too low. Remove a durable that nobody needs."
+          summary: "A subscriber of channel {{ $labels.channel }} is losing messages"
+          description: "Limits removed {{ $value | humanize }} messages within 15 minutes before client {{ $labels.client_id }} (durable {{ $labels.durable_name }}, queue group {{ $labels.queue_name }}) received them. The subscriber is offline or too slow, or the channel limits are too low. If the durable is unused, remove it."
 
       - alert: StanJetStreamStopped
         expr: stan_jetstream_up == 0
@@ -108,8 +140,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Channel {{ $labels.channel }} and its JetStream stream drift apart"
-          description: "For 5 minutes nothing has got {{ $labels.direction }} stream {{ $labels.stream }}. `stan-admin jetstream status` says why."
+          summary: "Channel {{ $labels.channel }} and its JetStream stream are out of sync"
+          description: "For 5 minutes no messages could be copied {{ $labels.direction }} stream {{ $labels.stream }}. Run `stan-admin jetstream status` to see the error."
 
       - alert: StanSubscriptionSilent
         expr: stan_delivery_silent_subscriptions > 0
@@ -117,8 +149,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Subscriptions wait for no reason at {{ $labels.instance }}"
-          description: "{{ $value }} subscriptions or queue groups have room for messages, and messages are there, but nothing is sent. This is a fault of the server: please report it with its log."
+          summary: "Delivery has stopped unexpectedly on {{ $labels.instance }}"
+          description: "{{ $value }} subscriptions or queue groups are below MaxInflight and have messages waiting, but the server is not sending them. This is a bug in the server. Please report it and include the server log."
 
       - alert: StanWatchdogActed
         expr: increase(stan_watchdog_silent_subscriptions_total[15m]) > 0
@@ -126,7 +158,7 @@ groups:
           severity: warning
         annotations:
           summary: "The watchdog of {{ $labels.instance }} found silent subscriptions"
-          description: "Subscriptions waited for no reason and were made to go on. This is a fault of the server: please report it with its log."
+          description: "Delivery to some subscriptions stopped unexpectedly, and the watchdog restarted it. This is a bug in the server. Please report it and include the server log."
 
       - alert: StanRedeliveryStorm
         expr: >-
@@ -137,8 +169,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Most of what {{ $labels.instance }} sends are redeliveries"
-          description: "{{ $value | humanize }} messages per second are sent again. Subscribers do not acknowledge within their ack wait: they are too slow, have failed, or have a max in flight that is too large."
+          summary: "Most messages sent by {{ $labels.instance }} are redeliveries"
+          description: "{{ $value | humanize }} messages per second are being redelivered. Subscribers are not acknowledging within their ack wait: they are too slow, have failed, or use too large a MaxInflight."
 
   - name: nats-streaming-storage
     rules:
@@ -148,7 +180,7 @@ groups:
           severity: critical
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full"
-          description: "{{ $labels.instance }} refuses publishes until there is more space on the file system of its data directory, or in its store: its log says which."
+          description: "{{ $labels.instance }} is low on disk space: as a leader it refuses publishes, and as a follower it may pause replication. Its /healthz endpoint reports which disk or store is affected."
 
       - alert: StanDiskFillsUp
         expr: predict_linear(stan_disk_free_bytes[6h], 24 * 3600) < 0
@@ -157,7 +189,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
-          description: "At the rate of the last 6 hours no space is left within 24 hours. Lower the limits of channels, or add space."
+          description: "At the rate of the last 6 hours, the disk will be full within 24 hours. Lower the channel limits or add disk space."
 
       - alert: StanJournalSlow
         expr: rate(stan_journal_sync_seconds_sum[5m]) / rate(stan_journal_sync_seconds_count[5m]) > 0.1
@@ -166,7 +198,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} is slow"
-          description: "A sync of the journal takes {{ $value | humanizeDuration }} on average. Publishes wait for it."
+          description: "An fsync of the journal takes {{ $value | humanizeDuration }} on average. Every publish waits for an fsync."
 
   - name: nats-streaming-process
     rules:
@@ -175,8 +207,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} starts again and again"
-          description: "{{ $labels.instance }} has started {{ $value }} times within 15 minutes. The last line of the log of each run says why it ended."
+          summary: "{{ $labels.instance }} is restarting repeatedly"
+          description: "{{ $labels.instance }} has started {{ $value }} times within 15 minutes. The last log line of each run shows why it exited."
 
       - alert: StanNatsDisconnected
         expr: stan_nats_connected == 0
@@ -192,8 +224,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The NATS server of {{ $labels.instance }} starts again and again"
-          description: "{{ $labels.instance }} started its NATS server {{ $value | humanize }} times within 15 minutes. Its log has what that server said."
+          summary: "The NATS server of {{ $labels.instance }} is restarting repeatedly"
+          description: "{{ $labels.instance }} started its NATS server {{ $value | humanize }} times within 15 minutes. The log of the streaming server includes the output of the NATS server."
 
       - alert: StanEventLoopBlocked
         expr: min_over_time(stan_event_loop_lag_seconds[5m]) > 0.25
@@ -202,7 +234,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} is overloaded"
-          description: "Its event loop has been late by more than {{ $value | humanizeDuration }} all the time. It has too little CPU for its load."
+          description: "Its event loop has constantly lagged by at least {{ $value | humanizeDuration }}. The server has too little CPU for its load."
 
       - alert: StanEventLoopBusy
         expr: stan_event_loop_busy_ratio > 0.7 and on (job, instance) stan_serving == 1
@@ -210,8 +242,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} will soon have more load than it can take"
-          description: "All messages go through its event loop, which has been busy for more than 70% of the time, now {{ $value | humanizePercentage }}. If its machine has CPU to spare, divide the channels among several servers or clusters: docs/operate/partitioning.md. Else give it more."
+          summary: "{{ $labels.instance }} is close to its capacity"
+          description: "Its event loop, which handles all messages, has been more than 70% busy for 10 minutes and is now at {{ $value | humanizePercentage }}. If the machine has idle CPU, partition the channels among several servers or clusters (docs/operate/partitioning.md). Otherwise, give the server more CPU."
 
       - alert: StanDescriptorsLow
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) stan_build_info
@@ -220,7 +252,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has nearly used up its file descriptors"
-          description: "{{ $value | humanizePercentage }} of the file descriptors that {{ $labels.instance }} may have are open. Raise the limit."
+          description: "{{ $value | humanizePercentage }} of the file descriptors that {{ $labels.instance }} may open are in use. Raise the limit."
 
   - name: nats-streaming-watchdog
     rules:
@@ -230,4 +262,4 @@ groups:
           severity: none
         annotations:
           summary: "Alerting works"
-          description: "Always firing. Let whoever watches over your alerts complain when it does not arrive any more; send it to nobody else."
+          description: "This alert always fires. Route it only to a dead man's switch that notifies you when the alert stops arriving."

@@ -1,4 +1,4 @@
-# Prometheus scrapes the three nodes of docker-compose.yml and evaluates the alert rules beside this file.
+# Prometheus scrapes the three nodes of docker-compose.yml and evaluates the alert rules in this directory.
 # Check it with: promtool check config prometheus.yml
 global:
   scrape_interval: 15s
@@ -10,8 +10,8 @@ rule_files:
 scrape_configs:
   - job_name: nats-streaming
     metrics_path: /metrics
-    # subs=0 leaves out the series of single subscriptions, and with them the alerts StanSubscriptionStalled and
-    # StanMessagesLost. Use it when there are many thousands of subscriptions, or when they come and go all the time.
+    # subs=0 omits the per-subscription series, which disables the alerts StanSubscriptionStalled and
+    # StanMessagesLost. Use it if you have many thousands of subscriptions, or many short-lived ones.
     params:
       subs: ["1"]
     static_configs:
@@ -19,8 +19,8 @@ scrape_configs:
           - node-1:8222
           - node-2:8222
           - node-3:8222
-    # The exporter has an address in the label server_id, by which its dashboards pick a server. On the page it is an ID that
-    # changes with each start.
+    # Dashboards for prometheus-nats-exporter select a server by the address in the label server_id. /metrics reports an ID
+    # that changes at every start, so replace it with the address.
     metric_relabel_configs:
       - source_labels: [__name__, instance]
         regex: "(?:nss|gnatsd)_.+;(.+)"

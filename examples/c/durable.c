@@ -1,4 +1,4 @@
-/* Handles each message of a channel, over restarts, too: ./durable CHANNEL
+/* Processes every message of a channel and resumes after a restart. Usage: ./durable CHANNEL
    Client ID and durable name together are what the server remembers: keep both. To be forgotten, call
    stanSubscription_Unsubscribe. */
 #include "streaming.h"
@@ -8,8 +8,8 @@ static void on_message(stanConnection *connection, stanSubscription *subscriptio
 {
     (void)connection, (void)channel, (void)closure;
     printf("#%llu %.*s\n", (unsigned long long)stanMsg_GetSequence(message), stanMsg_GetDataLength(message),
-           stanMsg_GetData(message)); /* the work; it may happen twice */
-    if (stanSubscription_AckMsg(subscription, message) != NATS_OK) /* only now: what is not acknowledged comes again */
+           stanMsg_GetData(message)); /* may run twice for a message */
+    if (stanSubscription_AckMsg(subscription, message) != NATS_OK) /* ack last, so a crash causes redelivery */
         fprintf(stderr, "not acknowledged: %s\n", nats_GetLastError(NULL));
     stanMsg_Destroy(message);
 }
@@ -23,9 +23,9 @@ int main(int count, char **words)
     stanSubOptions *options = NULL;
     check(stanSubOptions_Create(&options), "options");
     check(stanSubOptions_SetDurableName(options, "invoices"), "options");
-    check(stanSubOptions_DeliverAllAvailable(options), "options"); /* counts when the durable is new */
+    check(stanSubOptions_DeliverAllAvailable(options), "options"); /* applies only to a new durable */
     check(stanSubOptions_SetManualAckMode(options, true), "options");
-    check(stanSubOptions_SetAckWait(options, 30000), "options"); /* ms until an unacknowledged message comes again */
+    check(stanSubOptions_SetAckWait(options, 30000), "options"); /* redelivery timeout, in milliseconds */
     check(stanSubOptions_SetMaxInflight(options, 10), "options");
     check(stanConnection_Subscribe(&subscription, connection, words[1], on_message, NULL, options), "subscribe");
     stanSubOptions_Destroy(options);

@@ -1,4 +1,4 @@
-/* Prints old messages, then new ones, until Ctrl-C: ./replay CHANNEL sequence NUMBER, or ... seconds AGO */
+/* Prints stored messages, then new ones. Usage: ./replay CHANNEL sequence NUMBER, or ... seconds AGO */
 #include "streaming.h"
 
 static void on_message(stanConnection *connection, stanSubscription *subscription, const char *channel, stanMsg *message,

@@ -1,4 +1,4 @@
-/* Connects to the streaming server and waits for the end. One program includes it once. */
+/* Connection and shutdown code shared by the examples. Include it only once per program. */
 #include <nats.h>
 #include <signal.h>
 #include <stdio.h>
@@ -6,7 +6,7 @@
 #include <string.h>
 #include <unistd.h>
 
-/* Ends the program with the library's reason when a call has failed. */
+/* Exits with the library's error message if a call failed. */
 static void check(natsStatus status, const char *what)
 {
     if (status == NATS_OK)
@@ -19,7 +19,7 @@ static void check(natsStatus status, const char *what)
 static void on_lost(stanConnection *connection, const char *reason, void *closure)
 {
     (void)connection, (void)closure;
-    fprintf(stderr, "connection lost: %s\n", reason); /* the server has forgotten this client: start again */
+    fprintf(stderr, "connection lost: %s\n", reason); /* the session is lost, so the program must restart */
     _exit(EXIT_FAILURE);
 }
 
@@ -32,7 +32,7 @@ static sigset_t end_signals(void)
     return signals;
 }
 
-/* `name` with the process id behind it: client IDs must differ. */
+/* Returns `name` followed by the process ID, because client IDs must be unique. */
 static inline const char *unique(const char *name)
 {
     static char id[64];
@@ -44,7 +44,7 @@ static stanConnection *connect_as(const char *client_id)
 {
     const char *url = getenv("NATS_URL"), *cluster = getenv("STAN_CLUSTER");
     sigset_t signals = end_signals();
-    pthread_sigmask(SIG_BLOCK, &signals, NULL); /* before the library starts its threads, which inherit it */
+    pthread_sigmask(SIG_BLOCK, &signals, NULL); /* the library's threads inherit this mask, so set it first */
     setvbuf(stdout, NULL, _IOLBF, 0);
     natsOptions *nats = NULL;
     stanConnOptions *options = NULL;
@@ -67,14 +67,14 @@ static void disconnect(stanConnection *connection)
     stanConnection_Destroy(connection);
 }
 
-/* Lets messages come until SIGINT or SIGTERM, then ends in order. */
+/* Receives messages until SIGINT or SIGTERM, then shuts down cleanly. */
 static inline void serve(stanConnection *connection, stanSubscription *subscription, const char *channel)
 {
     int number;
     sigset_t signals = end_signals();
     printf("subscribed to %s\n", channel);
     sigwait(&signals, &number);
-    check(stanSubscription_Close(subscription), "close"); /* a durable is kept; Unsubscribe would delete it */
+    check(stanSubscription_Close(subscription), "close"); /* Close keeps a durable; Unsubscribe would delete it */
     stanSubscription_Destroy(subscription);
     disconnect(connection);
 }

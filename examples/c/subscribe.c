@@ -1,4 +1,4 @@
-/* Prints what is published from now on, until Ctrl-C: ./subscribe CHANNEL */
+/* Prints new messages until Ctrl-C. Usage: ./subscribe CHANNEL */
 #include "streaming.h"
 
 static void on_message(stanConnection *connection, stanSubscription *subscription, const char *channel, stanMsg *message,

@@ -1,4 +1,4 @@
-/* Shares the messages of a channel with all other workers: ./worker CHANNEL, several times */
+/* A queue member. Run several to share a channel's messages. Usage: ./worker CHANNEL */
 #include "streaming.h"
 
 static void on_message(stanConnection *connection, stanSubscription *subscription, const char *channel, stanMsg *message,
@@ -6,8 +6,8 @@ static void on_message(stanConnection *connection, stanSubscription *subscriptio
 {
     (void)connection, (void)channel, (void)closure;
     printf("#%llu %.*s\n", (unsigned long long)stanMsg_GetSequence(message), stanMsg_GetDataLength(message),
-           stanMsg_GetData(message)); /* the work; it may happen twice */
-    if (stanSubscription_AckMsg(subscription, message) != NATS_OK) /* only now: what is not acknowledged comes again */
+           stanMsg_GetData(message)); /* may run twice for a message */
+    if (stanSubscription_AckMsg(subscription, message) != NATS_OK) /* ack last, so a crash causes redelivery */
         fprintf(stderr, "not acknowledged: %s\n", nats_GetLastError(NULL));
     stanMsg_Destroy(message);
 }
@@ -20,9 +20,9 @@ int main(int count, char **words)
     stanSubscription *subscription = NULL;
     stanSubOptions *options = NULL;
     check(stanSubOptions_Create(&options), "options");
-    check(stanSubOptions_SetDurableName(options, "orders"), "options"); /* the group's place is kept without workers */
+    check(stanSubOptions_SetDurableName(options, "orders"), "options"); /* keep the position while no worker runs */
     check(stanSubOptions_SetManualAckMode(options, true), "options");
-    check(stanSubOptions_SetMaxInflight(options, 1), "options"); /* the next message goes to whoever is free */
+    check(stanSubOptions_SetMaxInflight(options, 1), "options"); /* the next message goes to an idle worker */
     check(stanConnection_QueueSubscribe(&subscription, connection, words[1], "workers", on_message, NULL, options), "subscribe");
     stanSubOptions_Destroy(options);
     serve(connection, subscription, words[1]);

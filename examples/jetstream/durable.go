@@ -1,5 +1,6 @@
-// What a durable subscriber with stan.go becomes: handles each message of a stream, over restarts, too: go run durable.go STREAM
-// The consumer takes the place of client ID and durable name. `stan-admin jetstream move-durable` makes one that goes on where the durable was.
+// The JetStream version of a durable stan.go subscriber. Usage: go run durable.go STREAM
+// Processes every message of a stream and resumes after a restart. The consumer name replaces the client ID and durable
+// name. `stan-admin jetstream move-durable` creates a consumer at the durable's position.
 package main
 
 import (
@@ -14,7 +15,7 @@ import (
 
 func main() {
 	stream := os.Args[1]
-	servers := os.Getenv("NATS_URL") // of a cluster: all, with commas
+	servers := os.Getenv("NATS_URL") // comma-separated; list all servers of a cluster
 	if servers == "" {
 		servers = nats.DefaultURL
 	}
@@ -33,14 +34,14 @@ func main() {
 	fmt.Println("subscribed to", stream)
 	for !connection.IsClosed() {
 		messages, err := consumer.Fetch(10)
-		if err != nil && !errors.Is(err, nats.ErrTimeout) { // a timeout: there is none
-			log.Print(err) // the server restarts, for example
+		if err != nil && !errors.Is(err, nats.ErrTimeout) { // a timeout means that no message is waiting
+			log.Print(err) // for example, while the server restarts
 			time.Sleep(time.Second)
 		}
 		for _, message := range messages {
 			metadata, _ := message.Metadata()
-			fmt.Printf("#%d %s\n", metadata.Sequence.Stream, message.Data) // the work; it may happen twice
-			// Only now: what is not acknowledged comes again
+			fmt.Printf("#%d %s\n", metadata.Sequence.Stream, message.Data) // may run twice for a message
+			// Ack last, so that a crash causes redelivery.
 			message.Ack()
 		}
 	}

@@ -1,16 +1,17 @@
-// What node/durable.js becomes: handles each message of a stream, over restarts, too: node durable.js STREAM
-// The consumer takes the place of client ID and durable name. `stan-admin jetstream move-durable` makes one that goes on where the durable was.
+// The JetStream version of node/durable.js. Usage: node durable.js STREAM
+// Processes every message of a stream and resumes after a restart. The consumer name replaces the client ID and durable
+// name. `stan-admin jetstream move-durable` creates a consumer at the durable's position.
 const { connect } = require('nats')
 const [stream] = process.argv.slice(2)
-const servers = (process.env.NATS_URL || 'nats://127.0.0.1:4222').split(',') // of a cluster: all
+const servers = (process.env.NATS_URL || 'nats://127.0.0.1:4222').split(',') // list all servers of a cluster
 
 async function main () {
   const connection = await connect({ servers, maxReconnectAttempts: -1 })
   const consumer = await connection.jetstream().consumers.get(stream, 'invoices')
   console.log(`subscribed to ${stream}`)
   for await (const message of await consumer.consume()) {
-    console.log(`#${message.seq} ${message.string()}`) // the work; it may happen twice
-    message.ack() // only now: what is not acknowledged comes again
+    console.log(`#${message.seq} ${message.string()}`) // may run twice for a message
+    message.ack() // ack last, so a crash causes redelivery
   }
 }
 

@@ -1,6 +1,7 @@
-"""What python/durable.py becomes: handles each message of a stream, over restarts, too: python durable.py STREAM
+"""The JetStream version of python/durable.py. Usage: python durable.py STREAM
 
-The consumer takes the place of client ID and durable name. `stan-admin jetstream move-durable` makes one that goes on where the durable was.
+Processes every message of a stream and resumes after a restart. The consumer name replaces the client ID and durable
+name. `stan-admin jetstream move-durable` creates a consumer at the durable's position.
 """
 
 import asyncio
@@ -9,7 +10,7 @@ import sys
 
 import nats
 
-SERVERS = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")  # of a cluster: all
+SERVERS = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")  # list all servers of a cluster
 
 
 async def main(stream):
@@ -20,10 +21,10 @@ async def main(stream):
             try:
                 messages = await consumer.fetch(10)
             except nats.errors.TimeoutError:
-                continue  # there is none
+                continue  # no message is waiting
             for message in messages:
-                print(f"#{message.metadata.sequence.stream} {message.data.decode()}", flush=True)  # the work
-                await message.ack()  # only now: what is not acknowledged comes again
+                print(f"#{message.metadata.sequence.stream} {message.data.decode()}", flush=True)  # process it
+                await message.ack()  # ack last, so a crash causes redelivery
 
 
 asyncio.run(main(*sys.argv[1:]))

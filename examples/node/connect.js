@@ -1,10 +1,10 @@
-// Connects to the streaming server; ends the program in order at SIGINT and SIGTERM, and with status 1 at an error.
+// Connects to the streaming server. Shuts down cleanly on SIGINT or SIGTERM, and exits with status 1 on an error.
 const streaming = require('node-nats-streaming')
-const [url, ...servers] = (process.env.NATS_URL || 'nats://127.0.0.1:4222').split(',') // of a cluster: all
+const [url, ...servers] = (process.env.NATS_URL || 'nats://127.0.0.1:4222').split(',') // list all servers of a cluster
 
 module.exports = function connect (clientId, whenConnected) {
   const connection = streaming.connect(process.env.STAN_CLUSTER || 'test-cluster', clientId, {
-    url, // without it the library takes the default port first, whatever is in servers
+    url, // without this, the library tries the default port before those in `servers`
     servers,
     maxReconnectAttempts: -1
   })
@@ -13,7 +13,7 @@ module.exports = function connect (clientId, whenConnected) {
     process.exit(1)
   }
   connection.on('error', fail)
-  connection.on('connection_lost', fail) // the server has forgotten this client: start again
+  connection.on('connection_lost', fail) // the session is lost, so the program must restart
   connection.on('connect', () => whenConnected(connection, fail))
   connection.on('close', () => process.exit())
   const end = () => {

@@ -1,19 +1,19 @@
-// Handles each message of a channel, over restarts, too: node durable.js CHANNEL
-// Client ID and durable name together are what the server remembers: keep both. To be forgotten, call unsubscribe().
+// Processes every message of a channel and resumes after a restart. Usage: node durable.js CHANNEL
+// The client ID and durable name identify the durable, so keep both unchanged. Call unsubscribe() to delete it.
 const connect = require('./connect')
 const [channel] = process.argv.slice(2)
 
 connect('billing', (connection, fail) => {
   const options = connection.subscriptionOptions()
     .setDurableName('invoices')
-    .setDeliverAllAvailable() // counts when the durable is new
+    .setDeliverAllAvailable() // applies only to a new durable
     .setManualAckMode(true)
-    .setAckWait(30000) // milliseconds until an unacknowledged message comes again
+    .setAckWait(30000) // redelivery timeout, in milliseconds
     .setMaxInFlight(10)
   const subscription = connection.subscribe(channel, options)
   subscription.on('message', (message) => {
-    console.log(`#${message.getSequence()} ${message.getData()}`) // the work; it may happen twice
-    message.ack() // only now: what is not acknowledged comes again
+    console.log(`#${message.getSequence()} ${message.getData()}`) // may run twice for a message
+    message.ack() // ack last, so a crash causes redelivery
   })
   subscription.on('ready', () => console.log(`subscribed to ${channel}`))
   subscription.on('error', fail)

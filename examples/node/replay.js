@@ -1,4 +1,4 @@
-// Prints old messages, then new ones, until Ctrl-C: node replay.js CHANNEL sequence NUMBER, or … seconds AGO
+// Prints stored messages, then new ones. Usage: node replay.js CHANNEL sequence NUMBER, or … seconds AGO
 const connect = require('./connect')
 const [channel, kind, number] = process.argv.slice(2)
 

@@ -1,4 +1,4 @@
-// Prints what is published from now on, until Ctrl-C: node subscribe.js CHANNEL
+// Prints new messages until Ctrl-C. Usage: node subscribe.js CHANNEL
 const connect = require('./connect')
 const [channel] = process.argv.slice(2)
 

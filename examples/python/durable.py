@@ -1,6 +1,6 @@
-"""Handles each message of a channel, over restarts, too: python durable.py CHANNEL
+"""Processes every message of a channel and resumes after a restart. Usage: python durable.py CHANNEL
 
-Client ID and durable name together are what the server remembers: keep both. To be forgotten, call unsubscribe().
+The client ID and durable name identify the durable, so keep both unchanged. Call unsubscribe() to delete it.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ import sys
 
 import stan
 
-SERVERS = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")  # of a cluster: all
+SERVERS = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")  # list all servers of a cluster
 CLUSTER_ID = os.environ.get("STAN_CLUSTER", "test-cluster")
 
 
@@ -19,17 +19,17 @@ async def main(channel):
         subscription = await client.subscribe(
             channel,
             durable_name="invoices",
-            deliver_all_available=True,  # counts when the durable is new
+            deliver_all_available=True,  # applies only to a new durable
             manual_acks=True,
-            ack_wait=30,  # seconds until an unacknowledged message comes again
+            ack_wait=30,  # redelivery timeout, in seconds
             max_inflight=10,
         )
-        for number in (signal.SIGINT, signal.SIGTERM):  # the loop below ends then
+        for number in (signal.SIGINT, signal.SIGTERM):  # a signal ends the loop below
             asyncio.get_running_loop().add_signal_handler(number, lambda: asyncio.ensure_future(subscription.close()))
         print(f"subscribed to {channel}", flush=True)
         async for message in subscription:
-            print(f"#{message.sequence} {message.data.decode()}", flush=True)  # the work; it may happen twice
-            await message.ack()  # only now: what is not acknowledged comes again
+            print(f"#{message.sequence} {message.data.decode()}", flush=True)  # may run twice for a message
+            await message.ack()  # ack last, so a crash causes redelivery
 
 
 try:

@@ -1,4 +1,4 @@
-"""Prints old messages, then new ones, until Ctrl-C: python replay.py CHANNEL sequence NUMBER, or … seconds AGO"""
+"""Prints stored messages, then new ones. Usage: python replay.py CHANNEL sequence NUMBER, or … seconds AGO"""
 
 import asyncio
 import os
@@ -8,7 +8,7 @@ import time
 
 import stan
 
-SERVERS = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")  # of a cluster: all
+SERVERS = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")  # list all servers of a cluster
 CLUSTER_ID = os.environ.get("STAN_CLUSTER", "test-cluster")
 
 
@@ -19,7 +19,7 @@ async def main(channel, kind, value):
     }
     async with stan.connect(CLUSTER_ID, f"replay-{os.getpid()}", SERVERS) as client:
         subscription = await client.subscribe(channel, **starts[kind])
-        for number in (signal.SIGINT, signal.SIGTERM):  # the loop below ends then
+        for number in (signal.SIGINT, signal.SIGTERM):  # a signal ends the loop below
             asyncio.get_running_loop().add_signal_handler(number, lambda: asyncio.ensure_future(subscription.close()))
         print(f"subscribed to {channel}", flush=True)
         async for message in subscription:

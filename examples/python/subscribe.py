@@ -1,4 +1,4 @@
-"""Prints what is published from now on, until Ctrl-C: python subscribe.py CHANNEL"""
+"""Prints new messages until Ctrl-C. Usage: python subscribe.py CHANNEL"""
 
 import asyncio
 import os
@@ -7,14 +7,14 @@ import sys
 
 import stan
 
-SERVERS = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")  # of a cluster: all
+SERVERS = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")  # list all servers of a cluster
 CLUSTER_ID = os.environ.get("STAN_CLUSTER", "test-cluster")
 
 
 async def main(channel):
     async with stan.connect(CLUSTER_ID, f"subscribe-{os.getpid()}", SERVERS) as client:
         subscription = await client.subscribe(channel)
-        for number in (signal.SIGINT, signal.SIGTERM):  # the loop below ends then
+        for number in (signal.SIGINT, signal.SIGTERM):  # a signal ends the loop below
             asyncio.get_running_loop().add_signal_handler(number, lambda: asyncio.ensure_future(subscription.close()))
         print(f"subscribed to {channel}", flush=True)
         async for message in subscription:

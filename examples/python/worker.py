@@ -1,4 +1,4 @@
-"""Shares the messages of a channel with all other workers: python worker.py CHANNEL, several times"""
+"""A queue member. Run several to share a channel's messages. Usage: python worker.py CHANNEL"""
 
 import asyncio
 import os
@@ -7,7 +7,7 @@ import sys
 
 import stan
 
-SERVERS = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")  # of a cluster: all
+SERVERS = os.environ.get("NATS_URL", "nats://127.0.0.1:4222").split(",")  # list all servers of a cluster
 CLUSTER_ID = os.environ.get("STAN_CLUSTER", "test-cluster")
 
 
@@ -16,15 +16,15 @@ async def main(channel):
         subscription = await client.subscribe(
             channel,
             queue="workers",
-            durable_name="orders",  # the group's place is kept when no worker runs
+            durable_name="orders",  # keep the queue group's position while no worker runs
             manual_acks=True,
-            max_inflight=1,  # the next message goes to whoever is free
+            max_inflight=1,  # the next message goes to an idle worker
         )
-        for number in (signal.SIGINT, signal.SIGTERM):  # the loop below ends then
+        for number in (signal.SIGINT, signal.SIGTERM):  # a signal ends the loop below
             asyncio.get_running_loop().add_signal_handler(number, lambda: asyncio.ensure_future(subscription.close()))
         print(f"subscribed to {channel}", flush=True)
         async for message in subscription:
-            print(f"#{message.sequence} {message.data.decode()}", flush=True)  # the work; it may happen twice
+            print(f"#{message.sequence} {message.data.decode()}", flush=True)  # may run twice for a message
             await message.ack()
 
 

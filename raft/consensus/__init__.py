@@ -1,5 +1,5 @@
-"""Decides what a member does with every message and tick. Pure.
+"""Decides how a cluster member reacts to each message and tick. Pure.
 
-`core` takes them, and asks the others: `election` who may become leader, `lease` until when it serves, `sender` what each member gets.
-`admission` changes who belongs to the cluster.
+`core` handles messages and ticks. It uses `election` for the voting rules, `lease` to compute how long a leader may
+serve, and `sender` to replicate the log. `admission` adds and removes members.
 """

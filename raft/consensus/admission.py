@@ -1,13 +1,15 @@
-"""Changes who belongs to the cluster, one member at a time, at the leader. Pure; kept by a leader, dropped with its role.
+"""Adds and removes cluster members on the leader, one at a time. Pure.
 
-Rules:
-- Who joins first gets the log, without counting; only when it has nearly all of it does the configuration change, so that a
-  commit never waits for a newcomer to catch up (Raft dissertation, section 4.2.1).
-- A node that comes with another journal than the member of its name replaces it: the old member is removed, then the new one
-  added, two changes (an empty disk must not count as the one that acknowledged). Not while the old one is alive.
-- A node that is added and not heard within a second takes a place without a voice, which its journal fills when it comes (O430).
-- No change leaves the cluster without a majority of members that can be reached now: it could never be committed.
-- The next change is proposed when the last one is committed, and none before the leader's own no-op is.
+Pending changes are dropped when leadership ends. Rules:
+- A joining node first receives the log as a non-voting *learner*. It becomes a member only when it has nearly caught
+  up, so that commits never wait for it (Raft dissertation, section 4.2.1).
+- A node that joins with a member's node ID but a new journal replaces that member in two changes: the old member is
+  removed, and then the new one is added. An empty disk must not count as the disk that acknowledged entries. The
+  replacement is refused while the old member is alive.
+- If an operator adds a node that does not connect within a second, it is added without an incarnation (journal ID). It
+  cannot vote until it connects and catches up (O430).
+- A change is refused if a quorum of the new configuration is unreachable, because it could never be committed.
+- A change is proposed only after the previous change and the leader's no-op are committed.
 """
 
 import logging
@@ -22,93 +24,106 @@ from .core import RaftCore
 
 logger = logging.getLogger(__name__)
 
-Admitted: TypeAlias = Callable[[str | None], None]
-"""Called once: None when it is done, else why it is not."""
+MembershipCallback: TypeAlias = Callable[[str | None], None]
+"""The callback of a membership request. It is called once, with None on success or with the reason for failure."""
 
-NEARLY_ENTRIES: Final = 64
-"""A newcomer that lacks at most so many entries is added."""
+LEARNER_LAG_MAX: Final = 64
+"""A learner becomes a member when it is at most this many entries behind the leader."""
 
-APPEARANCE_S: Final = 1.0
-"""How long a node that an operator adds has to be heard, seconds: several hellos."""
+APPEARANCE_TIMEOUT_S: Final = 1.0
+"""Seconds to wait for a node that an operator adds to connect. This spans several of its periodic announcements."""
 
-LEARNER_SILENCE_S: Final = 60.0
-"""A newcomer that was not heard for so long is given up, seconds."""
+LEARNER_TIMEOUT_S: Final = 60.0
+"""How long a learner may be unreachable before the leader drops it, in seconds."""
 
-COMPLAINT_S: Final = 10.0
-"""Between two log lines about a node that is refused, seconds; it asks again every second."""
+REFUSAL_LOG_INTERVAL_S: Final = 10.0
+"""The minimum interval between log lines about one refused node, in seconds. The node retries every second."""
 
+# The reasons for refusing a membership request. They are sent in replies, and other nodes and stan-admin compare some
+# of them. Where the original has a text for the case, it is used unchanged (O431).
 NOT_LEADER: Final = "node is not the leader"
-LOST: Final = "leadership lost"
+LEADERSHIP_LOST: Final = "leadership lost"
 INVALID_ID: Final = "invalid node ID"
-NO_MAJORITY: Final = "too few nodes of the cluster could be reached then"
+NO_QUORUM: Final = "too few nodes of the cluster could be reached then"
 ONLY_NODE: Final = "it is the only node of the cluster"
 REMOVED: Final = "it was removed; it must be added again"
-"""Why the operator's change of the members is refused: in the original's words, where it has any (O431)."""
 
 
 @dataclass(slots=True, eq=False)
 class _Change:
-    """An operator's wish: that the node is in the configuration, or not."""
+    """An operator's pending request to add or remove a node."""
 
     node_id: str
-    is_wanted: bool
-    done: Admitted
+    is_addition: bool
+    done: MembershipCallback
     since_s: float
     members: tuple[Member, ...] = ()
-    """Who goes."""
+    """For a removal: the members and learners that had this node ID when the request arrived."""
 
 
 @dataclass(slots=True)
 class Admission:
-    """Newcomers and wishes of one leadership."""
+    """Adds and removes cluster members while this node is the leader.
+
+    It tracks the pending membership changes, and the learners: joining nodes that receive the log but cannot vote yet.
+    """
 
     core: RaftCore
     is_up: Callable[[Member], bool]
     is_alive: Callable[[Member], bool]
-    """Whether that member was heard lately, even if another process of its node id is heard instead."""
+    """Returns whether a member's process was heard from recently.
+
+    This holds even if another process with the same node ID has since taken over the connection to this node.
+    """
     up_members: Callable[[], list[Member]]
     clock: Callable[[], float]
-    has_removed_us: bool = False
-    """The configuration without this node is committed."""
-    _is_open: bool = False
+    is_self_removed: bool = False
+    """Whether this node's own removal from the cluster has been committed."""
+    _is_serving: bool = False
     _learners: dict[Member, float] = field(default_factory=dict)
-    """When each was last up."""
+    """The nodes that are catching up, each with the clock time at which it was last reachable."""
     _changes: list[_Change] = field(default_factory=list)
-    _complained_s: dict[str, float] = field(default_factory=dict)
+    _refusal_logged_s: dict[str, float] = field(default_factory=dict)
     _removed: set[Member] = field(default_factory=set)
-    """By operators. What they sent before they knew, or while they got the log, must not bring them back."""
+    """The members that an operator removed. Their delayed join requests must not add them again."""
 
     @property
     def is_busy(self) -> bool:
-        """Whether an answer of a member, a node that comes or time may allow the next step."""
-        return self._is_open and bool(self._learners or self._changes or self._has_places())
+        """Whether a membership change is in progress, in which case the leader must keep calling `advance`.
 
-    def _has_places(self) -> bool:
+        It does so after each response, new connection and timeout.
+        """
+        return self._is_serving and bool(self._learners or self._changes or self._has_unseen_members())
+
+    def _has_unseen_members(self) -> bool:
         configuration = self.core.configuration
         return configuration is not None and any(not member.incarnation for member in configuration.members)
 
     def targets(self) -> list[str]:
-        """Nodes that are not in the configuration and get hellos."""
-        return [member.node_id for member in self._learners] + [one.node_id for one in self._changes if one.is_wanted]
+        """Return the IDs of the non-members that the leader must keep contacting: learners and nodes being added."""
+        return [member.node_id for member in self._learners] + [one.node_id for one in self._changes if one.is_addition]
 
     def begin(self) -> None:
-        """This node leads and serves."""
-        self._is_open = True
+        """Start accepting requests, because this node has started serving as the leader."""
+        self._is_serving = True
 
     def end(self) -> None:
-        """Leadership is over."""
-        self._is_open = self.has_removed_us = False
+        """Drop all learners and fail all pending changes, because leadership has ended."""
+        self._is_serving = self.is_self_removed = False
         self._learners.clear()
-        self._complained_s.clear()
+        self._refusal_logged_s.clear()
         self._removed.clear()
         changes, self._changes = self._changes, []
         for change in changes:
-            change.done(LOST)
+            change.done(LEADERSHIP_LOST)
 
-    def admit(self, member: Member, done: Admitted) -> None:
-        """That journal asks to become a member."""
+    def admit(self, member: Member, done: MembershipCallback) -> None:
+        """Handle a node's request to join the cluster, and report acceptance or refusal to `done` at once.
+
+        An accepted node that is not a member yet becomes a learner: it receives the log, but does not vote.
+        """
         configuration = self.core.configuration
-        if not self._is_open or configuration is None:
+        if not self._is_serving or configuration is None:
             done(NOT_LEADER)
             return
         if member in self._removed:
@@ -118,12 +133,12 @@ class Admission:
         rivals = [one for one in self._learners if one.node_id == member.node_id and one != member]
         if known is not None and known.incarnation and known != member:
             rivals.append(known)
-        living = next((one for one in rivals if one == self.core.me or self.is_alive(one)), None)
-        if living is not None:
-            if self.clock() - self._complained_s.get(member.node_id, -math.inf) >= COMPLAINT_S:
-                self._complained_s[member.node_id] = self.clock()
+        running = next((one for one in rivals if one == self.core.me or self.is_alive(one)), None)
+        if running is not None:
+            if self.clock() - self._refusal_logged_s.get(member.node_id, -math.inf) >= REFUSAL_LOG_INTERVAL_S:
+                self._refusal_logged_s[member.node_id] = self.clock()
                 logger.error(
-                    'node "%s" asks to join with another journal, but a node of that id is running: refused',
+                    'refused to let node "%s" join with a new journal: a node with that ID is still running',
                     member.node_id,
                 )
             done(f'another running node has the id "{member.node_id}"')
@@ -132,111 +147,124 @@ class Admission:
             for rival in rivals:
                 self._learners.pop(rival, None)
             self._learners[member] = self.clock()
-            logger.info('node "%s" joins the cluster', member.node_id)
+            logger.info('node "%s" is joining the cluster', member.node_id)
         done(None)
 
-    def add(self, node_id: str, done: Admitted) -> None:
-        """The operator wants the node in (O430)."""
+    def add(self, node_id: str, done: MembershipCallback) -> None:
+        """Queue an operator's request to add a node (O430)."""
         if not node_id:
             done(INVALID_ID)
-        elif not self._is_open:
+        elif not self._is_serving:
             done(NOT_LEADER)
         else:
             self._removed = {one for one in self._removed if one.node_id != node_id}
-            self._changes.append(_Change(node_id, is_wanted=True, done=done, since_s=self.clock()))
+            self._changes.append(_Change(node_id, is_addition=True, done=done, since_s=self.clock()))
 
-    def remove(self, node_id: str, done: Admitted) -> None:
-        """The operator wants the node out."""
+    def remove(self, node_id: str, done: MembershipCallback) -> None:
+        """Queue an operator's request to remove a node."""
         configuration = self.core.configuration
-        if not self._is_open or configuration is None:
+        if not self._is_serving or configuration is None:
             done(NOT_LEADER)
         elif configuration.node_ids == (node_id,):
             done(ONLY_NODE)
         else:
-            gone = tuple(one for one in (*self._learners, *configuration.members) if one.node_id == node_id)
-            for member in gone:
-                self._learners.pop(member, None)
-            self._changes.append(_Change(node_id, is_wanted=False, done=done, since_s=self.clock(), members=gone))
+            removed = (*self._drop_learners(node_id), *(one for one in configuration.members if one.node_id == node_id))
+            self._changes.append(_Change(node_id, is_addition=False, done=done, since_s=self.clock(), members=removed))
 
     def advance(self) -> None:
-        """Do what can be done now: propose the next change, tell what is done."""
+        """Complete the committed changes, update the learners, and propose the next configuration if one is ready."""
         configuration = self.core.configuration
-        if not self._is_open or configuration is None or not self.core.is_configuration_committed:
+        if not self._is_serving or configuration is None or not self.core.is_configuration_committed:
             return
-        self.has_removed_us = not self.core.is_voter
-        self._tell_done(configuration)
-        self._welcome(configuration)
-        self._forget_silent(configuration)
+        self.is_self_removed = not self.core.is_voter
+        self._complete_changes(configuration)
+        self._add_awaited_learners(configuration)
+        self._prune_learners(configuration)
         self.core.set_learners(self._learners)
-        wanted = self._next(configuration)
+        wanted = self._next_configuration(configuration)
         if wanted is not None:
             logger.info("configuration proposed members=%s", ", ".join(wanted.node_ids))
             self.core.propose_configuration(wanted)
             self.core.flush()
 
-    def _tell_done(self, configuration: Configuration) -> None:
-        done = [one for one in self._changes if (configuration.find(one.node_id) is not None) is one.is_wanted]
+    def _complete_changes(self, configuration: Configuration) -> None:
+        done = [one for one in self._changes if (configuration.find(one.node_id) is not None) is one.is_addition]
         self._changes = [one for one in self._changes if one not in done]
         for change in done:
-            self._removed.update(change.members)
-            logger.info('%s node "%s"', "Added" if change.is_wanted else "Removed", change.node_id)
+            if not change.is_addition:
+                # The node may have requested to join, or connected, before its removal was committed.
+                self._removed.update(change.members, self._drop_learners(change.node_id))
+            logger.info('%s node "%s"', "Added" if change.is_addition else "Removed", change.node_id)
             change.done(None)
 
-    def _welcome(self, configuration: Configuration) -> None:
-        """Nodes that are wanted and have come get the log."""
+    def _drop_learners(self, node_id: str) -> list[Member]:
+        """Stop replicating to the learners that have this node ID, and return them."""
+        dropped = [one for one in self._learners if one.node_id == node_id]
+        for member in dropped:
+            del self._learners[member]
+        return dropped
+
+    def _add_awaited_learners(self, configuration: Configuration) -> None:
+        """Start replicating the log to the reachable nodes that must catch up before they can vote.
+
+        These learners are the nodes that an operator is adding, and those that were added before they ever connected.
+        """
         wanted = {member.node_id for member in configuration.members if not member.incarnation}
-        wanted.update(change.node_id for change in self._changes if change.is_wanted)
+        wanted.update(change.node_id for change in self._changes if change.is_addition)
         for member in self.up_members():
             if member.node_id in wanted and member not in self._learners:
                 self._learners[member] = self.clock()
 
-    def _forget_silent(self, configuration: Configuration) -> None:
+    def _prune_learners(self, configuration: Configuration) -> None:
         now = self.clock()
         for member in list(self._learners):
             if self.is_up(member):
                 self._learners[member] = now
             if member in configuration.members:
+                # Only now is the configuration committed, so that an operator may stop another member.
+                logger.info('node "%s" has caught up and becomes a member', member.node_id)
                 del self._learners[member]
-            elif now - self._learners[member] > LEARNER_SILENCE_S:
-                logger.warning('node "%s" was to join and is silent: given up', member.node_id)
+            elif now - self._learners[member] > LEARNER_TIMEOUT_S:
+                logger.warning('node "%s" stopped responding while joining the cluster: join abandoned', member.node_id)
                 del self._learners[member]
 
-    def _next(self, configuration: Configuration) -> Configuration | None:
-        """The next configuration, one member away from this one; None when there is nothing to do yet."""
+    def _next_configuration(self, configuration: Configuration) -> Configuration | None:
+        """Return the next configuration to propose, which differs by one member, or None if no change is ready."""
         for change in list(self._changes):
-            wanted = self._changed(configuration, change)
+            wanted = self._configuration_after(configuration, change)
             if wanted is None:
                 continue
-            if self._has_majority(wanted):
+            if self._has_quorum(wanted):
                 return wanted
             self._changes.remove(change)
-            change.done(NO_MAJORITY)
+            change.done(NO_QUORUM)
         for member in self._learners:
             progress = None if self.core.sender is None else self.core.sender.find(member)
-            lacks = self.core.consensus.last_index - (0 if progress is None else progress.match_index)
-            if lacks > NEARLY_ENTRIES or not self.is_up(member):
+            lag = self.core.consensus.last_index - (0 if progress is None else progress.match_index)
+            if lag > LEARNER_LAG_MAX or not self.is_up(member):
                 continue
             known = configuration.find(member.node_id)
             has_old = known is not None and bool(known.incarnation)
             wanted = configuration.without(member.node_id) if has_old else configuration.with_member(member)
-            if self._has_majority(wanted):
+            if self._has_quorum(wanted):
                 if has_old:
-                    logger.info('node "%s" has a new journal: its old one is no member any more', member.node_id)
-                else:
-                    logger.info('node "%s" has the log and becomes a member', member.node_id)
+                    logger.info(
+                        'node "%s" rejoins with a new Raft log: removing its old membership before adding it again',
+                        member.node_id,
+                    )
                 return wanted
         return None
 
-    def _changed(self, configuration: Configuration, change: _Change) -> Configuration | None:
-        """The configuration that a wish leads to; None while it has to wait."""
-        if not change.is_wanted:
+    def _configuration_after(self, configuration: Configuration, change: _Change) -> Configuration | None:
+        """Return the configuration that results from `change`, or None if the change must wait."""
+        if not change.is_addition:
             return configuration.without(change.node_id) if len(configuration.members) > 1 else None
-        has_come = any(one.node_id == change.node_id for one in self._learners)
-        if has_come or self.clock() - change.since_s < APPEARANCE_S:
+        is_learner = any(one.node_id == change.node_id for one in self._learners)
+        if is_learner or self.clock() - change.since_s < APPEARANCE_TIMEOUT_S:
             return None
         return configuration.with_member(Member(change.node_id, ""))
 
-    def _has_majority(self, configuration: Configuration) -> bool:
-        """Whether enough of these members can be reached."""
+    def _has_quorum(self, configuration: Configuration) -> bool:
+        """Return whether a quorum of `configuration` is reachable now."""
         reached = sum(member == self.core.me or self.is_up(member) for member in configuration.members)
         return reached >= configuration.majority

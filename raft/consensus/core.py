@@ -1,13 +1,17 @@
-"""One member's Raft: what each message and each tick does. Pure but for its ports; `raft.node` drives it.
+"""The Raft logic of one member: its reaction to each message and tick. Pure apart from its callbacks.
 
-It puts around the engine what the engine lacks or gets wrong. Rules:
-- An answer to an append counts only in its own term and leadership; a vote once per member of the configuration.
-- An append or a question of an earlier term is answered with the current one, so that a deposed leader learns of it.
-- An append cuts off only what it contradicts; if that was committed the node stops.
-- A snapshot is not fetched when the own log or state has what it would bring, and nothing is committed on a mere offer.
-- Whoever is not in the configuration, has none, or lacks the state before its log does not stand for election. It still
-  votes, by its log: a journal that was lost is another member (`raft.membership`), whose voice does not count for the old one.
-- Configurations count from their place in the log on, committed or not; one change at a time.
+`raft.node` drives the core. The core wraps the engine, and adds the rules that PySyncObj lacks or gets wrong:
+- An append response counts only in the term and leadership that it belongs to. Each member's vote counts once.
+- An append or a vote request from an earlier term is answered with the current term, so a deposed leader steps down.
+- An append truncates only the entries that conflict with it. If any of those was committed, the node stops.
+- No snapshot is fetched if the local log or state already covers it. A snapshot offer commits only entries known to
+  match.
+- A node does not start an election if it is not in the configuration, has no configuration, or needs a snapshot. It
+  still votes, based on its log. This is safe because a node that lost its journal is a different member
+  (`raft.membership`), whose vote does not count as the old member's.
+- A configuration takes effect when it is in the log, committed or not. Only one change is in progress at a time.
+- A removed node does not receive the entry that removes it. It learns of its removal from the leader's hello (periodic
+  status frame), which affects only the status that it reports.
 """
 
 import logging
@@ -40,31 +44,34 @@ from .sender import LogSender
 logger = logging.getLogger(__name__)
 
 UNAPPLIED_MAX_BYTES: Final = 256 * 1024 * 1024
-"""A member that lacks the state before its log takes no more entries at this size of the log, bytes, until it has it."""
+"""The in-memory log size, in bytes, above which a follower that cannot apply entries stops accepting new ones."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CorePorts:
-    """The core's ways out, called from inside its methods."""
+    """The callbacks that the core uses. They are called synchronously from its methods."""
 
     send: Callable[[Member, Message], None]
-    """Takes a message for a member; what it asserts must be durable before it leaves."""
+    """Sends a message to a member. The message must wait until the journal has fsynced the state that it reports."""
     is_up: Callable[[Member], bool]
-    """Whether the link to a member is up in both directions."""
+    """Returns whether the link to a member works in both directions."""
     apply: Callable[[list[LogEntry]], int]
-    """Applies the first of these committed entries at least: in order, without gap, once. May propose. The index it came to."""
+    """Applies at least the first of the given committed entries, and returns the last applied index. May propose."""
     may_apply: Callable[[], bool]
-    """Whether the state machine can take the next entry; False while it lacks a snapshot."""
+    """Returns whether the state machine can apply the next entry.
+
+    It is False while the state machine reports that it is full, or while it must first be restored from a snapshot.
+    """
     role_changed: Callable[[Role, Role], None]
-    """Old and new role, before anything else happens."""
+    """Called with the old and the new role, before the core acts in the new role."""
     snapshot_needed: Callable[[Member, int], None]
-    """That leader's log begins behind this index, and ours ends before it."""
+    """Called with the leader and an index when this node needs a snapshot that reaches at least that index."""
     configuration_changed: Callable[[], None]
-    """Another configuration counts."""
+    """Called when a different configuration has taken effect."""
 
 
 class RaftCore:
-    """Consensus, sender, elections and configurations of one member."""
+    """The Raft logic of one member: it combines the PySyncObj engine, log replication, pre-voting and membership."""
 
     def __init__(
         self,
@@ -78,8 +85,16 @@ class RaftCore:
         random: RandomSource,
         timing: Timing,
     ) -> None:
-        """`applied` is the state machine's configuration as of `applied_index`; None if it has none, or not the last one."""
+        """`applied` is the cluster membership stored in the state machine as of log entry `applied_index`.
+
+        It is None if the state machine has none, or if it is outdated.
+        """
         self.me = me
+        self.claim_space: Callable[[int], bool] = lambda _size: True
+        """Returns whether there is disk space for log entries of this many bytes.
+
+        If there is not, this follower does not accept the entries, but still responds to the leader and votes.
+        """
         self._log = log
         self._ports = ports
         self._clock = clock
@@ -90,7 +105,9 @@ class RaftCore:
         self._stickiness = Stickiness(timing.election_min_s, clock())
         self._sender: LogSender | None = None
         self._learners: tuple[Member, ...] = ()
-        self._defers_until_s = float("-inf")  # until then others are to be elected
+        self._defers_until_s = float("-inf")  # after resigning, this node starts no election until then
+        self._leader_term = 0  # the latest term in which this node heard from a leader or was the leader
+        self._is_excluded = False  # whether the leader of that term does not replicate to this node
         self.consensus = Consensus(
             me=me,
             log=log,
@@ -111,31 +128,54 @@ class RaftCore:
                 self._configurations.added(index, decode_configuration(command[1:]))
         self.consensus.set_configuration(self.configuration)
 
-    # ---- what is known
+    # ---- state
 
     @property
     def configuration(self) -> Configuration | None:
-        """Who counts now; None while this node was never told."""
+        """The cluster configuration in effect, or None if this node has never received one."""
         return self._configurations.current
 
     @property
     def is_configuration_committed(self) -> bool:
-        """Whether another change may be proposed."""
+        """Whether the current configuration is committed, so that another change may be proposed."""
         return self._configurations.index <= self.consensus.commit_index
 
     @property
     def is_voter(self) -> bool:
-        """Whether this node is part of the configuration."""
+        """Whether this node is in the current configuration."""
         return self.configuration is not None and self.me in self.configuration.members
 
     @property
+    def is_member(self) -> bool:
+        """Whether this node still counts as a cluster member. True before a cluster is formed.
+
+        It is false if the configuration in the log, or the latest known leader, excludes this node.
+        """
+        return not self._is_excluded and (self.configuration is None or self.is_voter)
+
+    @property
+    def live_leader(self) -> Member | None:
+        """The leader, or None if it has been silent for an election timeout or does not count this node as a member.
+
+        Without a quorum no new term starts, so `consensus.leader` would name a dead leader indefinitely.
+        """
+        is_heard = not self._is_excluded and self._clock() - self._stickiness.heard_s < self._timing.election_max_s
+        return self.consensus.leader if is_heard or self.consensus.is_leader else None
+
+    @property
+    def followers(self) -> list[Member]:
+        """The nodes to which this node replicates when it is the leader: the other members and the learners."""
+        members = () if self.configuration is None else self.configuration.members
+        return [one for one in dict.fromkeys((*members, *self._learners)) if one != self.me]
+
+    @property
     def sender(self) -> LogSender | None:
-        """What the leader knows of the others; None on any other role."""
+        """The leader's replication state, or None if this node is not the leader."""
         return self._sender if self.consensus.is_leader else None
 
     @property
     def lease_until_s(self) -> float:
-        """Clock time up to which this leader may serve (B401)."""
+        """The clock time at which the leader lease expires. Until then, no other node can become the leader (B401)."""
         sender, configuration = self.sender, self.configuration
         if sender is None or configuration is None:
             return float("-inf")
@@ -148,9 +188,9 @@ class RaftCore:
         )
 
     def resign(self) -> None:
-        """Lead no more: a new term begins, as if somebody in it had asked with an empty log, who gets no vote.
+        """Step down by moving to the next term without voting.
 
-        The others, if there are any, have time to elect one of them.
+        This node then starts no election for two election timeouts, so that another member can be elected.
         """
         if self.consensus.is_leader:
             self._defers_until_s = self._clock() + 2 * self._timing.election_max_s
@@ -159,7 +199,7 @@ class RaftCore:
     # ---- time
 
     def tick(self) -> None:
-        """Do what is due: stand for election, commit, apply, send."""
+        """Start a pre-vote or an election if the timeout has expired, then commit, apply and send whatever is due."""
         consensus = self.consensus
         if not consensus.is_leader and consensus.election_deadline_s < self._clock():
             self._election_due()
@@ -167,30 +207,31 @@ class RaftCore:
 
     @property
     def next_deadline_s(self) -> float:
-        """Clock time behind which a tick is due although nothing happened."""
+        """The clock time after which a tick is due even if no message arrives."""
         if self.consensus.is_leader:
             alone = self._sender is None or not self._sender.progress()
             return float("inf") if alone else self.consensus.next_heartbeat_s
         return self.consensus.election_deadline_s
 
     def start(self) -> None:
-        """A node alone in its configuration leads without waiting."""
+        """Elect this node immediately if it is the only member."""
         if self.is_alone and self._may_stand:
             self.consensus.elect()
 
     def form(self, configuration: Configuration) -> None:
-        """The log, which has nothing but its first entry, begins with this configuration: the cluster's first.
+        """Bootstrap a new cluster by appending its first configuration to the log.
 
-        It is in no term, so that whatever is elected later may build on it; it is committed like any entry.
+        The log must contain only entry 1, with which every log starts. The new entry has term 0, so that any later
+        leader can build on it. It is committed like any other entry.
         """
-        last = self._log[-1][1]
+        last = self._log[-1].index
         assert last == 1
         self._log.add(CONFIGURATION + configuration.encode(), last + 1, 0)
         self._configurations.added(last + 1, configuration)
         self._configuration_changed()
 
     def flush(self) -> None:
-        """Send what was proposed since."""
+        """Send newly proposed entries to the followers."""
         if self.sender is not None:
             self.sender.send(is_heartbeat=False)
 
@@ -217,12 +258,12 @@ class RaftCore:
             last = self._log[-1]
             for member in configuration.members:
                 if member != self.me and self._ports.is_up(member):
-                    self._ports.send(member, PreVoteRequest(consensus.term, last[1], last[2]))
+                    self._ports.send(member, PreVoteRequest(consensus.term, last.index, last.term))
 
     # ---- links
 
     def connected(self, member: Member) -> None:
-        """The link to a member is new, or had a gap."""
+        """Restart replication to a member whose link is new or has lost frames."""
         if self.sender is not None:
             self.sender.reconnected(member)
             self.sender.send_to(member)
@@ -230,9 +271,9 @@ class RaftCore:
     # ---- configurations
 
     def propose_configuration(self, configuration: Configuration) -> tuple[int, int] | None:
-        """Log a configuration that differs by one member from the current, committed one; its index and term.
+        """Append a configuration entry without sending it. Return its index and term, or None on a non-leader.
 
-        None on any role but leader. It is not sent anywhere yet.
+        The current configuration must be committed, and the new one must differ from it by one member.
         """
         assert self.is_configuration_committed
         logged = self.consensus.propose((configuration.encode(),), CONFIGURATION)
@@ -241,8 +282,23 @@ class RaftCore:
             self._configuration_changed()
         return logged
 
+    def excluded(self, term: int) -> None:
+        """Record that the leader of `term` counts this node as neither a member nor a learner.
+
+        This node then regards itself as outside the cluster until a leader sends it entries again.
+        """
+        if term < self._leader_term:
+            return
+        if self.is_voter and not self._is_excluded:
+            logger.warning("this node was removed from its cluster: stop it, or add it again")
+        self._leader_term, self._is_excluded = term, True
+
+    def _included(self, term: int) -> None:
+        if term >= self._leader_term:
+            self._leader_term, self._is_excluded = term, False
+
     def set_learners(self, learners: Iterable[Member]) -> None:
-        """Send entries to these too, though they do not count."""
+        """Set the learners: the nodes that receive the log but do not count towards a quorum."""
         self._learners = tuple(learners)
         self._set_sender_members()
 
@@ -253,13 +309,12 @@ class RaftCore:
 
     def _set_sender_members(self) -> None:
         if self._sender is not None:
-            members = () if self.configuration is None else self.configuration.members
-            self._sender.set_members([one for one in dict.fromkeys((*members, *self._learners)) if one != self.me])
+            self._sender.set_members(self.followers)
 
     # ---- messages
 
-    def receive(self, member: Member, message: Message) -> None:  # noqa: C901  a table
-        """Handle a message of another node. Raises InvariantError when it proves that something committed was lost."""
+    def receive(self, member: Member, message: Message) -> None:  # noqa: C901  one case per message type
+        """Handle a message from another node. Raises InvariantError if it shows that a committed entry was lost."""
         match message:
             case AppendEntries():
                 self._append(member, message)
@@ -276,34 +331,44 @@ class RaftCore:
             case PreVoteResponse():
                 self._pre_vote_response(member, message)
             case TermNotice():
-                if message.term > self.consensus.term and self._concerns_us(member):
+                if message.term > self.consensus.term and self._is_known_peer(member):
                     self.consensus.term_seen(member, message.term)
             case TimeoutNow():
                 if message.term == self.consensus.term and member == self.consensus.leader and self._may_stand:
                     self.consensus.timeout_now(member, message)
                     self.tick()
             case _:
-                raise InvariantError(f"message {type(message).__name__} reached the core; allowed: those of Raft")
+                raise InvariantError(
+                    f"message {type(message).__name__} reached the core, which handles only Raft messages"
+                )
 
-    def _concerns_us(self, member: Member) -> bool:
-        """Whether a later term of that node is one of our cluster's: it counts, or we send to it."""
+    def _is_known_peer(self, member: Member) -> bool:
+        """Return whether a higher term in a message from `member` is to be trusted.
+
+        It is if `member` is a voter, if this node replicates to it as the leader, or if this node has no configuration
+        yet.
+        """
         is_counted = self.configuration is None or member in self.configuration.members
         return is_counted or (self._sender is not None and self._sender.find(member) is not None)
 
     def _accepts_leader(self, member: Member, term: int) -> bool:
-        """Whether a message of a leader of `term` is to be handled; an earlier one is told the current term."""
+        """Return whether to handle a message from a leader of `term`. An outdated leader is sent the current term."""
         if term < self.consensus.term:
             self._ports.send(member, TermNotice(self.consensus.term))
             return False
         if self.consensus.is_leader and term == self.consensus.term:
-            logger.error("another node claims to lead in the same term node=%s term=%d", member.key, term)
+            logger.error("another node claims to be the leader in the same term node=%s term=%d", member.key, term)
             return False
+        self._included(term)
         self._stickiness.heard_s = self._clock()
         self._pre_votes.close()
         return True
 
-    def heard_part(self, member: Member) -> bool:
-        """A piece of a large message has come; whether it is the leader's, who lives: no election for it (F6)."""
+    def fragment_received(self, member: Member) -> bool:
+        """Postpone the election if part of a large message came from the leader, and return whether it did (F6).
+
+        The part shows that the leader is alive, although its heartbeats are queued after the large message.
+        """
         if self.consensus.is_leader or member != self.consensus.leader:
             return False
         self._stickiness.heard_s = self._clock()
@@ -315,8 +380,17 @@ class RaftCore:
         if not self._accepts_leader(member, message.term):
             return
         committed = max(self.consensus.commit_index, self.consensus.applied_index)
-        if message.entries and not self._ports.may_apply() and self._log.bytes_in_memory > UNAPPLIED_MAX_BYTES:
-            self.consensus.heartbeat(member, message.term)  # nothing can be applied or trimmed: take no more (R20)
+        # A log that can be neither applied nor trimmed must not grow without bound (R20).
+        is_stuck = self._log.bytes_in_memory > UNAPPLIED_MAX_BYTES and not self._ports.may_apply()
+        if message.entries and (is_stuck or not self.claim_space(sum(len(one.command) for one in message.entries))):
+            self.consensus.heartbeat(member, message.term)
+            # Applying the entries that the log already has may free disk space.
+            sent = [
+                (message.previous_index, message.previous_term),
+                *((one.index, one.term) for one in message.entries),
+            ]
+            matched = max((index for index, term in sent if self.log_has(index, term)), default=0)
+            self.consensus.raise_commit(min(message.commit_index, matched))
             self._ports.send(
                 member,
                 AppendResponse(self.consensus.term, committed + 1, message.round, is_success=False, is_rejection=False),
@@ -330,10 +404,10 @@ class RaftCore:
         if truncated is not None and truncated <= committed:
             raise InvariantError(f"leader {member.key} of term {message.term} contradicts committed entry {truncated}")
         self.consensus.raise_commit(min(committed, self.consensus.last_index))
-        self._note_configurations(message.entries, truncated)
+        self._track_configurations(message.entries, truncated)
 
-    def _note_configurations(self, entries: list[LogEntry], truncated: int | None) -> None:
-        """The log took `entries`, or those of them that it did not have, and lost what was behind `truncated`."""
+    def _track_configurations(self, entries: list[LogEntry], truncated: int | None) -> None:
+        """Update the configurations after an append of `entries`, which truncated the log from index `truncated`."""
         is_changed = truncated is not None and self._configurations.truncated(truncated)
         for command, index, term in entries:
             if (
@@ -376,14 +450,15 @@ class RaftCore:
         )
 
     def log_has(self, index: int, term: int) -> bool:
-        """Whether the log holds that very entry."""
-        first, last = self._log[0][1], self._log[-1][1]
-        return first <= index <= last and self._log[index - first][2] == term
+        """Return whether the log contains an entry with this index and term."""
+        first, last = self._log[0].index, self._log[-1].index
+        return first <= index <= last and self._log[index - first].term == term
 
     def installed(self, index: int, term: int, configuration: Configuration | None) -> None:
-        """The state machine was replaced by a snapshot up to (`index`, `term`): go on behind it, and tell the leader."""
+        """Continue after installing a snapshot that ends with entry (`index`, `term`), and notify the leader."""
         if not self.log_has(index, term):
-            # The term before it is never compared: an append that needs it is rejected up to the commit index.
+            # The preceding entry's term is never compared: an append that needs it is rejected, and the leader
+            # retries after the commit index.
             self._log.reset(index, term, term)
             self._configurations.truncated(0)
         self.consensus.installed(index)
@@ -396,7 +471,7 @@ class RaftCore:
             )
 
     def applied(self, index: int) -> None:
-        """Everything up to `index` is applied."""
+        """Record that all entries up to `index` are applied."""
         self._configurations.applied(index)
 
     def _vote_request(self, member: Member, message: VoteRequest) -> None:
@@ -415,7 +490,7 @@ class RaftCore:
         if self._votes.term != consensus.term:
             self._votes.open(consensus.term, self.me)
         configuration = self.configuration
-        if configuration is not None and self._votes.admits(member, message.term, configuration):
+        if configuration is not None and self._votes.count(member, message.term, configuration):
             votes = self._votes.voters.intersection(configuration.members)
             consensus.vote_response(member, message, earlier=len(votes) - 1)
 
@@ -427,7 +502,7 @@ class RaftCore:
         elif (
             not consensus.is_leader
             and not self._stickiness.holds(self._clock())
-            and is_up_to_date(message.last_term, message.last_index, last[2], last[1])
+            and is_up_to_date(message.last_term, message.last_index, last.term, last.index)
         ):
             self._ports.send(member, PreVoteResponse(message.term))
 
@@ -435,12 +510,12 @@ class RaftCore:
         consensus, configuration = self.consensus, self.configuration
         if consensus.is_leader or message.term != consensus.term or configuration is None:
             return
-        if self._pre_votes.admits(member, message.term, configuration) and self._pre_votes.is_won(configuration):
+        if self._pre_votes.count(member, message.term, configuration) and self._pre_votes.is_won(configuration):
             self._pre_votes.close()
             if self._may_stand:
                 consensus.elect()
 
-    # ---- the engine's calls
+    # ---- callbacks of the engine
 
     def _send_appends(self) -> None:
         term = self.consensus.term
@@ -460,4 +535,6 @@ class RaftCore:
         if old is Role.LEADER:
             self._sender = None
             self._learners = ()
+        if new is Role.LEADER:
+            self._included(self.consensus.term)
         self._ports.role_changed(old, new)

@@ -1,8 +1,9 @@
-"""Decides until when a leader may serve: while it is certain that nobody else can have been elected. Pure.
+"""Computes the leader's lease: the time until which no other node can have been elected. Pure.
 
-Rule: a member that answered what was sent at time t helps to elect nobody before t plus the shortest election timeout (leader
-stickiness, and no vote for that long after a start). With a majority such, the lease ends a fixed time after the newest t
-that a majority has answered, measured from sending: on this node's clock only (Raft dissertation, section 6.4.1; B401).
+A member that has answered a message sent at time t grants no vote before t plus the minimum election timeout. Leader
+stickiness guarantees this, even across a restart. The lease therefore ends a fixed time after the latest t for which a
+quorum has answered. Because t is the time of sending, only the leader's clock is used (Raft dissertation, section
+6.4.1; B401).
 """
 
 import math
@@ -10,10 +11,10 @@ from collections.abc import Iterable
 
 
 def confirmed_until(confirmed_s: Iterable[float], *, majority: int, is_member: bool, lease_s: float) -> float:
-    """Clock time up to which the leader may serve.
+    """Return the clock time until which the leader may serve.
 
-    `confirmed_s`: for each other voter when the newest message was sent that it answered, below zero if it answered
-    none. `is_member`: whether this node is a voter itself, which it need not ask.
+    `confirmed_s` has one value for each other voter: the send time of the latest message that it answered, or a
+    negative number if it has answered none. If `is_member` is true, the leader itself counts towards the quorum.
     """
     times = sorted((time for time in confirmed_s if time >= 0), reverse=True)
     needed = majority - 1 if is_member else majority

@@ -1,14 +1,16 @@
-"""Decides what a leader sends to whom and when: probes, a window of appends, heartbeats, offers of a snapshot. Pure.
+"""Decides what the leader sends to each follower, and when: probes, appends, heartbeats and snapshot offers. Pure.
 
-Rules, each against a way in which the stock sender loses or never converges:
-- What is in flight is not sent again: a success never lowers `next_index`. Only a rejection that is newer than the last one
-  acted on does, and never below what the member is known to have.
-- A member that was just connected, that has rejected or whose link had a gap is probed: one message at a time until it answers.
-- Else a window, in messages and bytes; nothing at all goes to a member that is not connected.
-- What the log no longer has is not sent: the member is told to fetch a snapshot, with every heartbeat, as a sign of life.
-- A placeholder that stands for a snapshot's content is never sent.
+This module replaces PySyncObj's sender. Each rule prevents a case in which that sender loses entries or never
+converges:
+- Entries in flight are not sent again: a success does not lower `next_index`. A rejection does, but only if it answers
+  a message sent after the last rejection or reconnect, and never to or below `match_index`.
+- After a connect, a rejection or lost frames on its link, a follower is *probed*: only one append with entries is in
+  flight until the follower accepts one.
+- Otherwise appends are pipelined, within a window of messages and bytes. Nothing is sent to an unreachable follower.
+- A follower that needs trimmed entries receives a snapshot offer in place of each heartbeat.
+- The placeholder entries of a reset log are never sent, because their content exists only in a snapshot.
 
-State lives for one term of leadership.
+The state in this module lasts for one leadership.
 """
 
 import logging
@@ -24,53 +26,100 @@ from raft.messages import AppendEntries, AppendResponse, SnapshotOffer
 logger = logging.getLogger(__name__)
 
 WINDOW_MESSAGES: Final = 64
-"""Most appends with entries under way to one member."""
+"""The maximum number of appends with entries that are in flight to one follower."""
 
 WINDOW_BYTES: Final = 16 * 1024 * 1024
-"""No further append is sent to a member while so many bytes of commands are under way; one alone may be larger."""
+"""No more entries are sent to a follower while this many command bytes are in flight. The last append may exceed it."""
 
 APPEND_BYTES: Final = 256 * 1024
-"""An append takes no further entry once it has this many bytes of commands."""
+"""The size of commands, in bytes, at which no more entries are added to an append."""
 
 APPEND_ENTRIES_MAX: Final = 512
-"""Most entries of one append."""
+"""The maximum number of entries in one append."""
 
-FORGET_S: Final = 1.0
-"""After so long without any answer what is under way is taken for lost, seconds: a heartbeat then finds out."""
+IN_FLIGHT_TIMEOUT_S: Final = 1.0
+"""Seconds without a response after which the appends in flight are presumed lost.
+
+The leader then sends one append at a time until the follower accepts one.
+"""
 
 ROUNDS_KEPT: Final = 1024
-"""Sent messages whose time is remembered for the lease, per member."""
+"""The maximum number of unanswered messages per follower whose send times are kept for computing the lease."""
 
 
 @dataclass(slots=True, eq=False)
 class MemberProgress:
-    """What the leader knows of one member. Everything up to `match_index` is durable there."""
+    """The leader's replication state for one follower.
+
+    Each message has a *round*, a number that the response echoes. Invariants:
+    - `0 <= match_index < next_index <= last + 1`, where `last` is the last index of the leader's log.
+    - `barrier <= round`, and `probe_round` is either 0 or satisfies `barrier < probe_round <= round`.
+    - The rounds in `in_flight` and in `sent_s` are ascending, and none is above `round`.
+    - `in_flight_bytes` is the sum of the sizes in `in_flight`.
+    - `in_flight` has at most one item while `is_probing`, and at most WINDOW_MESSAGES otherwise.
+    - `confirmed_s` never decreases, and is not later than any time in `sent_s`.
+    """
 
     member: Member
+    """The follower: a voting member or a learner."""
     next_index: int
+    """The index of the next entry to send. It advances when entries are sent, not when they are acknowledged.
+
+    While `is_probing`, it is a guess, which the follower's response corrects.
+    """
     match_index: int = 0
+    """The highest index up to which the follower's log is known to be durable and to match, or 0 if unknown.
+
+    It decreases only if the follower turns out to have lost entries that it had acknowledged (O418).
+    """
     round: int = 0
-    """Number of the last message."""
+    """The serial number of the last message sent to this follower. Responses echo it, and a higher one is ignored."""
     barrier: int = 0
-    """Last round of those sent before the last rejection or reconnect: rejections of these say nothing new."""
+    """The serial number of the last message sent before the leader last restarted replication to this follower.
+
+    A restart makes the leader probe, with one append at a time, for the point at which the logs match. A response to a
+    message up to this number is stale: a rejection is ignored, and a success does not end the probing.
+    """
     is_probing: bool = True
+    """Whether the leader is still finding the point at which the logs match, with one append at a time."""
     probe_round: int = 0
+    """The serial number of the first append in the leader's current search for where the follower's log matches.
+
+    It is 0 if no append has been sent since that search (probing) started.
+    """
     probe_index: int = 0
-    """The first message since `probe`, 0 if there was none, and the index that its entries follow."""
+    """The log index that the leader first tried in its current search for where the follower's log matches its own.
+
+    It is the `previous_index` of the append with serial number `probe_round`, and is meaningless while that is 0. It
+    serves to detect data loss: if it is at most `match_index` and the follower rejects that append, the follower has
+    lost entries that it had acknowledged.
+    """
     heard_s: float = 0.0
+    """The clock time of the follower's last response of any kind, or initially the time this record was created."""
     confirmed_s: float = -1.0
-    """When the newest message was sent that it has answered."""
+    """The send time of the latest message that the follower has answered, or -1 if none. The lease is based on it."""
     in_flight: deque[tuple[int, int]] = field(default_factory=deque)
-    """Round and bytes of appends with entries."""
+    """The serial number and size in bytes of each non-empty append that the follower has yet to accept or reject.
+
+    A keepalive response removes nothing, so the in-flight limits stop the sending to a follower with a stalled disk.
+    """
     in_flight_bytes: int = 0
+    """The total size of the commands in `in_flight`, in bytes."""
     sent_s: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=ROUNDS_KEPT))
-    """Round and time of everything unanswered."""
+    """The serial number and send time of each message that the follower has not answered, used to compute the lease.
+
+    Heartbeats and snapshot offers are included. A response removes the items up to the number that it echoes. Only the
+    newest ROUNDS_KEPT items are stored.
+    """
 
     def __post_init__(self) -> None:
         self.barrier = self.round
 
     def probe(self) -> None:
-        """Forget what is under way and ask with one message."""
+        """Start searching again for the point at which the follower's log matches, with one append at a time.
+
+        The appends in flight are treated as lost, and their responses as stale.
+        """
         self.is_probing = True
         self.probe_round = 0
         self.barrier = self.round
@@ -78,15 +127,15 @@ class MemberProgress:
         self.in_flight_bytes = 0
 
     @property
-    def has_room(self) -> bool:
-        """Whether another append may be sent."""
+    def can_send(self) -> bool:
+        """Whether the limit on unacknowledged appends lets the leader send this follower more entries."""
         if self.is_probing:
             return not self.in_flight
         return len(self.in_flight) < WINDOW_MESSAGES and self.in_flight_bytes < WINDOW_BYTES
 
 
 class LogSender:
-    """The progress of all members that a leader sends to, for one term."""
+    """Replicates the leader's log to all followers during one term."""
 
     def __init__(
         self,
@@ -100,60 +149,74 @@ class LogSender:
     ) -> None:
         self._log = log
         self.term = term
+        """The term of the leadership that this sender belongs to."""
         self._send = send
         self._is_up = is_up
         self._commit_index = commit_index
         self._clock = clock
         self._progress: dict[Member, MemberProgress] = {}
-        self._round = 0  # of the last message to anybody: one who leaves and comes back never sees a number twice
+        # One counter serves all followers, so that a member that is removed and added again never sees a round twice.
+        self._round = 0
 
     def set_members(self, members: Iterable[Member]) -> None:
-        """Send to these from now on; what is known of those that stay is kept."""
+        """Set the followers to replicate to. Existing ones retain their replication state.
+
+        Members that have never connected are skipped.
+        """
         known = self._progress
         self._progress = {
             member: known.get(member)
-            or MemberProgress(member, self._log[-1][1], round=self._round, heard_s=self._clock())
+            or MemberProgress(member, self._log[-1].index, round=self._round, heard_s=self._clock())
             for member in members
             if member.incarnation
         }
 
     def progress(self) -> list[MemberProgress]:
-        """Of all members that are sent to."""
+        """Return the leader's replication state (match index, next index and so on) for every follower."""
         return list(self._progress.values())
 
     def find(self, member: Member) -> MemberProgress | None:
-        """The progress of one member."""
+        """Return the leader's replication state for `member`, or None if it is not a follower."""
         return self._progress.get(member)
 
     def reconnected(self, member: Member) -> None:
-        """The link to a member is new or had a gap: what was under way may be lost."""
+        """Fall back to one append at a time for `member`, because its link is new or has lost frames.
+
+        The appends in flight may have been lost, so the leader must find out again where the logs match.
+        """
         progress = self._progress.get(member)
         if progress is not None:
             progress.probe()
-            progress.next_index = progress.match_index + 1 if progress.match_index else self._log[-1][1]
+            progress.next_index = progress.match_index + 1 if progress.match_index else self._log[-1].index
 
     def send(self, *, is_heartbeat: bool) -> None:
-        """Send what every member lacks and has room for; with a heartbeat at least something."""
+        """Send each reachable follower the entries that it lacks, up to the limit on unacknowledged appends.
+
+        With `is_heartbeat`, every reachable follower gets at least one message.
+        """
         now = self._clock()
         for progress in self._progress.values():
             if self._is_up(progress.member):
                 self._send_to(progress, now, is_heartbeat=is_heartbeat)
 
     def send_to(self, member: Member) -> None:
-        """The same for one member that has answered."""
+        """Send one follower, if reachable, the entries that it lacks, up to the limit on unacknowledged appends."""
         progress = self._progress.get(member)
         if progress is not None and self._is_up(member):
             self._send_to(progress, self._clock(), is_heartbeat=False)
 
     def answered(self, member: Member, answer: AppendResponse) -> MemberProgress | None:
-        """Take an answer of this term. The progress, if the member is one of ours; its match index may have grown."""
+        """Update a follower's replication state from its append response of this term, and return that state.
+
+        Return None if `member` is not a follower.
+        """
         progress = self._progress.get(member)
         if progress is None:
             return None
         progress.heard_s = self._clock()
-        last = self._log[-1][1]
+        last = self._log[-1].index
         if answer.round > progress.round or answer.next_index - 1 > last:
-            return progress  # cannot be an answer to us
+            return progress  # this leader sent no such message
         while progress.sent_s and progress.sent_s[0][0] <= answer.round:
             progress.confirmed_s = progress.sent_s.popleft()[1]
         if answer.is_success or answer.is_rejection:
@@ -170,7 +233,7 @@ class LogSender:
                 answer.round == progress.probe_round
                 and progress.probe_index <= progress.match_index >= answer.next_index
             ):
-                # It rejects what follows an entry that it acknowledged: its journal was not synced and power failed (O418).
+                # The follower lacks an entry that it acknowledged: it ran without fsync and lost power (O418).
                 logger.error(
                     "a member has lost entries that it had acknowledged node=%s acknowledged=%d has_at_most=%d",
                     progress.member.key,
@@ -184,48 +247,49 @@ class LogSender:
 
     def _send_to(self, progress: MemberProgress, now: float, *, is_heartbeat: bool) -> None:
         log = self._log
-        last = log[-1][1]
+        last = log[-1].index
         if progress.next_index > last and not is_heartbeat:
             return
-        first = log[0][1]
-        base = log[1] if len(log) > 1 and log[1][0] == BASE_COMMAND else log[0]
-        if progress.next_index <= base[1]:
+        first = log[0].index
+        base = log[1] if len(log) > 1 and log[1].command == BASE_COMMAND else log[0]
+        if progress.next_index <= base.index:
             if is_heartbeat:
-                self._note(progress, now)
-                self._send(progress.member, SnapshotOffer(self.term, progress.round, base[1], base[2]))
+                self._start_round(progress, now)
+                self._send(progress.member, SnapshotOffer(self.term, progress.round, base.index, base.term))
             return
-        if is_heartbeat and progress.in_flight and now - progress.heard_s > FORGET_S:
+        if is_heartbeat and progress.in_flight and now - progress.heard_s > IN_FLIGHT_TIMEOUT_S:
             progress.probe()
         must_send = is_heartbeat
-        while must_send or (progress.next_index <= last and progress.has_room):
+        while must_send or (progress.next_index <= last and progress.can_send):
             previous = log[progress.next_index - 1 - first]
             entries: list[LogEntry] = []
-            if progress.next_index <= last and progress.has_room:
+            if progress.next_index <= last and progress.can_send:
                 entries, size = self._entries_from(progress.next_index - first)
-                progress.next_index = entries[-1][1] + 1
+                progress.next_index = entries[-1].index + 1
                 progress.in_flight.append((self._round + 1, size))
                 progress.in_flight_bytes += size
-            self._note(progress, now)
+            self._start_round(progress, now)
             if progress.is_probing and not progress.probe_round:
-                progress.probe_round, progress.probe_index = progress.round, previous[1]
+                progress.probe_round, progress.probe_index = progress.round, previous.index
             self._send(
                 progress.member,
-                AppendEntries(self.term, self._commit_index(), previous[1], previous[2], progress.round, entries),
+                AppendEntries(self.term, self._commit_index(), previous.index, previous.term, progress.round, entries),
             )
             must_send = False
 
     def _entries_from(self, position: int) -> tuple[list[LogEntry], int]:
-        """Entries of one append, and the bytes of their commands."""
+        """Return the entries for one append, starting at list `position` of the log, and their size in bytes."""
         entries: list[LogEntry] = []
         size = 0
         for entry in self._log[position : position + APPEND_ENTRIES_MAX]:
             entries.append(entry)
-            size += len(entry[0])
+            size += len(entry.command)
             if size >= APPEND_BYTES:
                 break
         return entries, size
 
-    def _note(self, progress: MemberProgress, now: float) -> None:
+    def _start_round(self, progress: MemberProgress, now: float) -> None:
+        """Number the message that is about to be sent, and record its send time, from which the lease is computed."""
         self._round += 1
         progress.round = self._round
         progress.sent_s.append((progress.round, now))

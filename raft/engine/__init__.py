@@ -1,4 +1,4 @@
-"""The only importer of PySyncObj: election, commit rule and append handling behind the typed `Consensus`."""
+"""Wraps PySyncObj's elections, commit rule and append handling in `Consensus`. No other package imports PySyncObj."""
 
 from .commands import CONFIGURATION, NO_OP, REGULAR
 from .consensus import Consensus

@@ -1,7 +1,7 @@
-"""Decides who leads and what is committed: the typed face of PySyncObj.
+"""The typed interface to PySyncObj, which decides which node is the leader and which entries are committed.
 
-State: role, term, commit index; the log itself is the journal's. All calls on one thread.
-Invariant: nothing is committed on this node's own word before its journal has synced it.
+The engine holds the role, the term and the commit index, while the log belongs to the journal. All calls must be made
+on one thread. This node counts towards the quorum for an entry only after its journal has fsynced that entry.
 """
 
 from collections.abc import Iterable
@@ -20,21 +20,24 @@ from raft.messages import (
     VoteResponse,
 )
 
+from .adapters import PeerNode, PortTransport
 from .commands import REGULAR
 from .kernel import Kernel
-from .parts import PeerNode, PortTransport
 from .ports import Clock, EnginePorts, RandomSource, Role, StockMessage, Timing
 from .self_check import check
 
 NO_TERM: Final = -1
-"""A last log term below all: a vote request with it gets no vote, but ends the receiver's earlier term."""
+"""A fake last log term, lower than any real one, for making PySyncObj adopt a new term without voting.
+
+A vote request that carries it is refused, but still advances the receiver's term.
+"""
 
 
 class Consensus:
-    """One member's consensus.
+    """The Raft state of one member. Translates between this package's messages and PySyncObj's.
 
-    `clock` returns monotonic seconds, `random` chooses election timeouts; both may be virtual.
-    Raises SelfCheckError when the installed PySyncObj is not the proven one.
+    `clock` returns monotonic seconds, and `random` chooses election timeouts. A simulation can replace both. The
+    constructor raises SelfCheckError if the installed PySyncObj is not the tested version.
     """
 
     def __init__(
@@ -57,12 +60,11 @@ class Consensus:
         self._round = 0
         self._is_forced = False
         self._transport = PortTransport(self._send)
-        self._enter()
+        self._install_hooks()
         syncobj.createJournal = _given_journal
         syncobj.PIPE_NOTIFIER_ENABLED = False
-        syncobj.logger.disabled = (
-            True  # it calls it critical when an append repeats what is applied, which cuts nothing
-        )
+        # PySyncObj logs a critical error when an append repeats applied entries, although nothing is truncated.
+        syncobj.logger.disabled = True
         self._kernel = Kernel(
             me=PeerNode(me), others=[], transport=self._transport, log=log, ports=ports, timing=timing
         )
@@ -70,17 +72,17 @@ class Consensus:
 
     @property
     def role(self) -> Role:
-        """The role this node believes to have."""
+        """This node's current Raft role."""
         return self._kernel.role()
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node believes to lead; see `noop_index` for when it may serve."""
+        """Whether this node has the leader role. It may serve only after it has applied the entry at `noop_index`."""
         return self._kernel.is_leader()
 
     @property
     def term(self) -> int:
-        """Current term."""
+        """The current Raft term."""
         return self._kernel.term()
 
     @property
@@ -90,22 +92,22 @@ class Consensus:
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry in the log, durable or not."""
+        """The index of the last entry in the log, whether or not it is durable."""
         return self._kernel.last_index()
 
     @property
     def commit_index(self) -> int:
-        """Highest index known to be committed."""
+        """The highest index known to be committed."""
         return self._kernel.commit_index()
 
     @property
     def applied_index(self) -> int:
-        """Highest index that was applied."""
+        """The index of the last applied entry."""
         return self._kernel.applied_index()
 
     @property
     def noop_index(self) -> int | None:
-        """Index of this leader's own no-op: only when it is applied are all earlier commits applied too."""
+        """The index of this leader's no-op. Once it is applied, all entries committed in earlier terms are too."""
         return self._kernel.noop_index()
 
     @property
@@ -120,47 +122,47 @@ class Consensus:
 
     @property
     def is_taking_over(self) -> bool:
-        """Whether the leader has asked this node to be elected."""
+        """Whether the leader has asked this node to take over leadership."""
         return self._kernel.is_taking_over()
 
     def propose(self, parts: Iterable[bytes | memoryview], kind: bytes = REGULAR) -> tuple[int, int] | None:
-        """Append one entry made of `parts`; its index and term, or None on any role but leader.
+        """Append an entry that consists of `parts`. Return its index and term, or None if this node is not the leader.
 
-        Legal while an entry is being applied. It is not sent anywhere yet.
+        The entry is not sent to the followers yet. This method may be called while another entry is being applied.
         """
         return self._kernel.propose(b"".join((kind, *parts)))
 
     def tick(self) -> None:
-        """Do what is due but elections: commit, apply, send. What `apply` raises comes out here."""
-        self._enter()
+        """Commit, apply and send whatever is due, but start no election. Exceptions from `apply` propagate."""
+        self._install_hooks()
         self._kernel.run_tick()
 
     def elect(self) -> None:
-        """Begin an election now."""
-        self._enter()
-        self._is_forced = self._kernel.is_taking_over()  # PySyncObj forgets it before it asks for votes
+        """Start an election now."""
+        self._install_hooks()
+        self._is_forced = self._kernel.is_taking_over()  # PySyncObj clears the flag before it requests votes
         self._kernel.elect()
         self._is_forced = False
 
     def postpone_election(self) -> None:
-        """Let the election timeout run anew."""
-        self._enter()
+        """Restart the election timeout."""
+        self._install_hooks()
         self._kernel.postpone_election()
 
     @property
     def election_deadline_s(self) -> float:
-        """Clock time behind which a follower has waited long enough for its leader."""
+        """The clock time at which the election timeout expires."""
         return self._kernel.election_deadline_s()
 
     @property
     def next_heartbeat_s(self) -> float:
-        """Clock time behind which a leader's tick sends again."""
+        """The clock time after which the leader's next tick sends heartbeats."""
         return self._kernel.next_heartbeat_s()
 
-    # What other members say. Only for what the inbound filter has let through.
+    # Messages from other members. `RaftCore` filters them first.
 
     def append(self, leader: Member, message: AppendEntries) -> None:
-        """Entries of a leader, or a heartbeat; answered through the port, with the message's round."""
+        """Handle a leader's entries or heartbeat, and send a response that echoes the message's serial number."""
         self._round = message.round
         self._receive(
             leader,
@@ -175,11 +177,11 @@ class Consensus:
         )
 
     def heartbeat(self, leader: Member, term: int) -> None:
-        """A sign of life of the leader of `term` that says nothing about the log; not answered."""
+        """Record that the leader of `term` is alive, without changing the log or sending a response."""
         self._receive(leader, {"type": "append_entries", "term": term, "commit_index": 0})
 
     def vote_request(self, candidate: Member, message: VoteRequest) -> None:
-        """A candidate asks."""
+        """Handle a candidate's vote request, and send a response if the vote is granted."""
         self._receive(
             candidate,
             {
@@ -191,49 +193,52 @@ class Consensus:
         )
 
     def vote_response(self, voter: Member, message: VoteResponse, *, earlier: int) -> None:
-        """A vote of a member of the configuration, the first one of it in this term; `earlier` are the votes before it."""
+        """Count a vote for this candidate. The caller must filter out repeated votes from `voter` in this term.
+
+        `earlier` is the number of votes already counted.
+        """
         self._kernel.set_votes(earlier)
         self._receive(voter, {"type": "response_vote", "term": message.term})
 
     def timeout_now(self, leader: Member, message: TimeoutNow) -> None:
-        """The leader hands over; the next election is ours to begin at once."""
+        """Handle the leader's request to take over, which makes an election due immediately."""
         self._receive(leader, {"type": "timeout_now", "term": message.term})
 
     def term_seen(self, member: Member, term: int) -> None:
-        """Somebody is in a later `term`: leave the current one, without a vote."""
+        """Move to the later `term` as a follower, without voting for any node."""
         self._receive(member, {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": NO_TERM})
 
-    # What the sender and the snapshots know.
+    # Updates from membership changes, replication and snapshots.
 
     def set_configuration(self, configuration: Configuration | None) -> None:
-        """Who counts from now on."""
-        self._enter()
+        """Set the members that count towards quorums from now on."""
+        self._install_hooks()
         members = () if configuration is None else configuration.members
         others = [self._node(member) for member in members if member != self._me]
         self._kernel.set_members(others, is_member=self._me in members)
 
     def set_match(self, member: Member, index: int) -> None:
-        """A member of the configuration has everything up to `index` durably, in this term."""
+        """Record that a voting member has acknowledged, in this term, that all entries up to `index` are durable."""
         self._kernel.set_match(self._node(member), index)
 
     def heard(self, member: Member) -> None:
-        """A member of the configuration has answered in this term."""
-        self._enter()
+        """Record that a voting member has responded in this term."""
+        self._install_hooks()
         self._kernel.heard(self._node(member))
 
     def raise_commit(self, index: int) -> None:
-        """Entries up to `index`, which the log has, are known to be committed."""
+        """Raise the commit index to at least `index`, which must not be beyond the end of the log."""
         self._kernel.raise_commit(index)
 
     def installed(self, index: int) -> None:
-        """The state machine was replaced by a snapshot up to `index`."""
+        """Record that the state machine was replaced by a snapshot that ends at `index`."""
         self._kernel.installed(index)
 
-    # PySyncObj's side.
+    # Calls to and from PySyncObj.
 
     def _receive(self, member: Member, message: StockMessage) -> None:
-        self._enter()
-        self._transport._onMessageReceived(self._node(member), message)  # noqa: SLF001  no public name for it
+        self._install_hooks()
+        self._transport._onMessageReceived(self._node(member), message)  # noqa: SLF001  no public equivalent
 
     def _send(self, member: Member, message: StockMessage) -> None:
         match message:
@@ -242,11 +247,13 @@ class Consensus:
             case {"type": "response_vote", "term": int(term)}:
                 self._ports.send(member, VoteResponse(term))
             case {"type": "next_node_idx", "next_node_idx": int(index), "reset": bool(reset), "success": bool(success)}:
-                if reset:  # everything up to the commit index matches by leader completeness (Raft paper, section 5.4)
+                if reset:  # committed entries always match the leader's log (Raft paper, section 5.4)
                     index = min(index, max(self.commit_index, self.applied_index) + 1)
                 self._ports.send(member, AppendResponse(self.term, index, self._round, success, reset))
             case _:
-                raise InvariantError(f"the engine sends {message['type']}; allowed: votes and append responses")
+                raise InvariantError(
+                    f"PySyncObj sent an unexpected {message['type']} message; allowed: votes and append responses"
+                )
 
     def _node(self, member: Member) -> PeerNode:
         node = self._nodes.get(member)
@@ -254,7 +261,7 @@ class Consensus:
             node = self._nodes[member] = PeerNode(member)
         return node
 
-    def _enter(self) -> None:
+    def _install_hooks(self) -> None:
         # The hooks are PySyncObj's module globals, shared by all nodes of the process.
         syncobj.monotonicTime = self._clock
         syncobj.random = self._random

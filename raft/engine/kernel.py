@@ -1,13 +1,14 @@
-"""PySyncObj with its unsafe parts replaced: election, commit rule and append handler remain.
+"""A subclass of PySyncObj that keeps its elections, commit rule and append handler, and replaces its unsafe code.
 
 Rules:
-- Committed entries are applied as one ordered list; nothing is unpickled, no-ops are passed on like any entry.
-- A leader counts itself towards a commit only up to what its own journal has synced. The rule covers the commit part of
-  a tick only, because the same stock method also numbers new entries.
-- Nothing is committed beyond what a majority of the current configuration has, whether this node is part of it or not.
-- No election begins unless it was permitted: members are asked first (`raft.consensus.election`).
-- Queue, forwarding, log compaction and the stock sender never run.
-Accessors are methods, not properties: `SyncObj.__init__` reads every attribute while half of them are unset.
+- Committed entries are passed to `apply` as one ordered list, including no-ops. Nothing is unpickled.
+- A leader counts itself towards a commit only for entries that its journal has fsynced. This limit applies only in the
+  commit phase of a tick, because the library uses the same method to number new entries.
+- An entry is committed only when a quorum of the current configuration has it, whether or not this node is a member.
+- An election starts only through `elect`, so that a pre-vote can run first (`raft.consensus.election`).
+- The library's command queue, forwarding, log compaction and sender never run.
+
+Accessors are methods rather than properties, because `SyncObj.__init__` reads every attribute while many are unset.
 """
 
 import math
@@ -20,23 +21,23 @@ from raft.errors import InvariantError
 from raft.journal.log import Log, LogEntry
 from raft.membership import Member
 
-from .parts import NullPoller, PeerNode, PortTransport, RefusingSerializer
+from .adapters import NullPoller, PeerNode, PortTransport, RefusingSerializer
 from .ports import EnginePorts, Role, Timing
 
 APPLY_ENTRIES_MAX: Final = 256
-"""Most entries offered to be applied in one tick."""
+"""The maximum number of entries passed to `apply` in one tick."""
 
 APPLY_BYTES_MAX: Final = 4 * 1024 * 1024
-"""No further entries are taken into one apply once it holds this many bytes."""
+"""The size in bytes at which no more entries are collected for one call of `apply`."""
 
 _APPLY_SLICE: Final = 64
-"""Entries read from the log at a time while an apply is filled."""
+"""The number of entries read from the log at a time while collecting entries for `apply`."""
 
 _ROLES: Final = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
 
 
 class Kernel(syncobj.SyncObj):  # type: ignore[misc]  # pysyncobj has no types
-    """One node's consensus state. Reached only through `Consensus`."""
+    """The PySyncObj instance of one node. Only `Consensus` uses it."""
 
     _SyncObj__otherNodes: set[PeerNode]
 
@@ -52,7 +53,7 @@ class Kernel(syncobj.SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     ) -> None:
         self._ports = ports
         self._log = log
-        self._committable: int | None = None  # set during the commit part of a leader's tick
+        self._committable: int | None = None  # set during the commit phase of a leader's tick
         self._ticking = False
         self._is_election_permitted = False
         self._is_member = False
@@ -74,25 +75,25 @@ class Kernel(syncobj.SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self._SyncObj__serializer = RefusingSerializer()
 
     def start_after(self, applied_index: int) -> None:
-        """Take everything up to `applied_index` as applied, so that it is not applied again.
+        """Mark all entries up to `applied_index` as applied, so that they are not applied again after a restart.
 
-        Entry 1 is the same in every log and needs no majority, hence committed from the start.
+        Entry 1 is identical in every log and needs no quorum, so it is committed from the start.
         """
         self._SyncObj__raftLastApplied = applied_index
         self._SyncObj__raftCommitIndex = max(1, applied_index)
 
     def installed(self, index: int) -> None:
-        """The state machine was replaced by a snapshot up to `index`."""
+        """Record that the state machine was replaced by a snapshot that ends at `index`."""
         self._SyncObj__raftLastApplied = index
         self._SyncObj__raftCommitIndex = max(index, self.commit_index())
 
     def raise_commit(self, index: int) -> None:
-        """Entries up to `index`, which the log has, are known to be committed."""
+        """Raise the commit index to at least `index`, which must not be beyond the end of the log."""
         assert index <= self.last_index()
         self._SyncObj__raftCommitIndex = max(index, self.commit_index())
 
     def set_members(self, others: list[PeerNode], *, is_member: bool) -> None:
-        """The current configuration has `others`, and this node or not. A leader begins to count new ones at once."""
+        """Set the other voting members, and whether this node is one. New members count towards quorums at once."""
         self._is_member = is_member
         now = syncobj.monotonicTime()
         for node in others:
@@ -102,23 +103,23 @@ class Kernel(syncobj.SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self._SyncObj__otherNodes = set(others)
 
     def set_votes(self, count: int) -> None:
-        """So many members of the current configuration have voted for this node: it may have changed since they did."""
+        """Set the number of votes that this candidate has, as recounted against the current configuration."""
         self._SyncObj__votesCount = count
 
     def set_match(self, node: PeerNode, index: int) -> None:
-        """A member of the configuration has everything up to `index` durably."""
+        """Record that all entries up to `index` are durable on a voting member."""
         self._SyncObj__raftMatchIndex[node] = index
 
     def match_index(self, node: PeerNode) -> int:
-        """What is known of a member since this leadership began."""
+        """Return the highest index that a member has acknowledged during this leadership, or 0."""
         return int(self._SyncObj__raftMatchIndex.get(node, 0))
 
     def heard(self, node: PeerNode) -> None:
-        """A member of the configuration has answered in this term."""
+        """Record that a voting member has responded in this term."""
         self._SyncObj__lastResponseTime[node] = syncobj.monotonicTime()
 
     def elect(self) -> None:
-        """Begin an election in a tick now: a majority would vote for this node, it was asked to take over, or it is alone."""
+        """Run a tick that starts an election: after a won pre-vote, in a leadership transfer, or as the only member."""
         self._SyncObj__raftElectionDeadline = -math.inf
         self._is_election_permitted = True
         try:
@@ -127,31 +128,31 @@ class Kernel(syncobj.SyncObj):  # type: ignore[misc]  # pysyncobj has no types
             self._is_election_permitted = False
 
     def postpone_election(self) -> None:
-        """Let the election timeout run anew."""
+        """Restart the election timeout with a new random duration."""
         timeout = self._SyncObj__generateRaftTimeout()
         self._SyncObj__raftElectionDeadline = syncobj.monotonicTime() + timeout
 
     def election_deadline_s(self) -> float:
-        """When the election timeout passes."""
+        """Return the clock time at which the election timeout expires."""
         return float(self._SyncObj__raftElectionDeadline)
 
     def is_taking_over(self) -> bool:
-        """Whether the leader has asked this node to be elected."""
+        """Return whether the leader has asked this node to take over leadership."""
         return bool(self._SyncObj__transferInProgress)
 
     def run_tick(self) -> None:
-        """Elect, commit, apply, send: whatever is due."""
+        """Run one PySyncObj tick, which starts an election, commits, applies and sends as needed."""
         self._ticking = True
         if self.is_leader():
             self._committable = self._committable_index()
-            self.raise_commit(self._committable - 1)  # the stock tick looks at each entry: leave it the last one
+            self.raise_commit(self._committable - 1)  # PySyncObj checks entries one by one: skip to the last
         try:
             self.doTick(0.0)
         finally:
             self._ticking, self._committable = False, None
 
     def propose(self, command: bytes) -> tuple[int, int] | None:
-        """Append `command` to the leader's log; its index and term, or None on any other role."""
+        """Append `command` to the log. Return its index and term, or None if this node is not the leader."""
         if not self.is_leader():
             return None
         index, term = self.last_index() + 1, self.term()
@@ -159,97 +160,98 @@ class Kernel(syncobj.SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         return index, term
 
     def is_leader(self) -> bool:
-        """Whether this node believes to lead."""
         return bool(self._SyncObj__raftState == Role.LEADER)
 
     def role(self) -> Role:
-        """The role this node believes to have."""
         return _ROLES[self._SyncObj__raftState]
 
     def term(self) -> int:
-        """Current term."""
         return int(self._SyncObj__raftCurrentTerm)
 
     def leader(self) -> Member | None:
-        """The leader of the current term, if known."""
+        """Return the leader of the current term, if known."""
         leader = self._SyncObj__raftLeader
         return None if leader is None else cast("PeerNode", leader).member
 
     def last_index(self) -> int:
-        """Index of the log's last entry, durable or not."""
-        return self._log[-1][1]
+        """Return the index of the last entry in the log, whether or not it is durable."""
+        return self._log[-1].index
 
     def commit_index(self) -> int:
-        """Highest index known to be committed."""
+        """Return the highest index known to be committed."""
         return int(self._SyncObj__raftCommitIndex)
 
     def applied_index(self) -> int:
-        """Highest index given to `apply` and returned from it."""
+        """Return the index of the last entry that `apply` has finished applying."""
         return int(self._SyncObj__raftLastApplied)
 
     def noop_index(self) -> int | None:
-        """Index of the no-op that this node wrote when it last became leader."""
+        """Return the index of the no-op that this node wrote when it last became leader."""
         index = self._SyncObj__noopIDx
         return None if index is None else int(index)
 
     def can_commit(self) -> bool:
-        """Whether a leader's next tick may commit more."""
+        """Return whether this node is the leader and its next tick would advance the commit index."""
         committed = self.commit_index()
         return self.is_leader() and committed < self.last_index() and committed < self._committable_index()
 
     def next_heartbeat_s(self) -> float:
-        """When a leader must send again."""
+        """Return the clock time at which the leader must send its next heartbeats."""
         return float(self._SyncObj__newAppendEntriesTime)
 
     def _on_state_changed(self, old: int, new: int) -> None:
         self._ports.role_changed(_ROLES[old], _ROLES[new])
 
-    # Overrides of stock methods, by their mangled names.
+    # Overrides of PySyncObj methods, by their mangled names.
 
     def _SyncObj__getCurrentLogIndex(self) -> int:  # noqa: N802
         return self.last_index() if self._committable is None else self._committable
 
     def _committable_index(self) -> int:
-        """Up to where a leader may commit; 0 while that is of an earlier term, which it must not count (Raft paper, section 5.4.2)."""
-        index = self._majority_index()
-        entries = self._SyncObj__getEntries(index, 1)
-        return index if entries and entries[0][2] == self.term() else 0
+        """Return the highest index that the leader may commit.
 
-    def _majority_index(self) -> int:
-        """What a majority of the configuration has, this node as far as its journal has synced (Raft paper, section 5.3)."""
-        has = sorted(self._SyncObj__raftMatchIndex[node] for node in self._SyncObj__otherNodes)
+        Returns 0 if the last entry that a quorum has is from an earlier term, because a leader must not commit such an
+        entry by counting replicas (Raft paper, section 5.4.2).
+        """
+        index = self._quorum_index()
+        entries = self._SyncObj__getEntries(index, 1)
+        return index if entries and entries[0].term == self.term() else 0
+
+    def _quorum_index(self) -> int:
+        """Return the highest index that is durable on a quorum of the members (Raft paper, section 5.3)."""
+        matched = sorted(self._SyncObj__raftMatchIndex[node] for node in self._SyncObj__otherNodes)
         if self._is_member:
-            has.append(min(self.last_index(), self._log.durable_index))
-            has.sort()
-        return has[(len(has) - 1) // 2] if has else 0
+            matched.append(min(self.last_index(), self._log.durable_index))
+            matched.sort()
+        return matched[(len(matched) - 1) // 2] if matched else 0
 
     def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802
         return self._is_election_permitted
 
     def _SyncObj__onBecomeLeader(self) -> None:  # noqa: N802
         super()._SyncObj__onBecomeLeader()
-        if self._ticking:  # alone in the cluster, inside the tick that would go on to commit the unsynced no-op
+        if self._ticking:  # the only member: the rest of this tick would commit the no-op before its fsync
             self._committable = 0
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
-        self._committable = None  # the commit part of the tick is over; applying may propose
+        self._committable = None  # the commit phase is over, and `apply` may propose
         applied, committed = self.applied_index(), self.commit_index()
         if committed > applied and self._ports.may_apply():
             self._SyncObj__raftLastApplied = self._ports.apply(self._entries_to_apply(applied + 1, committed))
         return False
 
     def _entries_to_apply(self, first: int, last: int) -> list[LogEntry]:
-        """Entries from `first` up to `last` at most, bounded in number and bytes, never none."""
+        """Return at least one entry from index `first` up to `last`, within the limits on count and size."""
         last = min(last, first + APPLY_ENTRIES_MAX - 1)
         entries: list[LogEntry] = []
         size = 0
         while first <= last and size < APPLY_BYTES_MAX:
-            part = self._SyncObj__getEntries(first, min(_APPLY_SLICE, last - first + 1))
-            if not part or part[0][1] != first:
-                raise InvariantError(f"committed entry {first} is not in the log, which begins at {self._log[0][1]}")
-            entries += part
-            size += sum(len(entry[0]) for entry in part)
-            first += len(part)
+            chunk = self._SyncObj__getEntries(first, min(_APPLY_SLICE, last - first + 1))
+            if not chunk or chunk[0].index != first:
+                raise InvariantError(f"committed entry {first} is not in the log, which begins at {self._log[0].index}")
+            entries += chunk
+            size += sum(len(entry.command) for entry in chunk)
+            first += len(chunk)
         return entries
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
@@ -257,10 +259,10 @@ class Kernel(syncobj.SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self._ports.send_appends()
 
     def _SyncObj__tryLogCompaction(self) -> None:  # noqa: N802
-        """The journal is trimmed by the driver, behind what the state machine has made durable."""
+        """Do nothing. `RaftNode.trim` trims the journal once the state machine has made the entries durable."""
 
     def _checkCommandsToApply(self) -> None:  # noqa: N802
-        """Proposals enter the log at once; there is no queue to drain."""
+        """Do nothing. Proposals are appended to the log directly, so the library's command queue is always empty."""
 
     def _applyCommand(self, *_args: object) -> None:  # noqa: N802
-        raise InvariantError("a command reached the stock queue; allowed: proposals to the leader's own log")
+        raise InvariantError("a command reached PySyncObj's command queue, which is disabled")

@@ -1,4 +1,4 @@
-"""What the engine and its driver say to each other: roles, timing and the calls it makes. Pure."""
+"""The types that the engine shares with its caller: roles, timeouts and callbacks. Pure."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -10,10 +10,10 @@ from raft.membership import Member
 from raft.messages import Message
 
 StockMessage: TypeAlias = dict[str, object]
-"""A PySyncObj message: `type` is request_vote, response_vote, append_entries, next_node_idx or timeout_now."""
+"""A PySyncObj message. Its `type` is request_vote, response_vote, append_entries, next_node_idx or timeout_now."""
 
 Clock: TypeAlias = Callable[[], float]
-"""Monotonic seconds."""
+"""A function that returns the monotonic time in seconds."""
 
 
 class Role(IntEnum):
@@ -25,19 +25,24 @@ class Role(IntEnum):
 
 
 class RandomSource(Protocol):
-    """Chooses election timeouts; `random.Random` is one."""
+    """The random number generator for election timeouts, such as `random.Random`."""
 
     def random(self) -> float:
-        """A number in [0, 1)."""
+        """Return a random number in [0, 1)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Timing:
-    """Timeouts, seconds. A follower starts an election after a random time between the two election bounds.
+    """The Raft timeouts, in seconds.
 
-    A leader serves until `lease_s` after it sent what a majority has answered. Nobody of that majority helps to elect
-    another within `election_min_s` of hearing from it, so the lease is shorter: it has ended before another leader serves.
-    `quorum_silence_s` is how long a leader keeps its role without hearing from a majority, to serve again if one answers.
+    A follower starts an election after a random time between `election_min_s` and `election_max_s`.
+
+    A leader may serve until `lease_s` after it sent the latest message that a quorum has answered. No member of that
+    quorum votes for another node within `election_min_s` of hearing from the leader. The lease is shorter than that, so
+    it expires before another leader can serve.
+
+    `quorum_silence_s` is how long a leader keeps its role without hearing from a quorum. If a quorum responds within
+    that time, the leader resumes serving.
     """
 
     election_min_s: float = 0.6
@@ -57,22 +62,22 @@ class Timing:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EnginePorts:
-    """The engine's ways out. Every call is made on the event loop's thread, from inside a call into the engine."""
+    """The callbacks that the engine uses. They run on the event loop's thread, from inside a call into the engine."""
 
     send: Callable[[Member, Message], None]
-    """Takes a message for a member. It must not leave before the journal has synced what it asserts."""
+    """Sends a message to a member. The message must wait until the journal has fsynced the state that it reports."""
 
     send_appends: Callable[[], None]
-    """A heartbeat is due, or a leadership begins: tell every peer what it lacks."""
+    """Sends each follower its missing entries or a heartbeat. Called on election, and at each heartbeat interval."""
 
     may_apply: Callable[[], bool]
-    """Whether the state machine can take the next entry; False while it waits for a snapshot."""
+    """Returns whether the state machine can accept the next entry. False while it is full or needs a snapshot."""
 
     apply: Callable[[list[LogEntry]], int]
-    """Applies committed entries: in order, without gap, once, the first at least. May propose. What it raises ends the tick.
+    """Applies at least the first of the given committed entries, in order, and returns the last applied index.
 
-    Returns the index of the last one that it applied: the others come again.
+    The remaining entries are passed again in a later call. The callback may propose. An exception aborts the tick.
     """
 
     role_changed: Callable[[Role, Role], None]
-    """Old and new role, before the engine does anything else."""
+    """Called with the old and the new role, before the engine acts in the new role."""

@@ -1,7 +1,7 @@
-"""Decides whether the installed PySyncObj is the one the engine was proven with.
+"""Verifies that the installed PySyncObj is the version that the engine was tested with.
 
-The engine overrides and reads private names, so any other release may silently run stock behaviour that loses data.
-Run at every start; a new release is allowed only after the cluster simulation has passed with it.
+The engine overrides and reads private names, so another version could silently fall back to library behaviour that
+loses data. The check runs at every start. Allow a new version only after the cluster simulation has passed with it.
 """
 
 from collections.abc import Iterable
@@ -13,7 +13,7 @@ from raft.errors import SelfCheckError
 ALLOWED_VERSION: Final = "0.3.17"
 
 MODULE_NAMES: Final = ("SyncObj", "createJournal", "monotonicTime", "random", "PIPE_NOTIFIER_ENABLED", "VERSION")
-"""Globals of `pysyncobj.syncobj` that are replaced or used."""
+"""The globals of `pysyncobj.syncobj` that the engine replaces or uses."""
 
 OVERRIDDEN_METHODS: Final = (
     "_SyncObj__applyLogEntries",
@@ -25,10 +25,13 @@ OVERRIDDEN_METHODS: Final = (
     "_applyCommand",
     "_checkCommandsToApply",
 )
-"""Methods replaced in the subclass. A renamed one would leave the stock behaviour in place."""
+"""The private PySyncObj methods that this project's subclass, `Kernel`, overrides.
+
+If the library renamed one, the override would be ignored and the library's own code would run unnoticed.
+"""
 
 CALLED_METHODS: Final = ("_SyncObj__generateRaftTimeout", "_SyncObj__getEntries", "_SyncObj__setState", "doTick")
-"""Methods the engine calls or relies on being called."""
+"""The PySyncObj methods that the engine calls, or relies on the library to call."""
 
 ASSIGNED_ATTRIBUTES: Final = (
     "_SyncObj__lastResponseTime",
@@ -48,11 +51,11 @@ ASSIGNED_ATTRIBUTES: Final = (
     "_SyncObj__votesCount",
     "_poller",
 )
-"""Attributes that `SyncObj.__init__` must name, because the engine reads or replaces them."""
+"""The attributes that must appear in `SyncObj.__init__`, because the engine reads or replaces them."""
 
 
 def check(module: ModuleType) -> None:
-    """Raise SelfCheckError unless `module` (`pysyncobj.syncobj`) has the allowed version and all names."""
+    """Raise SelfCheckError unless `module` (`pysyncobj.syncobj`) has the allowed version and all required names."""
     version = getattr(module, "VERSION", None)
     if version != ALLOWED_VERSION:
         raise SelfCheckError(f"pysyncobj {version} is installed; allowed: exactly {ALLOWED_VERSION}")

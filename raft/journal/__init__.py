@@ -1,1 +1,4 @@
-"""The Raft log on disk: entries, term and vote, written in groups. Each group is synced before the next one begins."""
+"""The journal: the on-disk copy of the Raft log, the current term and the vote.
+
+Changes are written in batches, called write groups. Each write group is fsynced before the next one is written.
+"""

@@ -1,11 +1,13 @@
-"""Decides at start how journal and state machine fit together, before anything is elected or applied.
+"""Reconciles the journal with the state machine at startup, before any election is held or entry applied.
 
-Rules (the state machine is what was applied, the journal what may still be):
-- the journal begins behind the next entry to apply: the state between them is missing. A member of a cluster gets it from
-  its leader as a snapshot and keeps its journal; a node without others must not start;
-- it ends before the last applied entry, or holds another term there: what it has behind that entry was never committed,
-  so it begins anew with that entry as its base;
-- else the entries behind the last applied one are replayed as soon as a leader has committed them.
+The state machine holds the applied entries, and the journal those that may still have to be applied. There are three
+cases:
+
+- The journal starts after the next entry to apply, so the entries in between are missing. A cluster member keeps its
+  journal and fetches a snapshot from the leader. A standalone node must not start.
+- The journal ends before the last applied entry, or has a different term at that index. Any later entries in the
+  journal were never committed, so it is reset to continue from the last applied entry.
+- Otherwise, the entries after the last applied one are replayed as soon as a leader has committed them.
 """
 
 import logging
@@ -18,41 +20,53 @@ logger = logging.getLogger(__name__)
 
 
 def align_journal(log: Log, applied_index: int, applied_term: int, *, can_fetch: bool) -> int:
-    """Make `log` continue the state machine's last applied entry.
+    """Reset `log` if necessary, so that it continues from the state machine's last applied entry.
 
-    The index up to which the state must first be fetched from a leader; 0 if it is complete. Raises RecoveryError when
-    it is not and nobody can be asked.
+    Return the index up to which a snapshot must first be fetched from the leader, or 0 if no entries are missing.
+    Raises RecoveryError if entries are missing and `can_fetch` is false.
     """
     if len(log) == 0:
-        if applied_index > 1:  # entry 1 is the same in every log and is written anew
-            _begin_anew(log, applied_index, applied_term, "is empty")
+        if applied_index > 1:  # entry 1 is the same in every log and is simply written again
+            _reset_log(log, applied_index, applied_term, "is empty")
         return 0
-    first, last = log[0][1], log[-1][1]
-    while first <= last and log[first - log[0][1]][0] == BASE_COMMAND:
+    first, last = log[0].index, log[-1].index
+    while first <= last and log[first - log[0].index].command == BASE_COMMAND:
         first += 1  # a placeholder has no content to apply
     if applied_index + 1 < first:
-        text = (
+        message = (
             f"the journal begins with entry {first}, the store ends with entry {applied_index}: entries between them"
             " are missing"
         )
         if not can_fetch:
-            raise RecoveryError(f"{text}; allowed: a store that has at least entry {first - 1}")
-        logger.warning("%s and are fetched from the leader", text)
-        return max(first - 1, log[0][1])
+            raise RecoveryError(f"{message}; cannot start without a store that has at least entry {first - 1}")
+        logger.warning("%s and are fetched from the leader", message)
+        return max(first - 1, log[0].index)
     if applied_index > last:
-        # A member may be killed before it has written itself what the others had, and so was committed.
-        _begin_anew(log, applied_index, applied_term, f"ends with entry {last}", is_usual=can_fetch)
-    elif applied_index >= log[0][1]:
-        journal_term = log[applied_index - log[0][1]][2]
+        # This is normal for a cluster member: it may be killed after it has applied an entry that a quorum of other
+        # members committed, but before it has written that entry to its own journal.
+        _reset_log(log, applied_index, applied_term, f"ends with entry {last}", is_expected=can_fetch)
+    elif applied_index >= log[0].index:
+        journal_term = log[applied_index - log[0].index].term
         if journal_term != applied_term:
-            _begin_anew(log, applied_index, applied_term, f"has term {journal_term} there")
+            _reset_log(log, applied_index, applied_term, f"has term {journal_term} at that index")
     return 0
 
 
-def _begin_anew(log: Log, index: int, term: int, why: str, *, is_usual: bool = False) -> None:
-    if is_usual:
-        logger.info("the journal %s and begins anew behind the store last_applied=%d term=%d", why, index, term)
+def _reset_log(log: Log, index: int, term: int, reason: str, *, is_expected: bool = False) -> None:
+    if is_expected:
+        logger.info(
+            "resetting the journal to the store's last entry: the journal %s last_applied=%d term=%d",
+            reason,
+            index,
+            term,
+        )
     else:
-        logger.warning("the journal %s and begins anew behind the store last_applied=%d term=%d", why, index, term)
-    # The term before the base is unknown and never compared: both placeholders are replaced by a snapshot when sent.
+        logger.warning(
+            "resetting the journal to the store's last entry: the journal %s last_applied=%d term=%d",
+            reason,
+            index,
+            term,
+        )
+    # The term of the preceding entry is unknown. It is never compared, because a follower that needs either
+    # placeholder is sent a snapshot instead.
     log.reset(index, term, term)

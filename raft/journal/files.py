@@ -1,20 +1,26 @@
-"""The files of a journal: opened and recovered, written frame by frame, begun anew when full, reused when trimmed.
+"""Manages the journal's files: opening and recovery, writing frames, rolling over to a new segment, and recycling.
 
-    identity.json             whose journal it is (`identity`)
-    lock                      held by the process that uses the directory
-    0000000000000001.segment  frames; the numbers have no gap, the highest is written to
-    1.spare                   a file to become the next segment, zero-filled ahead or trimmed of all it held
-    unsynced                  empty; there while frames are written without syncs
+The journal directory contains:
+
+    identity.json             the cluster and node that own the journal (see `identity`)
+    lock                      locked by the process that uses the directory
+    0000000000000001.segment  frames; segments are numbered consecutively, and the highest is the active one
+    1.spare                   a future segment: either preallocated with zeros, or a fully trimmed old segment
+    unsynced                  an empty marker that exists while frames are written without fsync
 
 Rules:
-- A frame is one write to a descriptor whose writes wait for the disk: it returns when the frame is on stable storage. Only if the
-  operator does not want that (O418) it returns when the system has it.
-- Writing over bytes that exist is faster than growing a file (0.10 against 0.16 ms, measured), so zeros are written
-  ahead in small steps while the writer is idle, and files are reused. Without them a segment simply grows: neither the
-  first start nor a roll ever waits for zeros.
-- A segment is taken out of the journal only when a durable trim or reset has made all of it obsolete, oldest first,
-  and the directory is synced after each, so that the numbers never have a gap.
-- After a failed write nothing is written any more.
+
+- A frame is written with one write to a descriptor opened for synchronous I/O, so the write returns when the frame is
+  on stable storage. If the operator disables fsync (O418), it returns when the frame is in the page cache.
+- Overwriting existing bytes is faster than extending a file (measured: 0.10 ms against 0.16 ms). The idle writer
+  therefore preallocates zeros in small steps, and files are reused. A segment that is not preallocated simply grows, so
+  neither the first start nor a rollover waits for preallocation.
+- Full-size spare files are kept only while the volume has plenty of free space (see `sizing`), and until `shrink` is
+  called. One small spare remains as ballast. A start on a full disk deletes it, which frees enough space for an
+  election, subscriptions and deletes.
+- A segment is removed only after a durable trim or reset has made all of it obsolete. Segments are removed oldest
+  first, and the directory is fsynced after each removal, so that the numbers never have a gap.
+- After a write has failed, nothing more is written.
 """
 
 import errno
@@ -26,11 +32,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from raft.constants import PREPARE_STEP_BYTES, SEGMENT_BYTES, SEGMENT_MIN_BYTES, SPARE_SEGMENTS_MAX
+from raft.constants import BALLAST_BYTES, PREPARE_STEP_BYTES, SEGMENT_MIN_BYTES, SPARE_SEGMENTS_MAX
 from raft.errors import CorruptionError, SyncFailedError
 from store.files.system import open_file, read_at, sync_data, sync_directory, write_at
+from store.files.volume import read_volume
 
-from .frame import encode_again, encode_frame, frame_size, journal_seed, read_frame
+from .frame import encode_frame, frame_size, journal_seed, read_frame, reencode_frame
 from .identity import (
     IDENTITY_FILE,
     JournalIdentity,
@@ -42,7 +49,8 @@ from .identity import (
 from .log import Log, WriteGroup
 from .record import encode_state
 from .recovery import JournalRecovery, LiveSegment
-from .sealing import EntryCipher, sealed_parts
+from .sealing import EntryCipher, encrypt_parts
+from .sizing import may_keep_spares, may_preallocate, segment_bytes_for
 
 logger = logging.getLogger(__name__)
 
@@ -55,13 +63,14 @@ _ZEROS: Final = bytes(PREPARE_STEP_BYTES)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenJournal:
-    """A journal as it was found. `files` goes to the writer. `torn_bytes` is the size of a cut, unfinished frame."""
+    """The result of opening a journal: the recovered log, and the open files to be passed to the writer."""
 
     log: Log
     files: "JournalFiles"
     identity: JournalIdentity
     is_new: bool
     torn_bytes: int
+    """Size in bytes of the partially written last frame that recovery discarded, or 0."""
 
 
 def open_journal(
@@ -70,20 +79,24 @@ def open_journal(
     cluster_id: str,
     node_id: str,
     new_incarnation: str,
-    segment_bytes: int = SEGMENT_BYTES,
+    segment_bytes: int | None = None,
     is_synced: bool = True,
     cipher: EntryCipher | None = None,
 ) -> OpenJournal:
-    """Open the journal in `directory`; if there is none, create one with `new_incarnation` (32 hexadecimal digits).
+    """Open and recover the journal (the Raft log on disk) in `directory`, or create it if there is none.
 
-    Without `is_synced` what is written survives the end of the process, but no power failure (O418). `cipher` encrypts entries.
+    A new journal gets `new_incarnation`, 32 hexadecimal digits that identify this installation of the node. If
+    `is_synced` is false, writes survive a crash of the process but not a power failure (O418). `cipher` encrypts and
+    decrypts entries. By default, `segment_bytes` is derived from the size of the volume.
 
-    Blocks: reads all segments. Raises JournalInUseError, IdentityError, VersionError, CorruptionError, OSError.
+    The call blocks while it reads all segments. Raises JournalInUseError, IdentityError, VersionError, CorruptionError
+    or OSError.
     """
-    if segment_bytes < SEGMENT_MIN_BYTES:
+    if segment_bytes is not None and segment_bytes < SEGMENT_MIN_BYTES:
         raise ValueError(f"segment_bytes={segment_bytes}: allowed: at least {SEGMENT_MIN_BYTES}")
     new_identity = JournalIdentity(cluster_id=cluster_id, node_id=node_id, incarnation=new_incarnation)
-    _make_directory(directory)
+    _create_directory(directory)
+    segment_bytes = segment_bytes or segment_bytes_for(read_volume(directory))
     lock = lock_directory(directory)
     try:
         identity = read_identity(directory)
@@ -95,9 +108,9 @@ def open_journal(
         was_synced = not (directory / UNSYNCED_FILE).exists()
         recovery = recover(directory, journal_seed(identity.incarnation), cipher)
         if not was_synced:
-            _settle(directory, recovery)
+            _finalize_unsynced(directory, recovery)
         if is_synced != was_synced:
-            _note_syncing(directory, is_synced=is_synced)
+            _record_sync_mode(directory, is_synced=is_synced)
         files = JournalFiles(directory, recovery, lock=lock, segment_bytes=segment_bytes, is_synced=is_synced)
     except BaseException:
         os.close(lock)
@@ -105,14 +118,16 @@ def open_journal(
     found = recovery.log
     if recovery.torn_bytes:
         last = found.next_index - 1
-        logger.warning("cut the unfinished end of the journal bytes=%d last_index=%d", recovery.torn_bytes, last)
-    for file, offset in recovery.mended:
         logger.warning(
-            "a flipped bit in the journal was put right: its disk may be failing file=%s offset=%d", file, offset
+            "discarded an incomplete write at the end of the journal bytes=%d last_index=%d", recovery.torn_bytes, last
         )
-    if recovery.is_cut:
+    for file, offset in recovery.corrected:
         logger.warning(
-            "the end of the journal was not on disk when the machine stopped, and is cut last_index=%d",
+            "corrected a flipped bit in the journal: the disk may be failing file=%s offset=%d", file, offset
+        )
+    if recovery.has_discarded_frames:
+        logger.warning(
+            "truncated the journal: its end had not reached the disk when the machine stopped last_index=%d",
             found.next_index - 1,
         )
     log = Log(found.entries, term=found.term, voted_for=found.voted_for)
@@ -120,14 +135,17 @@ def open_journal(
 
 
 class JournalFiles:
-    """The open files of a journal. Used by one thread at a time; all calls block. Owns the directory's lock."""
+    """The open files of a journal, and the lock on its directory.
+
+    All methods block. Only one thread may use the object at a time.
+    """
 
     def __init__(
         self, directory: Path, recovery: JournalRecovery, *, lock: int, segment_bytes: int, is_synced: bool = True
     ) -> None:
         self._is_synced = is_synced
         self._unsynced: list[Path] = []
-        """Without syncs: files that were left since the last `sync`."""
+        """Segments that were closed since the last `sync` call. Used only when fsync is disabled."""
         self._directory = directory
         self._segment_bytes = segment_bytes
         self._seed = recovery.seed
@@ -136,16 +154,27 @@ class JournalFiles:
         self._first_index = recovery.log.first_index
         self._segments = recovery.segments or [LiveSegment(1, segment_file(directory, 1))]
         self._retire_unused()
-        self._spares = sorted(directory.glob(f"*{SPARE_SUFFIX}"))
-        for surplus in self._spares[SPARE_SEGMENTS_MAX:]:
-            surplus.unlink()
-        del self._spares[SPARE_SEGMENTS_MAX:]
+        self._spares: list[Path] = []
+        for spare in sorted(directory.glob(f"*{SPARE_SUFFIX}")):
+            if self._is_worth_keeping(spare):
+                self._spares.append(spare)
+            else:
+                spare.unlink()
         self._is_usable = True
-        self._prepares = True
+        self._should_prepare = True
+        self._is_growing = True
+        """Whether whole segment files are preallocated and kept for future use, rather than only a small reserve file.
+
+        It is false from `shrink`, which frees disk space, until the next segment is started. Otherwise a trickle of
+        writes would use the freed space up again.
+        """
         self._descriptor = open_file(self._active.file, os.O_RDWR, is_synced=is_synced)
         self._lock = lock
         try:
-            self._size = os.fstat(self._descriptor).st_size  # of the active file, bytes
+            self._size = os.fstat(self._descriptor).st_size  # size of the active segment in bytes
+            if self._size > (needed := max(self._active.end, segment_bytes)):  # it was preallocated for a larger volume
+                os.ftruncate(self._descriptor, needed)
+                self._size = needed
             self._rewrite_last_frame()
             sync_directory(directory)
         except BaseException:
@@ -154,19 +183,22 @@ class JournalFiles:
 
     @property
     def position(self) -> tuple[Path, int]:
-        """The file and the offset where the next frame goes, if it still fits."""
+        """The current segment file of the journal, and the offset at which the next write goes if it fits there."""
         return self._active.file, self._active.end
 
     def disk_bytes(self) -> int:
-        """Sizes of all files of the journal together, spares included; any thread."""
+        """Return the total size of the journal's files, including spares. May be called from any thread."""
         with os.scandir(self._directory) as entries:
             return sum(_size(entry) for entry in entries)
 
     def write(self, group: WriteGroup) -> None:
-        """Write `group` as one frame; on return it is on stable storage. Raises SyncFailedError."""
+        """Write a batch of records as one checksummed frame, which is durable on return unless fsync is disabled.
+
+        Raises SyncFailedError.
+        """
         parts, record_bytes = group.parts, group.record_bytes
         if self._cipher is not None:
-            parts = sealed_parts(parts, self._cipher)
+            parts = encrypt_parts(parts, self._cipher)
             record_bytes = sum(map(len, parts))
         if self._active.end and self._active.end + frame_size(record_bytes) > self._segment_bytes:
             self.roll()
@@ -186,26 +218,54 @@ class JournalFiles:
         self._first_index = group.first_index
 
     @property
-    def has_to_recycle(self) -> bool:
-        """Whether `recycle` has anything to do."""
+    def has_obsolete_segments(self) -> bool:
+        """Whether the oldest segment holds only trimmed entries, so that `recycle` can remove it."""
         return len(self._segments) > 1 and self._segments[0].last_index < self._first_index
 
     def recycle(self) -> None:
-        """Take files out of the journal that hold nothing needed. Raises SyncFailedError."""
-        if self.has_to_recycle:
-            self.sync()  # the file that is the first one then must have its head
-        while self.has_to_recycle:
+        """Turn obsolete segments into spare files, or delete them. Raises SyncFailedError."""
+        if self.has_obsolete_segments:
+            self.sync()  # recovery needs the first frame of the segment that becomes the oldest
+        while self.has_obsolete_segments:
             segment = self._segments.pop(0)
             with self._durably(segment.file):
-                # A file with a group of its own size would keep that size.
-                if len(self._spares) < SPARE_SEGMENTS_MAX and segment.file.stat().st_size <= self._segment_bytes:
+                if self._is_growing and self._is_worth_keeping(segment.file):
                     self._spares.append(segment.file.rename(_free_spare_file(self._directory)))
                 else:
                     segment.file.unlink()
                 sync_directory(self._directory)
 
+    @property
+    def can_shrink(self) -> bool:
+        """Whether the journal may have obsolete or preallocated files that `shrink` could delete to free disk space."""
+        return self.has_obsolete_segments or self._is_growing
+
+    def shrink(self) -> None:
+        """Free disk space by deleting obsolete segments and spare files. Raises SyncFailedError.
+
+        One small spare file, the ballast, is kept as an emergency reserve of disk space.
+        """
+        self.recycle()
+        self._is_growing = False
+        with self._durably(self._directory):
+            while len(self._spares) > 1:
+                self._spares.pop().unlink()
+            if self._spares and self._spares[0].stat().st_size > BALLAST_BYTES:
+                os.truncate(self._spares[0], BALLAST_BYTES)
+
+    def _is_worth_keeping(self, file: Path) -> bool:
+        """Return whether to keep an unused journal file for reuse as a future segment, rather than delete it.
+
+        A file that is larger than a segment is not kept, because it would never shrink.
+        """
+        return (
+            len(self._spares) < SPARE_SEGMENTS_MAX
+            and file.stat().st_size <= self._segment_bytes
+            and may_keep_spares(read_volume(self._directory))
+        )
+
     def sync(self) -> None:
-        """Put everything written on stable storage; it is there already unless the journal works without syncs.
+        """Fsync all written frames if the journal runs without fsync; otherwise they are already durable.
 
         Raises SyncFailedError.
         """
@@ -215,31 +275,39 @@ class JournalFiles:
             sync_data(self._descriptor)
         files, self._unsynced = self._unsynced, []
         for file in files:
-            if file.exists():  # else it was taken out of the journal
+            if file.exists():  # otherwise it has been recycled
                 with self._durably(file):
                     _sync(file)
 
     @property
     def can_prepare(self) -> bool:
-        """Whether `prepare` has anything left to do."""
-        return self._prepares and self._is_usable
+        """Whether more journal file space may remain to be preallocated with zeros, which `prepare` does."""
+        return self._should_prepare and self._is_usable
 
     def prepare(self) -> None:
-        """Write some zeros ahead: in the active file, then in a spare. Raises SyncFailedError.
+        """Preallocate one more chunk of journal space with zeros, because overwriting is faster than extending a file.
 
-        A full disk only ends the preparation: it takes nothing from groups that still fit.
+        The zeros go into the current segment file or, once that has its full size, into the file for the next segment.
+
+        A full disk only stops preallocation: journal writes that still fit are unaffected. Other errors raise
+        SyncFailedError.
         """
         try:
-            if self._size < self._segment_bytes:
+            with self._durably(self._directory):
+                volume = read_volume(self._directory)
+            if not may_preallocate(volume):
+                self._should_prepare = False
+            elif self._size < self._segment_bytes:
                 self._size = self._fill(self._active.file, self._descriptor, self._size)
             else:
-                self._prepares = self._prepare_spare()
+                is_whole = self._is_growing and may_keep_spares(volume)
+                self._should_prepare = self._prepare_spare(self._segment_bytes if is_whole else BALLAST_BYTES)
         except SyncFailedError as failure:
             error = failure.__cause__
             if not isinstance(error, OSError) or error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
-            self._is_usable, self._prepares = True, False
-            logger.warning("the disk is too full to prepare journal files directory=%s", self._directory)
+            self._is_usable, self._should_prepare = True, False
+            logger.warning("the disk is too full to preallocate journal files directory=%s", self._directory)
 
     def close(self) -> None:
         """Close the files and unlock the directory."""
@@ -251,7 +319,7 @@ class JournalFiles:
         return self._segments[-1]
 
     def roll(self) -> None:
-        """Begin the next segment, in a spare file if there is one."""
+        """Start the next segment, reusing a spare file if there is one."""
         number = self._active.number + 1
         file = segment_file(self._directory, number)
         with self._durably(file):
@@ -264,10 +332,14 @@ class JournalFiles:
             self._descriptor = open_file(file, os.O_RDWR, is_synced=self._is_synced)
             self._size = os.fstat(self._descriptor).st_size
         self._segments.append(LiveSegment(number, file))
-        self._prepares = True
+        self._should_prepare = self._is_growing = True
 
-    def _prepare_spare(self) -> bool:
-        """Fill the next spare a little; whether there is more to do."""
+    def _prepare_spare(self, wanted_bytes: int) -> bool:
+        """Preallocate one more chunk of the file for the next journal segment, and return whether it needs more.
+
+        It needs more while it is smaller than `wanted_bytes`.
+        """
+        wanted_bytes = min(wanted_bytes, self._segment_bytes)
         if not self._spares:
             with self._durably(self._directory):
                 self._spares.append(self._new_spare())
@@ -276,14 +348,14 @@ class JournalFiles:
             descriptor = open_file(spare, os.O_WRONLY, is_synced=self._is_synced)
             try:
                 size = os.fstat(descriptor).st_size
-                if size < self._segment_bytes:
+                if size < wanted_bytes:
                     size = self._fill(spare, descriptor, size)
             finally:
                 os.close(descriptor)
-        return size < self._segment_bytes
+        return size < wanted_bytes
 
     def _fill(self, file: Path, descriptor: int, size: int) -> int:
-        """Append zeros to a file of `size` bytes; its new size."""
+        """Append one chunk of zeros to a file of `size` bytes to preallocate it, and return its new size."""
         with self._durably(file):
             return size + write_at(descriptor, [_ZEROS[: self._segment_bytes - size]], size)
 
@@ -293,7 +365,10 @@ class JournalFiles:
         return file
 
     def _retire_unused(self) -> None:
-        """Files behind the last live segment were begun and never got a whole frame; highest number first."""
+        """Rename the segment files after the current one, which contain no complete write, for later reuse.
+
+        The highest number goes first, so that the numbering never has a gap.
+        """
         for number in sorted(segment_numbers(self._directory), reverse=True):
             if number <= self._active.number:
                 break
@@ -301,20 +376,20 @@ class JournalFiles:
             sync_directory(self._directory)
 
     def _rewrite_last_frame(self) -> None:
-        """Make durable what recovery has read last.
+        """Write the last recovered frame again, to make sure that it is durable.
 
-        A process that was killed, or stopped by a failed sync, may have left that frame in the page cache only, where
-        it looks written. Syncing again would not help after a failed sync; writing the same bytes again does. A flipped bit
-        that was put right is right on the disk then, too.
+        A process that was killed, or stopped by a failed fsync, may have left that frame only in the page cache, where
+        it appears to be written. After a failed fsync another fsync would not help, but writing the same bytes again
+        does. The rewrite also repairs a flipped bit that recovery corrected in this frame.
         """
         active = self._active
         frame = read_frame(read_at(self._descriptor, active.end - active.last_frame, active.last_frame), 0, self._seed)
-        if frame is not None:  # else nothing was written yet
-            _write_all(self._descriptor, [encode_again(frame)], active.last_frame)
+        if frame is not None:  # otherwise nothing has been written yet
+            _write_all(self._descriptor, [reencode_frame(frame)], active.last_frame)
 
     @contextmanager
     def _durably(self, file: Path) -> Iterator[None]:
-        """Turn a system error into SyncFailedError, after which no file is touched any more."""
+        """Convert an OSError into SyncFailedError, and mark the journal unusable so that no file is touched again."""
         assert self._is_usable
         try:
             yield
@@ -332,7 +407,7 @@ def _sync(file: Path) -> None:
 
 
 def _write_all(descriptor: int, buffers: Sequence[bytes], offset: int) -> None:
-    """Write `buffers` one behind the other from `offset`, with as few calls as the system allows."""
+    """Write all of `buffers` consecutively at `offset`, using as few system calls as possible."""
     rest: list[bytes | memoryview] = list(buffers)
     while rest:
         written = write_at(descriptor, rest, offset)
@@ -346,14 +421,14 @@ def _write_all(descriptor: int, buffers: Sequence[bytes], offset: int) -> None:
             rest[0] = memoryview(rest[0])[written:]
 
 
-def _make_directory(directory: Path) -> None:
+def _create_directory(directory: Path) -> None:
     if not directory.is_dir():
         directory.mkdir(mode=0o700, parents=True)
         sync_directory(directory.parent)
 
 
 def _size(entry: os.DirEntry[str]) -> int:
-    """Size of a file, which its owner may just have removed."""
+    """Return the size of a file, or 0 if the writer thread has just removed it."""
     try:
         return entry.stat().st_size
     except FileNotFoundError:
@@ -361,20 +436,26 @@ def _size(entry: os.DirEntry[str]) -> int:
 
 
 def _create(directory: Path, identity: JournalIdentity) -> None:
-    """Begin a journal. A start that was interrupted has left an empty first segment at most."""
+    """Create an empty journal: first its initial segment, then its identity file.
+
+    An interrupted creation leaves at most an empty first segment. Any other segment or spare raises CorruptionError.
+    """
     first = segment_file(directory, 1)
     for file in (*directory.glob(f"*{SEGMENT_SUFFIX}"), *directory.glob(f"*{SPARE_SUFFIX}")):
         if file != first or file.stat().st_size:
             raise CorruptionError(
-                directory / IDENTITY_FILE, 0, expected="the identity of the segments", found="no file"
+                directory / IDENTITY_FILE, 0, expected="an identity file for the existing segments", found="no file"
             )
     first.touch(mode=0o600)
     sync_directory(directory)
     write_identity(directory, identity)
 
 
-def _settle(directory: Path, recovery: JournalRecovery) -> None:
-    """Make durable what was found of a journal without syncs, and remove what lies behind: it would pass for newer frames."""
+def _finalize_unsynced(directory: Path, recovery: JournalRecovery) -> None:
+    """Fsync the recovered part of a journal that was written without fsync, and remove all data after it.
+
+    A later recovery would otherwise mistake that data for newer frames.
+    """
     last = recovery.segments[-1] if recovery.segments else LiveSegment(1, segment_file(directory, 1))
     for number in sorted(segment_numbers(directory), reverse=True):
         if number > last.number:
@@ -385,8 +466,8 @@ def _settle(directory: Path, recovery: JournalRecovery) -> None:
         _sync(segment.file)
 
 
-def _note_syncing(directory: Path, *, is_synced: bool) -> None:
-    """Say how frames are written from now on."""
+def _record_sync_mode(directory: Path, *, is_synced: bool) -> None:
+    """Create or remove the marker file which records that frames are written without fsync."""
     mark = directory / UNSYNCED_FILE
     if is_synced:
         mark.unlink()
@@ -396,7 +477,10 @@ def _note_syncing(directory: Path, *, is_synced: bool) -> None:
 
 
 def recover(directory: Path, seed: int, cipher: EntryCipher | None = None) -> JournalRecovery:
-    """Read all segments of a journal that nobody writes, and change nothing. Raises CorruptionError."""
+    """Read and validate all segments without modifying them. The journal must not be written to meanwhile.
+
+    Raises CorruptionError.
+    """
     numbers = sorted(segment_numbers(directory))
     recovery = JournalRecovery(seed, was_synced=not (directory / UNSYNCED_FILE).exists(), cipher=cipher)
     if not numbers:
@@ -412,15 +496,15 @@ def recover(directory: Path, seed: int, cipher: EntryCipher | None = None) -> Jo
 
 
 def segment_file(directory: Path, number: int) -> Path:
-    """The file of the segment with that number."""
+    """Return the path of the segment with the given number."""
     return directory / f"{number:016d}{SEGMENT_SUFFIX}"
 
 
 def segment_numbers(directory: Path) -> list[int]:
-    """The numbers of all segments, in any order."""
+    """Return the numbers of all segment files in `directory`, unsorted."""
     return [int(file.stem) for file in directory.glob("[0-9]" * 16 + SEGMENT_SUFFIX)]
 
 
 def _free_spare_file(directory: Path) -> Path:
-    """A spare's name that is not taken."""
+    """Return an unused path for a spare file."""
     return next(file for number in range(1, 1_000_000) if not (file := directory / f"{number}{SPARE_SUFFIX}").exists())

@@ -1,18 +1,23 @@
-"""One frame per group of records that is synced together: its bytes, and how a reader tells whose it is. Pure.
+"""Encodes and decodes journal frames. A frame is the checksummed on-disk form of one batch of records. Pure.
 
-    magic, with the format version | u64 sequence | u64 bytes of records | u32 checksum of the previous frame's header
-    | u32 checksum of records and padding | u32 checksum of these fields | records | zeros up to a multiple of 512
+Layout:
 
-Rules, from which recovery follows:
-- Frame n + 1 is written only after frame n is synced. So a header with a higher sequence than n, anywhere, proves that
-  frame n was whole; if it no longer is, the disk has damaged it.
-- Sequences only grow over the life of a journal. So what is left in a reused file has a lower sequence than what
-  belongs there now, and proves nothing.
-- Header checksums start from a random value of this journal: bytes that a client chose, or another journal's file,
-  never look like a frame here.
-- Frames begin at multiples of 512 bytes: a disk that tears the sector it is writing leaves synced frames alone.
-- A flipped bit is put right where the checksums say which one it is, and a torn write cannot look so: in a header, and in a
-  frame of one sector. In the records of a longer frame, of which some sectors may be older, chance could find a bit, too.
+    magic, including the format version | u64 sequence | u64 size of the records in bytes
+    | u32 checksum of the previous frame's header | u32 checksum of records and padding
+    | u32 checksum of the preceding fields | records | zero padding to a multiple of 512 bytes
+
+Recovery relies on these rules:
+
+- Frame n + 1 is written only after frame n has been fsynced. A header with a sequence above n, wherever it is found,
+  therefore proves that frame n was complete. If frame n is now invalid, the disk has corrupted it.
+- Sequences only increase during the life of a journal. Leftover frames in a reused file therefore have lower sequences
+  than the current ones, and are ignored.
+- Header checksums are seeded with a random value that is specific to the journal, so neither a client's payload nor a
+  file of another journal is mistaken for a frame.
+- Frames start at multiples of 512 bytes, so a torn sector write cannot damage a frame that is already fsynced.
+- A single flipped bit is corrected if the checksum locates it and a torn write cannot be mistaken for it: in a header,
+  and in a frame of one sector. It is not corrected in the records of a longer frame, because stale sectors could match
+  a single-bit error by chance.
 """
 
 import struct
@@ -24,23 +29,30 @@ import google_crc32c
 
 FRAME_MAGIC: Final = b"RJF\x01"
 FRAME_ALIGNMENT: Final = 512
-"""Frames begin at multiples of this, bytes: the smallest unit that disks write."""
+"""Alignment of frames in a segment, in bytes. It is the smallest unit that disks write."""
 
 _FIELDS: Final = struct.Struct("<4sQQII")
 _CHECKSUM: Final = struct.Struct("<I")
 HEADER_BYTES: Final = _FIELDS.size + _CHECKSUM.size
 
 NO_PREVIOUS: Final = 0
-"""Checksum of the previous frame, in the first frame of a journal."""
+"""Value of the previous-frame checksum field in a journal's first frame."""
 
 _JOIN_MAX_BYTES: Final = 8 * 1024
-"""Parts up to this size are copied together, bytes: a copy is cheaper than one more buffer. Larger ones are not copied."""
+"""Maximum size in bytes of the buffers that are concatenated before a write.
+
+Copying a small buffer is cheaper than passing it separately. Larger buffers are not copied.
+"""
 
 _ZEROS: Final = bytes(FRAME_ALIGNMENT)
 
 
 class JournalHeader(NamedTuple):
-    """The header of a frame. `record_bytes` is without padding; `checksum` identifies the frame to the next one."""
+    """The decoded header of a journal frame.
+
+    `record_bytes` excludes the padding. The next frame stores `checksum` in its `previous` field, which chains the
+    frames.
+    """
 
     sequence: int
     record_bytes: int
@@ -50,21 +62,21 @@ class JournalHeader(NamedTuple):
 
     @property
     def frame_bytes(self) -> int:
-        """Size of the whole frame."""
+        """Total size of the frame in bytes, including header and padding."""
         return frame_size(self.record_bytes)
 
 
 class JournalFrame(NamedTuple):
-    """A whole frame; `content` is records and padding."""
+    """A complete frame with valid checksums. `content` holds the records and the padding."""
 
     header: JournalHeader
     content: bytes
-    is_mended: bool
-    """A flipped bit was put right."""
+    is_corrected: bool
+    """Whether a flipped bit was corrected while the frame was read."""
 
 
 class EncodedFrame(NamedTuple):
-    """A frame ready to be written: its bytes in order, their number, and what the next frame refers to."""
+    """A frame ready to be written: its buffers, their total size, and the header checksum for the next frame."""
 
     buffers: list[bytes]
     size: int
@@ -72,17 +84,20 @@ class EncodedFrame(NamedTuple):
 
 
 def journal_seed(incarnation: str) -> int:
-    """Where the header checksums of the journal with this incarnation start."""
+    """Return the seed of a journal's header checksums, derived from its random ID (`incarnation`).
+
+    The seed keeps frames of another journal from being accepted as this journal's.
+    """
     return int(google_crc32c.value(incarnation.encode()))
 
 
 def frame_size(record_bytes: int) -> int:
-    """Bytes of a frame with `record_bytes` of records."""
+    """Return the size of a frame with `record_bytes` bytes of records, including header and padding."""
     return -(-(HEADER_BYTES + record_bytes) // FRAME_ALIGNMENT) * FRAME_ALIGNMENT
 
 
 def encode_frame(parts: Sequence[bytes], *, sequence: int, previous: int, seed: int) -> EncodedFrame:
-    """The frame that holds `parts`, concatenated. Large parts are referred to, not copied."""
+    """Encode a frame whose records are the concatenation of `parts`. Large buffers are referenced, not copied."""
     chunks = _join_small(parts)
     record_bytes = sum(map(len, chunks))
     size = frame_size(record_bytes)
@@ -95,52 +110,58 @@ def encode_frame(parts: Sequence[bytes], *, sequence: int, previous: int, seed: 
     return EncodedFrame([fields + _CHECKSUM.pack(checksum), *chunks], size, checksum)
 
 
-def encode_again(frame: JournalFrame) -> bytes:
-    """The bytes of a frame that was read."""
+def reencode_frame(frame: JournalFrame) -> bytes:
+    """Return the on-disk bytes of a decoded frame, including any bit correction."""
     header = frame.header
     fields = _FIELDS.pack(FRAME_MAGIC, header.sequence, header.record_bytes, header.previous, header.content_checksum)
     return fields + _CHECKSUM.pack(header.checksum) + frame.content
 
 
 def read_frame(data: bytes, at: int, seed: int) -> JournalFrame | None:
-    """The frame at `at`, or None when there is no whole one of this journal. One flipped bit is put right."""
+    """Return the frame at offset `at`, or None if no complete frame of this journal starts there.
+
+    A single flipped bit is corrected where that is safe.
+    """
     header = decode_header(data, at, seed)
-    is_mended = header is None
+    is_corrected = header is None
     if header is None:
-        header = _mended_header(data, at, seed)
+        header = _corrected_header(data, at, seed)
         if header is None:
             return None
     content = decode_content(data, at, header)
-    if content is None and not is_mended and header.frame_bytes == FRAME_ALIGNMENT:
-        is_mended = True
-        content = _mended(data[at + HEADER_BYTES : at + FRAME_ALIGNMENT], 0, header.content_checksum)
-    return None if content is None else JournalFrame(header, content, is_mended)
+    if content is None and not is_corrected and header.frame_bytes == FRAME_ALIGNMENT:
+        is_corrected = True
+        content = _corrected(data[at + HEADER_BYTES : at + FRAME_ALIGNMENT], 0, header.content_checksum)
+    return None if content is None else JournalFrame(header, content, is_corrected)
 
 
-def _mended_header(data: bytes, at: int, seed: int) -> JournalHeader | None:
+def _corrected_header(data: bytes, at: int, seed: int) -> JournalHeader | None:
     if len(data) - at < HEADER_BYTES:
         return None
     fields = data[at : at + _FIELDS.size]
     (checksum,) = _CHECKSUM.unpack_from(data, at + _FIELDS.size)
-    right = google_crc32c.extend(seed, fields)
-    if (right ^ checksum).bit_count() == 1:  # the bit is in the checksum itself
-        return decode_header(fields + _CHECKSUM.pack(right), 0, seed)
-    mended = _mended(fields, seed, checksum)
-    return None if mended is None else decode_header(mended + _CHECKSUM.pack(checksum), 0, seed)
+    computed = google_crc32c.extend(seed, fields)
+    if (computed ^ checksum).bit_count() == 1:  # the bit is in the checksum itself
+        return decode_header(fields + _CHECKSUM.pack(computed), 0, seed)
+    corrected = _corrected(fields, seed, checksum)
+    return None if corrected is None else decode_header(corrected + _CHECKSUM.pack(checksum), 0, seed)
 
 
-def _mended(data: bytes, seed: int, checksum: int) -> bytes | None:
-    """`data` with the one bit flipped that gives it this checksum, if there is one."""
-    bit = _flips(len(data)).get(google_crc32c.extend(seed, data) ^ checksum)
+def _corrected(data: bytes, seed: int, checksum: int) -> bytes | None:
+    """Return `data` with the single bit flipped that makes it match `checksum`, or None if there is no such bit."""
+    bit = _bits_by_syndrome(len(data)).get(google_crc32c.extend(seed, data) ^ checksum)
     return None if bit is None else _flipped(data, bit)
 
 
 @cache
-def _flips(length: int) -> dict[int, int]:
-    """By how it changes the checksum of `length` bytes, whatever they are: each bit."""
+def _bits_by_syndrome(length: int) -> dict[int, int]:
+    """Return a table that locates a single flipped bit in `length` bytes of data.
+
+    It maps the XOR of the expected and the actual CRC to the bit's position. That XOR does not depend on the data.
+    """
     zeros = bytes(length)
-    same = google_crc32c.value(zeros)
-    return {google_crc32c.value(_flipped(zeros, bit)) ^ same: bit for bit in range(length * 8)}
+    zeros_checksum = google_crc32c.value(zeros)
+    return {google_crc32c.value(_flipped(zeros, bit)) ^ zeros_checksum: bit for bit in range(length * 8)}
 
 
 def _flipped(data: bytes, bit: int) -> bytes:
@@ -150,7 +171,7 @@ def _flipped(data: bytes, bit: int) -> bytes:
 
 
 def decode_header(data: bytes, at: int, seed: int) -> JournalHeader | None:
-    """The header at `at`, or None when there is no whole one of this journal."""
+    """Return the header at offset `at`, or None if no valid header of this journal starts there."""
     if len(data) - at < HEADER_BYTES:
         return None
     magic, sequence, record_bytes, previous, content_checksum = _FIELDS.unpack_from(data, at)
@@ -161,7 +182,7 @@ def decode_header(data: bytes, at: int, seed: int) -> JournalHeader | None:
 
 
 def decode_content(data: bytes, at: int, header: JournalHeader) -> bytes | None:
-    """Records and padding of the frame at `at`, or None when they are not what was written."""
+    """Return the records and padding of the frame at offset `at`, or None if they are incomplete or corrupt."""
     content = data[at + HEADER_BYTES : at + header.frame_bytes]
     if len(content) != header.frame_bytes - HEADER_BYTES or google_crc32c.value(content) != header.content_checksum:
         return None
@@ -169,7 +190,7 @@ def decode_content(data: bytes, at: int, header: JournalHeader) -> bytes | None:
 
 
 def find_newer_header(data: bytes, at: int, sequence: int, seed: int) -> tuple[int, JournalHeader] | None:
-    """The first header at or behind `at` with a higher sequence than `sequence`, and where it is."""
+    """Return the offset and header of the first frame from offset `at` on whose number exceeds `sequence`, or None."""
     while (at := data.find(FRAME_MAGIC, at)) >= 0:
         if at % FRAME_ALIGNMENT == 0:
             header = decode_header(data, at, seed)

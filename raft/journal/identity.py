@@ -1,7 +1,7 @@
-"""Says whose journal a directory holds, and keeps other processes out of it.
+"""Records which cluster and node own a journal directory, and locks the directory against other processes.
 
-The identity file is one line of JSON and its checksum. It is written to a temporary name, synced, renamed, and the
-directory synced, after the first segment was created: a directory without it holds no journal yet.
+The identity file holds one line of JSON followed by its checksum. It is written atomically (temporary file, fsync,
+rename, fsync of the directory) after the first segment has been created. A directory without it holds no journal yet.
 """
 
 import json
@@ -20,14 +20,14 @@ from store.files.system import open_file, sync_directory, try_lock
 IDENTITY_FILE: Final = "identity.json"
 LOCK_FILE: Final = "lock"
 INCARNATION_DIGITS: Final = 32
-"""Length of an incarnation: 128 random bits in lower case hexadecimal digits."""
+"""Length of an incarnation, the random 128-bit ID of a journal, in lower-case hexadecimal digits."""
 
 _VERSION_KEY: Final = "format_version"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JournalIdentity:
-    """Whose journal it is. `incarnation` is a random number, drawn when the journal was created."""
+    """The cluster and node that own a journal. `incarnation` is a random ID chosen when the journal was created."""
 
     cluster_id: str
     node_id: str
@@ -39,11 +39,14 @@ class JournalIdentity:
                 raise ValueError(f"{name} {value!r}: allowed: 1 to {NODE_ID_MAX_BYTES} bytes")
         digits = self.incarnation
         if len(digits) != INCARNATION_DIGITS or not set(digits) <= set(string.hexdigits.lower()):
-            raise ValueError(f"incarnation {digits!r}: allowed: {INCARNATION_DIGITS} hexadecimal digits, lower case")
+            raise ValueError(
+                f"invalid journal ID (incarnation) {digits!r}: "
+                f"allowed: {INCARNATION_DIGITS} hexadecimal digits, lower case"
+            )
 
 
 def lock_directory(directory: Path) -> int:
-    """Lock `directory` for this process; the descriptor to close when done. Raises JournalInUseError."""
+    """Lock `directory` and return the descriptor that holds the lock until it is closed. Raises JournalInUseError."""
     descriptor = open_file(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT)
     if not try_lock(descriptor):
         os.close(descriptor)
@@ -52,7 +55,7 @@ def lock_directory(directory: Path) -> int:
 
 
 def read_identity(directory: Path) -> JournalIdentity | None:
-    """The identity in `directory`, None if there is none. Raises CorruptionError, VersionError."""
+    """Return the identity stored in `directory`, or None if there is none. Raises CorruptionError or VersionError."""
     file = directory / IDENTITY_FILE
     try:
         data = file.read_bytes()
@@ -82,10 +85,10 @@ def write_identity(directory: Path, identity: JournalIdentity) -> None:
 
 
 def check_identity(directory: Path, identity: JournalIdentity, *, cluster_id: str, node_id: str) -> None:
-    """Raise IdentityError unless `identity`, found in `directory`, is of this cluster and node."""
+    """Raise IdentityError unless `identity`, read from `directory`, has the given cluster ID and node ID."""
     for field, expected, found in (
-        ("cluster id", cluster_id, identity.cluster_id),
-        ("node id", node_id, identity.node_id),
+        ("cluster ID", cluster_id, identity.cluster_id),
+        ("node ID", node_id, identity.node_id),
     ):
         if expected != found:
             raise IdentityError(directory, field=field, expected=expected, found=found)

@@ -1,33 +1,47 @@
-"""Decides whether a group is written by the caller itself instead of the writer's thread. Pure.
+"""Decides whether a batch of journal records is written inline, on the event loop, or by the writer thread. Pure.
 
-Two changes of thread cost about 0.15 ms per group (measured), more than a fast disk's sync; but a slow sync would stop the
-caller's event loop. So: small groups only, and only while syncs have been fast lately, wherever they were made.
+Handing a batch to the thread and back costs about 0.15 ms (measured), which is more than an fsync on a fast disk. A
+slow fsync, however, would block the event loop. Only small batches are therefore written inline, and only while recent
+writes, on either thread, have been fast.
 """
 
 from collections import deque
 from typing import Final
 
 FAST_SYNC_S: Final = 0.0003
-"""A write with its sync is fast up to this, seconds."""
+"""Maximum duration in seconds of a journal write, with its fsync, that is fast enough to run on the event loop."""
 
 FOLLOWER_FAST_SYNC_S: Final = 0.001
-"""The same in a cluster, where a caller waits for its disk only as a follower: its leader waits for the answer."""
+"""Maximum duration in seconds of a journal write that is fast enough to run on a clustered node's event loop.
+
+It is higher than a standalone node's limit, because in a cluster only followers write on the event loop, and the leader
+is waiting for their response.
+"""
 
 STALL_S: Final = 0.05
-"""After a write that took so long, seconds, the thread takes over at once: a caller that stalls is not heard by other nodes."""
+"""Duration in seconds of a journal write after which writes move from the event loop to the writer thread at once.
+
+A node whose event loop stalls cannot respond to the other nodes.
+"""
 
 RECENT_WRITES: Final = 64
-"""Writes that are remembered."""
+"""Number of recent journal writes whose durations decide whether the event loop may do the next write itself."""
 
 SLOW_SHARE_MAX: Final = 0.1
-"""Share of slow ones among them at which the thread takes over: the 90th percentile is fast."""
+"""Maximum fraction of recent journal writes that may be slow while writes still run on the event loop."""
 
 GROUP_MAX_BYTES: Final = 32 * 1024
-"""Larger groups are for the thread: their writing overlaps with filling the next batch."""
+"""Maximum size in bytes of a batch of journal records that is written inline, on the event loop.
+
+Larger ones go to the writer thread, so that the next batch can be filled during the write.
+"""
 
 
 class InlineRule:
-    """The last writes, and what follows from them. Begins with the thread until enough is known."""
+    """Tracks the duration of recent journal writes, and decides whether the event loop may write inline.
+
+    The writer thread is used until `RECENT_WRITES` writes have been measured.
+    """
 
     __slots__ = ("_fast_s", "_recent", "_slow")
 
@@ -37,12 +51,12 @@ class InlineRule:
         self._slow = 0
 
     def allows(self, group_bytes: int) -> bool:
-        """Whether a group of this size is written by the caller."""
+        """Return whether to write a batch of records of this size on the event loop, not in the writer thread."""
         is_fast = len(self._recent) == RECENT_WRITES and self._slow <= RECENT_WRITES * SLOW_SHARE_MAX
         return is_fast and group_bytes <= GROUP_MAX_BYTES
 
-    def took(self, group_bytes: int, duration_s: float) -> None:
-        """A group of this size was written and synced; large ones say nothing about small ones."""
+    def record(self, group_bytes: int, duration_s: float) -> None:
+        """Record how long a batch of records took to write and fsync. Batches above `GROUP_MAX_BYTES` are ignored."""
         if group_bytes > GROUP_MAX_BYTES:
             return
         if duration_s > STALL_S:

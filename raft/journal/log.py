@@ -1,18 +1,22 @@
-"""The Raft log in memory: what PySyncObj reads and changes, and the records that make each change durable. Pure.
+"""The in-memory Raft log. It serves as PySyncObj's journal, and produces the records that persist each change. Pure.
 
 Rules:
-- Inside `begin_append` and `end_append` only a real conflict truncates. PySyncObj drops everything behind an append's
-  first entry, then adds the entries it carries; taken literally, a late or repeated append, even an empty heartbeat,
-  would cut off entries that were acknowledged. So the dropped tail is set aside: an added entry with the same index and
-  term is the one already held (Raft paper, section 5.3, Log Matching), and what no entry contradicted comes back.
-- Records collect until `take`; one group is under way at a time, and `done` says that it is on stable storage.
-- `clear` and two `add`s, as PySyncObj installs a snapshot, are one change.
-Invariants: indexes grow by one without gap. `durable_index` is at most the last index, and falls with a truncation.
+
+- Between `begin_append` and `end_append`, only a real conflict truncates the log. PySyncObj deletes all entries from
+  the start of an AppendEntries message onwards, and then adds the entries of the message. Taken literally, a delayed or
+  duplicate message, even an empty heartbeat, would delete acknowledged entries. The deleted tail is therefore only
+  detached. An added entry with the same index and term as a detached one is the same entry (Raft paper, section 5.3,
+  Log Matching), and the detached entries are restored unless an added entry conflicts with them.
+- Records accumulate until `take` returns them as a write group. Only one write group is in flight at a time, and `done`
+  reports that it is on stable storage.
+- PySyncObj installs a snapshot by calling `clear` and then `add` twice. These three calls are recorded as one reset.
+
+Invariants: indexes are consecutive. `durable_index` never exceeds the last index, so a truncation can lower it.
 """
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, SupportsIndex, TypeAlias, overload
+from typing import Final, NamedTuple, SupportsIndex, overload
 
 from raft.constants import ENTRY_MAX_BYTES
 from raft.errors import InvariantError
@@ -26,63 +30,82 @@ from .record import (
     encode_vote,
 )
 
-LogEntry: TypeAlias = tuple[bytes, int, int]
-"""Command (type byte first), index, term: in PySyncObj's order."""
+
+class LogEntry(NamedTuple):
+    """An entry of the Raft log. The fields are in the order in which PySyncObj indexes them."""
+
+    command: bytes
+    """The entry's payload: one byte for the command type, followed by the content."""
+    index: int  # type: ignore[assignment]  # hides tuple.index, which nothing calls on an entry
+    term: int
+
 
 BASE_COMMAND: Final = b"\x7f"
-"""Command of the two entries a reset log begins with. Their content is in the snapshot: never send, never apply it."""
+"""Command of the two placeholder entries that start a log after it has been reset to a snapshot.
+
+Their real content is in the snapshot, so a placeholder must never be sent or applied.
+"""
 
 ENTRY_OVERHEAD_BYTES: Final = 138
-"""Memory of an entry beyond its command, bytes: the tuple, two integers, the header of the bytes (measured)."""
+"""Memory in bytes that an entry uses besides its command: the tuple, two integers and the bytes header (measured)."""
 
 KEPT_ENTRIES_MIN: Final = 2
-"""Entries a trim leaves at least: PySyncObj reads the last entry and the one before it."""
+"""Minimum number of entries that a trim leaves, because PySyncObj reads the last two entries."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class WriteGroup:
-    """Records to be written and synced together, and what the files must know of them.
-
-    `lsn` counts the log's records up to the last one here. `before` is the log's state ahead of the records, with which
-    a new file begins; afterwards its last entry is `last_index`. Entries below `first_index` are not needed any more once
-    the group is durable; with a reset, nothing is that was written before.
-    """
+    """A batch of journal records that are written and fsynced together."""
 
     parts: Sequence[bytes]
+    """The encoded records. An entry takes two buffers: its header and its command."""
     record_bytes: int
     lsn: int
+    """Log sequence number: the count of journal records produced since startup, up to and including this batch."""
     before: StateRecord
+    """State of the log before this batch of records.
+
+    If the batch starts a new journal file, this state is written first, so that the file does not depend on earlier
+    ones.
+    """
     first_index: int
+    """Index of the oldest log entry that is still needed once this batch of records is on disk."""
     last_index: int
+    """Index of the log's last entry after these records."""
     is_reset: bool
+    """Whether the records include a reset, which discards the log and makes all earlier journal files obsolete."""
 
 
 class Log:
-    """The log of one member. All calls on one thread. The upper part has PySyncObj's names and positions."""
+    """The Raft log of one member. It is not thread-safe.
+
+    The first section implements PySyncObj's journal interface, which addresses entries by list position, not by index.
+    """
 
     def __init__(self, entries: Sequence[LogEntry] = (), *, term: int = 0, voted_for: str | None = None) -> None:
-        """Begin with what recovery found, all of it durable; by default with nothing."""
-        self._entries: list[LogEntry] = list(entries)
+        """Initialise the log with recovered state, all of which is durable. By default the log is empty."""
+        self._entries: list[LogEntry] = [LogEntry(*entry) for entry in entries]
         self._bytes_in_memory = _memory(self._entries)
         self._term = term
         self._voted_for = voted_for
         self._durable_index = self._last_index()
 
         self._is_appending = False
-        self._truncated_index: int | None = None  # the lowest in this append
-        self._aside: list[LogEntry] = []  # the tail set aside in this append; the first `_aside_kept` came back
-        self._aside_kept = 0
-        self._reset_entries: list[tuple[int, int]] | None = None  # index and term, between `clear` and the second `add`
+        self._truncated_index: int | None = None  # lowest index truncated by the current append
+        self._detached: list[LogEntry] = []  # the tail that the current append has detached
+        self._restored_count = 0  # number of entries at the start of `_detached` that are back in the log
+        # Index and term of the entries added since `clear`; None unless a reset is in progress.
+        self._reset_entries: list[tuple[int, int]] | None = None
 
         self._pending: list[bytes] = []
         self._lsn = self._synced = 0
-        self._is_trimmed = False  # since the last trim or reset record
-        self._is_reset = False  # since the last `take`
+        self._is_trimmed = False  # whether a trim has yet to be recorded
+        self._is_reset = False  # whether the pending records include a reset
         self._taken: WriteGroup | None = None
-        self._taken_index = 0  # last index of the group under way that is still in the log
+        self._taken_index = 0  # last index of the write group in flight that has not been truncated
         self._before = self._state()
 
-    # PySyncObj's journal.
+    # PySyncObj's journal interface.
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -97,121 +120,145 @@ class Log:
     def __getitem__(self, position: slice) -> list[LogEntry]: ...
 
     def __getitem__(self, position: SupportsIndex | slice) -> LogEntry | list[LogEntry]:
-        """Entries by position, counted from the first one held."""
+        """Return entries by list position, where 0 is the oldest entry in memory."""
         return self._entries[position]
 
     def add(self, command: bytes, index: int, term: int) -> None:
-        """Append one entry. `command` is kept, not copied.
+        """Append one entry. `command` is referenced, not copied.
 
-        Raises InvariantError for a gap, a falling term or an entry that is too large: callers check what comes from
-        outside before.
+        Raises InvariantError if the index leaves a gap, the term decreases, or the entry is too large. Callers must
+        validate entries from other nodes first.
         """
         entries = self._entries
         if self._reset_entries is not None:
             self._add_to_reset(index, term)
             return
-        if self._aside and self._is_held(index, term):
+        if self._detached and self._restore_if_same(index, term):
             return
         if entries:
             last = entries[-1]
-            if index != last[1] + 1 or term < last[2]:
-                raise InvariantError(f"entry {index} of term {term} added behind entry {last[1]} of term {last[2]}")
+            if index != last.index + 1 or term < last.term:
+                raise InvariantError(
+                    f"cannot append entry {index} of term {term} after entry {last.index} of term {last.term}:"
+                    " indexes must be consecutive, and terms must not decrease"
+                )
         elif index != 1:
-            raise InvariantError(f"entry {index} added to an empty log; allowed: 1")
+            raise InvariantError(f"cannot append entry {index} as the first entry of an empty log; allowed: 1")
         if len(command) > ENTRY_MAX_BYTES:
             raise InvariantError(f"entry {index} has {len(command)} bytes; allowed: at most {ENTRY_MAX_BYTES}")
-        entries.append((command, index, term))
+        entries.append(LogEntry(command, index, term))
         self._bytes_in_memory += len(command) + ENTRY_OVERHEAD_BYTES
         self._pending.append(encode_entry_header(command, index, term))
         self._pending.append(command)
         self._lsn += 1
 
     def clear(self) -> None:
-        """Forget everything. The next two calls must be `add`, of the last two entries of a snapshot."""
-        assert not self._aside
+        """Start resetting the log to a snapshot. The next two calls must `add` the snapshot's last two entries."""
+        assert not self._detached
         self._reset_entries = []
 
     def deleteEntriesFrom(self, position: int) -> None:  # noqa: N802
-        """Drop the entries from `position` on; inside an append only what is contradicted."""
+        """Delete the entries from `position` onwards.
+
+        While an AppendEntries message is being handled they are only set aside, and are restored unless a new entry
+        conflicts with them. A delayed or duplicate message therefore cannot delete acknowledged entries.
+        """
         if not 1 <= position <= len(self._entries):
-            raise InvariantError(f"truncation at position {position} of {len(self._entries)}; allowed: 1 or more")
-        assert not self._aside
+            raise InvariantError(
+                f"cannot truncate the log at list position {position}; allowed: 1 to {len(self._entries)}"
+            )
+        assert not self._detached
         tail = self._entries[position:]
         del self._entries[position:]
         if self._is_appending:
-            self._aside, self._aside_kept = tail, 0
+            self._detached, self._restored_count = tail, 0
         elif tail:
             self._truncated(tail)
 
     def deleteEntriesTo(self, position: int) -> None:  # noqa: N802
         """Trim the entries before `position`."""
         if self._entries:
-            self.trim(self._entries[0][1] + position)
+            self.trim(self._entries[0].index + position)
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803
-        """Note the current term, and for whom this node voted in it."""
+        """Record the current term, and the candidate that this node voted for in it."""
         if term < self._term:
-            raise InvariantError(f"term {term} noted after term {self._term}")
+            raise InvariantError(f"cannot lower the current Raft term from {self._term} to {term}")
         if (term, votedForNodeId) != (self._term, self._voted_for):
             self._term, self._voted_for = term, votedForNodeId
             self._emit(encode_vote(term, votedForNodeId))
 
     def getCurrentTerm(self) -> int:  # noqa: N802
-        """The current term; 0 before the first election."""
+        """Return the current term, which is 0 before the first election."""
         return self._term
 
     def getVotedForNodeId(self) -> str | None:  # noqa: N802
-        """For whom this node voted in the current term."""
+        """Return the candidate that this node voted for in the current term, or None."""
         return self._voted_for
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803
-        """Not kept: what is applied is in the store, and a commit index beyond the log would commit without votes."""
+        """Do nothing, because the commit index is deliberately not persisted.
+
+        The store records the applied index, and a recovered commit index beyond the end of the log would commit entries
+        without a quorum.
+        """
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802
-        """Entry 1, the same in every log, is committed from the start; the engine takes the rest from the store."""
+        """Return 1 as the commit index at startup, which is always safe because entry 1 is identical in every log.
+
+        The commit index is not persisted. Raft resumes from the store's last applied entry instead.
+        """
         return 1
 
     def onOneSecondTimer(self) -> None:  # noqa: N802
-        """Nothing is due: records are written in groups as they come."""
+        """Do nothing: records are written as soon as they are produced, so no periodic flush is needed."""
 
     def _destroy(self) -> None:
-        """Nothing to release: files belong to the writer."""
+        """Do nothing: the journal writer owns and closes the files."""
 
-    # Appends of a leader.
+    # AppendEntries messages from the leader.
 
     def begin_append(self) -> None:
-        """An append of a leader is about to be handled. Call `end_append` in every case."""
+        """Start handling an AppendEntries message: entries that PySyncObj deletes are now only set aside.
+
+        The caller must always call `end_append` afterwards, which restores them unless the message conflicted.
+        """
         assert not self._is_appending
         self._is_appending = True
         self._truncated_index = None
 
     def end_append(self) -> int | None:
-        """The append is handled: what it did not contradict belongs to the log again.
+        """Finish handling an AppendEntries message, and restore the entries that PySyncObj deleted without a conflict.
 
-        The first index of what it did contradict, which was cut off; None if nothing was.
+        Return the index from which a conflict truncated the log, or None if there was no conflict.
         """
         assert self._is_appending
         self._is_appending = False
-        if self._aside:
-            self._entries += self._aside[self._aside_kept :]
-            self._aside = []
+        if self._detached:
+            self._entries += self._detached[self._restored_count :]
+            self._detached = []
         return self._truncated_index
 
-    def _is_held(self, index: int, term: int) -> bool:
-        """Whether an added entry is the next one set aside, which then comes back; else a conflict is recorded."""
-        held = self._aside[self._aside_kept]
-        if held[1] == index and held[2] == term:
+    def _restore_if_same(self, index: int, term: int) -> bool:
+        """Undo the provisional deletion of the next log entry if the leader has resent it, and return whether it has.
+
+        PySyncObj deletes the entries that an AppendEntries message overlaps before it adds the message's entries. If
+        the index or term differs, the logs really conflict: the deletion becomes final, and is recorded as a
+        truncation.
+        """
+        held = self._detached[self._restored_count]
+        if held.index == index and held.term == term:
             self._entries.append(held)
-            self._aside_kept += 1
-            if self._aside_kept == len(self._aside):
-                self._aside = []
+            self._restored_count += 1
+            if self._restored_count == len(self._detached):
+                self._detached = []
             return True
-        tail, self._aside = self._aside[self._aside_kept :], []
+        tail, self._detached = self._detached[self._restored_count :], []
         self._truncated(tail)
         return False
 
     def _truncated(self, tail: list[LogEntry]) -> None:
-        index = tail[0][1]
+        index = tail[0].index
         self._truncated_index = index
         self._bytes_in_memory -= _memory(tail)
         self._durable_index = min(self._durable_index, index - 1)
@@ -221,14 +268,17 @@ class Log:
     # Snapshots and trimming.
 
     def reset(self, index: int, term: int, prev_term: int) -> None:
-        """Begin anew behind entry `index` of `term`, whose content is in the store or a snapshot.
+        """Discard all entries and continue after entry `index` of `term`, which is in the store or in a snapshot.
 
-        `prev_term` is the term of the entry before it. Both are held as placeholders.
+        `prev_term` is the term of the preceding entry. The log keeps placeholders for both entries.
         """
-        assert not self._aside
+        assert not self._detached
         if index < 1 or not 0 <= prev_term <= term:
-            raise InvariantError(f"reset to entry {index} of term {term} behind term {prev_term}")
-        self._entries = [(BASE_COMMAND, index - 1, prev_term), (BASE_COMMAND, index, term)]
+            raise InvariantError(
+                f"cannot reset the log to entry {index} of term {term}, preceded by term {prev_term}:"
+                " the index must be positive, and terms must not be negative or decrease"
+            )
+        self._entries = [LogEntry(BASE_COMMAND, index - 1, prev_term), LogEntry(BASE_COMMAND, index, term)]
         self._bytes_in_memory = _memory(self._entries)
         self._durable_index = self._taken_index = 0
         self._is_reset, self._is_trimmed = True, False
@@ -241,65 +291,81 @@ class Log:
             (previous_index, previous_term), _ = self._reset_entries
             self._reset_entries = None
             if previous_index + 1 != index:
-                raise InvariantError(f"reset to entry {index} behind entry {previous_index}")
+                raise InvariantError(
+                    f"cannot reset the log to a snapshot: its last entries, {previous_index} and {index},"
+                    " are not consecutive"
+                )
             self.reset(index, term, previous_term)
 
     def trim(self, index: int) -> None:
-        """Forget the entries below `index`, but keep two. Recorded with the next group; on its own it starts none."""
+        """Discard the entries below `index`, but keep at least the last two.
+
+        The trim is recorded with the next batch of journal records. It does not cause a write by itself.
+        """
         assert not self._is_appending
         if not self._entries:
             return
-        count = min(index - self._entries[0][1], len(self._entries) - KEPT_ENTRIES_MIN)
+        count = min(index - self._entries[0].index, len(self._entries) - KEPT_ENTRIES_MIN)
         if count > 0:
             self._bytes_in_memory -= _memory(self._entries[:count])
             del self._entries[:count]
             self._is_trimmed = True
 
+    def record_trim(self) -> None:
+        """Queue a journal record of the latest removal of old entries, without waiting for other records.
+
+        This lets old journal files be deleted even while the log is idle.
+        """
+        if self._is_trimmed:
+            self._emit(encode_trim(self._first_index()))
+            self._is_trimmed = False
+
     @property
     def first_index(self) -> int:
-        """Index of the oldest entry that is kept; behind the last one when none is."""
+        """Index of the oldest entry in memory, or 1 if the log is empty."""
         return self._first_index()
 
     @property
     def bytes_in_memory(self) -> int:
-        """Memory of the entries held, bytes."""
+        """Estimated memory used by the log's entries, in bytes."""
         return self._bytes_in_memory
 
     # Durability.
 
     @property
     def lsn(self) -> int:
-        """Records since the start. What a message asserts now is durable once `synced` has reached this value."""
+        """Log sequence number: the count of records produced since startup.
+
+        The log's current state is durable once `synced` reaches this value.
+        """
         return self._lsn
 
     @property
     def synced(self) -> int:
-        """Records since the start that are on stable storage, with all before them."""
+        """Log sequence number up to which all records are on stable storage."""
         return self._synced
 
     @property
     def durable_index(self) -> int:
-        """Index of the last entry known to be on stable storage; 0 if none is."""
+        """Index of the last entry known to be on stable storage, or 0 if there is none."""
         return self._durable_index
 
     @property
     def is_dirty(self) -> bool:
-        """Whether `take` has something to write."""
+        """Whether the log has changes that have not yet been passed to the journal writer by `take`."""
         return bool(self._pending)
 
     def take(self) -> WriteGroup | None:
-        """What has collected, to be written and synced as a whole; None if nothing has.
+        """Remove the unwritten records and return them as one batch to write to disk, or None if there are none.
 
-        The group before must be `done`.
+        The previous batch must have been reported as durable by calling `done`.
         """
         assert self._taken is None
         assert not self._is_appending
         assert self._reset_entries is None
         if not self._pending:
             return None
-        if self._is_trimmed:
-            self._emit(encode_trim(self._first_index()))
-            self._is_trimmed = False
+        self.record_trim()
         parts, self._pending = self._pending, []
         group = WriteGroup(
             parts=parts,
@@ -316,7 +382,7 @@ class Log:
         return group
 
     def done(self, group: WriteGroup) -> None:
-        """`group`, the last one taken, is on stable storage."""
+        """Record that `group`, the batch of records most recently returned by `take`, is on stable storage."""
         assert group is self._taken
         self._taken = None
         self._synced = group.lsn
@@ -327,10 +393,10 @@ class Log:
         self._lsn += 1
 
     def _first_index(self) -> int:
-        return self._entries[0][1] if self._entries else 1
+        return self._entries[0].index if self._entries else 1
 
     def _last_index(self) -> int:
-        return self._entries[-1][1] if self._entries else 0
+        return self._entries[-1].index if self._entries else 0
 
     def _state(self) -> StateRecord:
         return StateRecord(self._term, self._voted_for, self._first_index(), self._last_index() + 1)

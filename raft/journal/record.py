@@ -1,15 +1,16 @@
-"""The records in a journal frame, as bytes and as values. Pure.
+"""Encodes and decodes the records in a journal frame. Pure.
 
-A record is a kind byte and the fields of that kind, little-endian; an entry's command follows its fields uncopied. An entry
-whose command is encrypted has a kind of its own.
-Records change the log one after the other:
+A record is one byte for its kind, followed by that kind's fields in little-endian order. An entry's command follows its
+fields, and is not copied during encoding. Entries with an encrypted command have a separate kind.
+
+Records are applied to the log in order:
 
     Entry     appends one entry
-    Truncate  drops the entries from an index on: they conflicted with those of a newer leader
-    Vote      the current term, and for whom this node voted in it
-    Reset     drops all entries and begins anew behind a snapshot, with two placeholders as base
-    Trim      entries below an index are no longer needed
-    State     what all records before have led to; the first record of every segment, and only there
+    Truncate  deletes the entries from an index onwards, because they conflicted with those of a newer leader
+    Vote      sets the current term, and the candidate that this node voted for in it
+    Reset     deletes all entries and continues after a snapshot, starting with two placeholder entries
+    Trim      marks the entries below an index as no longer needed
+    State     summarises all earlier records; it is the first record of every segment and appears nowhere else
 """
 
 import struct
@@ -37,35 +38,38 @@ _KIND_STATE: Final = 6
 _KIND_SEALED_ENTRY: Final = 7
 _ENTRY_KINDS: Final = (_KIND_ENTRY, _KIND_SEALED_ENTRY)
 
-PLACE_END: Final = 17
-"""Where index and term end in the header of an entry."""
+INDEX_TERM_END: Final = 17
+"""Offset in an entry record's header at which the index and term fields end."""
 
 _NO_VOTE: Final = 0xFFFF
-"""Length of the voted-for id when there is none."""
+"""The marker in a journal record for "this node has not voted in this term".
+
+It is stored in the field that otherwise holds the length of the chosen candidate's node ID.
+"""
 assert NODE_ID_MAX_BYTES < _NO_VOTE
 
 
 @dataclass(frozen=True, slots=True)
 class EntryRecord:
-    """One entry of the log; `command` begins with its type byte."""
+    """An on-disk record that appends one entry to the Raft log. The first byte of `command` is the entry's type."""
 
     index: int
     term: int
     command: bytes
     is_sealed: bool = False
-    """`command` is encrypted."""
+    """Whether `command` is encrypted."""
 
 
 @dataclass(frozen=True, slots=True)
 class TruncateRecord:
-    """Entries from `index` on are gone."""
+    """Deletes the log entries from `index` onwards."""
 
     index: int
 
 
 @dataclass(frozen=True, slots=True)
 class VoteRecord:
-    """The current term and for whom this node voted in it."""
+    """Sets the current term, and the candidate that this node voted for in it."""
 
     term: int
     voted_for: str | None
@@ -73,7 +77,10 @@ class VoteRecord:
 
 @dataclass(frozen=True, slots=True)
 class ResetRecord:
-    """The log is empty but for placeholders of the entries `index` - 1 and `index`."""
+    """A journal record that discards the whole Raft log, so that it continues after a snapshot ending at `index`.
+
+    The log is left with two empty placeholders, for entries `index` - 1 and `index`, whose effects are in the store.
+    """
 
     index: int
     term: int
@@ -82,14 +89,17 @@ class ResetRecord:
 
 @dataclass(frozen=True, slots=True)
 class TrimRecord:
-    """Entries below `index` are no longer needed."""
+    """Marks the log entries below `index` as no longer needed."""
 
     index: int
 
 
 @dataclass(frozen=True, slots=True)
 class StateRecord:
-    """What a log has come to: its term and vote, the first entry it needs and the index of the next to be appended."""
+    """The first record of each journal file (segment), which summarises the Raft state left by all earlier files.
+
+    It holds the term, the vote, the oldest index that is still needed, and the next index to append.
+    """
 
     term: int
     voted_for: str | None
@@ -101,62 +111,61 @@ Record: TypeAlias = EntryRecord | TruncateRecord | VoteRecord | ResetRecord | Tr
 
 
 def encode_entry_header(command: bytes, index: int, term: int) -> bytes:
-    """What goes before `command`. The hottest function of the journal: once per log entry."""
+    """Return the record header that precedes `command`. It runs once per entry, so it must be fast."""
     return _ENTRY.pack(_KIND_ENTRY, index, term, len(command))
 
 
 def is_entry_header(part: bytes) -> bool:
-    """Whether `part` is what `encode_entry_header` makes, so that a command follows it."""
+    """Return whether `part`, one of a list of buffers to be written to disk, is the header of an unencrypted entry.
+
+    If so, the next buffer in the list is that entry's command.
+    """
     return part[0] == _KIND_ENTRY
 
 
 def encode_sealed_header(header: bytes, length: int) -> bytes:
-    """The header of the same entry with an encrypted command of `length` bytes."""
+    """Convert the header of an unencrypted entry into the header for its encrypted command of `length` bytes."""
     _, index, term, _ = _ENTRY.unpack(header)
     return _ENTRY.pack(_KIND_SEALED_ENTRY, index, term, length)
 
 
-def place_in_log(header: bytes) -> bytes:
-    """Index and term of an entry, as its header has them."""
-    return header[1:PLACE_END]
+def index_term_from_header(header: bytes) -> bytes:
+    """Return the bytes of an entry header that encode the index and term. Encryption authenticates these bytes."""
+    return header[1:INDEX_TERM_END]
 
 
-def encode_place(index: int, term: int) -> bytes:
-    """The same of a decoded entry."""
-    return encode_entry_header(b"", index, term)[1:PLACE_END]
+def encode_index_term(index: int, term: int) -> bytes:
+    """Encode an index and term as in an entry's header. Decryption checks these bytes as authenticated data."""
+    return encode_entry_header(b"", index, term)[1:INDEX_TERM_END]
 
 
 def encode_truncate(index: int) -> bytes:
-    """A Truncate record."""
     return _TRUNCATE.pack(_KIND_TRUNCATE, index)
 
 
 def encode_vote(term: int, voted_for: str | None) -> bytes:
-    """A Vote record."""
     length, name = _encode_name(voted_for)
     return _VOTE.pack(_KIND_VOTE, term, length) + name
 
 
 def encode_reset(index: int, term: int, previous_term: int) -> bytes:
-    """A Reset record."""
     return _RESET.pack(_KIND_RESET, index, term, previous_term)
 
 
 def encode_trim(index: int) -> bytes:
-    """A Trim record."""
     return _TRIM.pack(_KIND_TRIM, index)
 
 
 def encode_state(state: StateRecord) -> bytes:
-    """A State record."""
     length, name = _encode_name(state.voted_for)
     return _STATE.pack(_KIND_STATE, state.term, state.first_index, state.next_index, length) + name
 
 
 def decode_records(content: bytes, end: int, *, file: Path, offset: int) -> Iterator[Record]:
-    """Yield the records in the first `end` bytes of a checked frame's content, which begins at `offset` in `file`.
+    """Yield the records in the first `end` bytes of `content`, the content of a frame with a valid checksum.
 
-    Raises CorruptionError for anything that no release of this format version writes.
+    `file` and `offset` locate the content for error messages. Raises CorruptionError for a record that is invalid in
+    this format version.
     """
     at = 0
     while at < end:
@@ -166,13 +175,13 @@ def decode_records(content: bytes, end: int, *, file: Path, offset: int) -> Iter
             raise CorruptionError(file, offset + at, expected="a record kind of 1 to 7", found=str(kind))
         body = at + fields.size
         if body > end:
-            raise _cut_short(file, offset + at, fields.size, end - at)
+            raise _truncated_record_error(file, offset + at, fields.size, end - at)
         values = fields.unpack_from(content, at)[1:]
-        length = _length_behind(kind, values)
+        length = _payload_length(kind, values)
         if length > _LENGTH_MAX[kind]:
             raise CorruptionError(file, offset + at, expected=f"at most {_LENGTH_MAX[kind]} bytes", found=str(length))
         if body + length > end:
-            raise _cut_short(file, offset + at, fields.size + length, end - at)
+            raise _truncated_record_error(file, offset + at, fields.size + length, end - at)
         yield _record(kind, values, content[body : body + length], file=file, offset=offset + at)
         at = body + length
 
@@ -192,11 +201,11 @@ _LENGTH_MAX: Final = dict.fromkeys(_FIELDS, 0) | {
     _KIND_VOTE: NODE_ID_MAX_BYTES,
     _KIND_STATE: NODE_ID_MAX_BYTES,
 }
-"""Most bytes behind the fields of each kind."""
+"""Maximum length in bytes of the variable-length payload of each record kind."""
 
 
-def _length_behind(kind: int, values: tuple[int, ...]) -> int:
-    """Bytes of command or name behind the fields: the last field says it."""
+def _payload_length(kind: int, values: tuple[int, ...]) -> int:
+    """Return the length of the command or node ID that follows a record's fixed fields, given their `values`."""
     if kind in _ENTRY_KINDS:
         return values[-1]
     if kind in (_KIND_VOTE, _KIND_STATE):
@@ -226,7 +235,7 @@ def _encode_name(name: str | None) -> tuple[int, bytes]:
         return _NO_VOTE, b""
     encoded = name.encode()
     if len(encoded) > NODE_ID_MAX_BYTES:
-        raise ValueError(f"node id of {len(encoded)} bytes: allowed: at most {NODE_ID_MAX_BYTES}")
+        raise ValueError(f"node ID is too long at {len(encoded)} bytes: allowed: at most {NODE_ID_MAX_BYTES}")
     return len(encoded), encoded
 
 
@@ -236,8 +245,8 @@ def _decode_name(length: int, encoded: bytes, file: Path, offset: int) -> str | 
     try:
         return encoded.decode()
     except UnicodeDecodeError as error:
-        raise CorruptionError(file, offset, expected="a node id in UTF-8", found=repr(encoded)) from error
+        raise CorruptionError(file, offset, expected="a node ID in UTF-8", found=repr(encoded)) from error
 
 
-def _cut_short(file: Path, offset: int, expected: int, found: int) -> CorruptionError:
+def _truncated_record_error(file: Path, offset: int, expected: int, found: int) -> CorruptionError:
     return CorruptionError(file, offset, expected=f"a record of {expected} bytes", found=f"{found} bytes")

@@ -1,15 +1,16 @@
-"""Rebuilds the log from the segments of a journal, in order, or finds that the disk has damaged it. Pure.
+"""Rebuilds the log from the journal's segments, and detects corruption. Pure.
 
-The log ends at the first place where the next frame should be and is not whole. That is the torn end of a journal that
-stopped while writing: the frame was never synced, so nobody was told of it, and it is cut. It is damage instead when
-the header of a newer frame is found behind it, in the same or any later segment: a newer frame is begun only after the
-one before was synced (`frame`). Then acked entries are missing, and CorruptionError says where.
+The log ends at the first position where the next frame is missing or incomplete. Normally this is a torn write: the
+process stopped while writing, so the frame was never fsynced or acknowledged, and it is discarded. If the header of a
+newer frame is found after that position, in the same or a later segment, the journal is corrupt instead, because a
+frame is written only after the previous one has been fsynced (see `frame`). Acknowledged entries are then missing, and
+CorruptionError reports the location.
 
-A journal that was written without syncs has lost what a power failure took, in any order: newer frames prove nothing, and
-are cut as well.
+A journal written without fsync can lose any of its recent frames in a power failure. Newer frames then do not indicate
+corruption, and are discarded as well.
 
-The records of every whole frame are checked against the log they change, and the state that opens each segment against
-the records of the segments before.
+The records of every complete frame are validated against the log that they change. The state record at the start of
+each segment is validated against the records of the preceding segments.
 """
 
 from dataclasses import dataclass, field
@@ -20,58 +21,64 @@ from raft.errors import CorruptionError
 from .frame import HEADER_BYTES, NO_PREVIOUS, JournalFrame, JournalHeader, decode_header, find_newer_header, read_frame
 from .record import EntryRecord, Record, ResetRecord, StateRecord, decode_records
 from .replay import ReplayedLog
-from .sealing import EntryCipher, opened_record
+from .sealing import EntryCipher, decrypt_record
 
 
 @dataclass(slots=True)
 class LiveSegment:
-    """One file with live frames: where the last one begins and ends.
-
-    The log's last entry was `last_index` after that frame, so what the file holds of the log ends there. It is 0 when a
-    reset in a later file has made everything obsolete.
-    """
+    """One of the journal's segment files that holds part of the current log, as opposed to leftover data."""
 
     number: int
     file: Path
     last_frame: int = 0
+    """Offset at which the segment's last frame starts."""
     end: int = 0
+    """Offset at which the segment's last frame ends."""
     last_index: int = 0
+    """Index of the last Raft log entry once this segment file has been replayed.
+
+    It is 0 if the whole log was discarded and restarted later, which made the segment obsolete.
+    """
 
 
 @dataclass(slots=True)
 class JournalRecovery:
-    """Takes the segments one after the other; when `finish` has returned, its fields say what the journal holds.
+    """Replays a journal's segments in order. After `finish`, the fields describe the recovered journal.
 
-    Writing goes on in the last one of `segments`, at its `end`, with the frame after `sequence` and `checksum`.
-    `torn_bytes` is the size of the unfinished frame that was cut; 0 if there is none, or not even its header.
+    Writing resumes at the `end` of the last of `segments`. `sequence` and `checksum` identify the last complete frame.
     """
 
     seed: int
     was_synced: bool = True
     cipher: EntryCipher | None = None
-    """Decrypts entries that are encrypted."""
+    """Cipher for decrypting encrypted entries, or None if no key is configured."""
     log: ReplayedLog = field(default_factory=ReplayedLog)
     segments: list[LiveSegment] = field(default_factory=list)
     sequence: int = 0
     checksum: int = NO_PREVIOUS
     torn_bytes: int = 0
-    is_cut: bool = False
-    """Newer frames were found behind a missing one, and are not part of the log."""
-    mended: list[tuple[Path, int]] = field(default_factory=list)
-    """Files and offsets of frames in which a flipped bit was put right."""
+    """Size in bytes of the incomplete last frame; 0 if there is none or its header is incomplete too."""
+    has_discarded_frames: bool = False
+    """Whether frames after a missing frame were discarded. This happens only if fsync was disabled."""
+    corrected: list[tuple[Path, int]] = field(default_factory=list)
+    """File and offset of each frame in which a flipped bit was corrected."""
 
-    _stopped_at: tuple[Path, int] | None = None  # where the next frame is missing; a later segment may still have it
+    _stopped_at: tuple[Path, int] | None = None
+    """File and offset at which replay stopped because the next frame (checksummed batch of records) was not there.
+
+    That frame may still be found in a later segment file.
+    """
 
     def feed(self, number: int, file: Path, data: bytes) -> None:
-        """Take the next segment. Raises CorruptionError."""
-        if self.is_cut:
+        """Replay the next segment, whose content is `data`. Raises CorruptionError."""
+        if self.has_discarded_frames:
             return
         if self._stopped_at is None and number > 1:
             self._begin_trimmed(file, data)
         at = 0
         while (frame := self._next_frame(file, data, at)) is not None:
-            if frame.is_mended:
-                self.mended.append((file, at))
+            if frame.is_corrected:
+                self.corrected.append((file, at))
             if at == 0:
                 self.segments.append(LiveSegment(number, file))
             self._replay(self.segments[-1], at, frame.header, frame.content)
@@ -79,17 +86,21 @@ class JournalRecovery:
         self._check_nothing_newer(file, data, at)
 
     def finish(self) -> None:
-        """All segments were fed: check that what they hold is complete. Raises CorruptionError."""
+        """Check, after the last segment, that no needed entries are missing at the start. Raises CorruptionError."""
         start = self.log.start_index
         if start > self.log.first_index:
             file = self.segments[0].file
             raise CorruptionError(file, 0, expected=f"entry {self.log.first_index}", found=f"entry {start}")
 
     def _begin_trimmed(self, file: Path, data: bytes) -> None:
-        """The segments before this one were trimmed away, which happens only after its first frame was synced."""
+        """Start recovery from the first frame in `data`, when the journal's older segment files have been deleted.
+
+        The frame supplies the sequence number and checksum against which the following frames are validated. It must be
+        complete, because older segments are removed only after it has been fsynced.
+        """
         frame = read_frame(data, 0, self.seed)
         if frame is None:
-            raise CorruptionError(file, 0, expected="a whole frame", found=_shown(data, 0))
+            raise CorruptionError(file, 0, expected="a complete frame", found=_describe_header(data, 0))
         self.sequence, self.checksum = frame.header.sequence - 1, frame.header.previous
 
     def _next_frame(self, file: Path, data: bytes, at: int) -> JournalFrame | None:
@@ -98,7 +109,7 @@ class JournalRecovery:
             return None
         header = frame.header
         if header.previous != self.checksum:
-            expected, found = f"a frame behind checksum {self.checksum:08x}", f"{header.previous:08x}"
+            expected, found = f"a frame that follows checksum {self.checksum:08x}", f"{header.previous:08x}"
             raise CorruptionError(file, at, expected=expected, found=found)
         self.sequence, self.checksum, self.torn_bytes = header.sequence, header.checksum, 0
         return frame
@@ -108,16 +119,16 @@ class JournalRecovery:
         is_head = at == 0
         for record in decode_records(content, header.record_bytes, file=file, offset=offset):
             if isinstance(record, StateRecord) != is_head:
-                expected = "a state record at the head of a segment, and only there"
-                raise CorruptionError(file, offset, expected=expected, found=_brief(record))
+                expected = "a state record at the start of a segment, and only there"
+                raise CorruptionError(file, offset, expected=expected, found=_describe_record(record))
             begins_log = is_head and len(self.segments) == 1
             is_head = False
-            record = opened_record(record, self.cipher, file=file, offset=offset)
+            record = decrypt_record(record, self.cipher, file=file, offset=offset)
             problem = (
                 self.log.begin(record) if begins_log and isinstance(record, StateRecord) else self.log.apply(record)
             )
             if problem is not None:
-                raise CorruptionError(file, offset, expected=problem, found=_brief(record))
+                raise CorruptionError(file, offset, expected=problem, found=_describe_record(record))
             if isinstance(record, ResetRecord):
                 for obsolete in self.segments:
                     obsolete.last_index = 0
@@ -125,40 +136,44 @@ class JournalRecovery:
         segment.last_index = self.log.next_index - 1
 
     def _check_nothing_newer(self, file: Path, data: bytes, at: int) -> None:
-        """The next frame is not at `at`: that is the end of the journal, of this segment, or damage."""
+        """Check that the journal's data really ends at offset `at`, where the next expected frame was not found.
+
+        Raises CorruptionError if a newer frame follows, because data in between was lost. If the journal was written
+        without fsync, such newer frames are discarded instead.
+        """
         missing = self.sequence + 1
         newer = find_newer_header(data, at, missing, self.seed)
         if newer is not None and not self.was_synced:
-            self.is_cut = True
+            self.has_discarded_frames = True
             return
         if newer is not None:
             newer_at, header = newer
             if newer_at == 0 and self._stopped_at is not None:
-                # This segment is whole at its head: the frame was lost where the one before it ended.
+                # This segment starts with a valid header, so the frame was lost at the end of the previous segment.
                 file, at = self._stopped_at
                 found = f"frame {header.sequence} in a later segment"
             else:
-                found = f"{_shown(data, at)}, and frame {header.sequence} at byte {newer_at}"
+                found = f"{_describe_header(data, at)}, and frame {header.sequence} at byte {newer_at}"
             raise CorruptionError(file, at, expected=f"frame {missing}", found=found)
         if at or self._stopped_at is None:
             self._stopped_at = file, at
         self.torn_bytes = max(self.torn_bytes, self._torn_bytes(data, at))
 
     def _torn_bytes(self, data: bytes, at: int) -> int:
-        """Bytes of the unfinished frame at `at`. What an earlier use of the file has left is none."""
+        """Return the size of the incomplete frame at offset `at`. Leftovers from a reused file count as 0."""
         header = decode_header(data, at, self.seed)
         if header is None or header.sequence != self.sequence + 1:
             return 0
         return min(header.frame_bytes, len(data) - at)
 
 
-def _shown(data: bytes, at: int) -> str:
-    """The bytes where a header should be."""
+def _describe_header(data: bytes, at: int) -> str:
+    """Format the bytes at offset `at`, where a frame header was expected, for an error message."""
     header = data[at : at + HEADER_BYTES]
     return f"bytes {header.hex()}" if header.strip(b"\0") else f"{len(header)} zero bytes"
 
 
-def _brief(record: Record) -> str:
+def _describe_record(record: Record) -> str:
     if isinstance(record, EntryRecord):
         return f"entry {record.index} of term {record.term}, {len(record.command)} bytes"
     return str(record)

@@ -1,9 +1,11 @@
-"""Makes a damaged journal usable: keeps what can be read and is needed, drops the rest and says what it was (O556).
+"""Repairs a corrupt journal: keeps the readable entries that are needed, drops the rest, and logs the loss (O556).
 
-For a node without others only. A member of a cluster would count as one that has what it once acknowledged.
+Only a standalone node may be repaired. The other members of a cluster would assume that it still has every entry that
+it acknowledged.
 
-Needed are the entries behind the last one of the store, as far as there is no gap. They are written to a new segment, with
-a new base, before the old segments are removed, oldest first: a crash at any point leaves what the next repair needs.
+The needed entries are those after the store's last entry, up to the first gap. They are written to a new segment, after
+a reset record. The old segments are then removed, oldest first, so the repair can be repeated after a crash at any
+point.
 """
 
 import logging
@@ -20,35 +22,44 @@ from .identity import IDENTITY_FILE, lock_directory, read_identity
 from .log import Log, LogEntry
 from .record import EntryRecord, Record, ResetRecord, StateRecord, TruncateRecord, VoteRecord, decode_records
 from .recovery import JournalRecovery, LiveSegment
-from .sealing import EntryCipher, opened_record
+from .sealing import EntryCipher, decrypt_record
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
 class ReadableRecords:
-    """What the whole frames of a journal say, in the order of the files."""
+    """Collects the entries and the term from all readable frames of a possibly corrupt journal, in file order."""
 
     seed: int
     cipher: EntryCipher | None = None
     sequence: int = 0
-    """Of the last frame that was read."""
+    """Sequence number of the last frame (one checksummed write) that was read from the journal."""
     term: int = 0
     entries: dict[int, LogEntry] = field(default_factory=dict)
     _newest: int = 0
-    """Sequence of the newest frame of which the header is there: those before it were synced."""
+    """Highest sequence number in any valid header of a journal frame (one write to the journal file).
+
+    All earlier frames had been fsynced, so damage in them is corruption rather than an interrupted write.
+    """
     _stopped_at: tuple[Path, int] | None = None
     _gap_at: tuple[Path, int] | None = None
-    """Where synced frames are missing, as long as no entry was read behind it."""
+    """File and offset of corruption in journal data that had been fsynced, or None.
+
+    It is reset once a later log entry has been read, since a gap in the indexes then reveals any loss.
+    """
 
     @property
     def lost_end(self) -> tuple[Path, int] | None:
-        """Where the newest entries were, if there were any that nothing else tells of."""
+        """File and offset of damage at the end of the journal that may have destroyed the newest entries, or None.
+
+        Such a loss must be detected separately, because no later entry reveals it as a gap in the indexes.
+        """
         is_short = self._newest > self.sequence + 1
         return self._gap_at or (self._stopped_at if is_short else None)
 
     def feed(self, file: Path, data: bytes) -> None:
-        """Take the next segment. Logs what lies between two frames that follow each other here and did not before."""
+        """Read the frames of the next segment, and log each unreadable byte range between two frames."""
         at = 0
         while True:
             frame = read_frame(data, at, self.seed)
@@ -64,66 +75,67 @@ class ReadableRecords:
                 continue
             if self._stopped_at is not None and header.sequence > self.sequence + 1:
                 logger.error(
-                    "dropped what cannot be read of the journal: from byte %d of %s up to byte %d of %s",
+                    "dropped unreadable journal data: from byte %d of %s up to byte %d of %s",
                     self._stopped_at[1], self._stopped_at[0], at, file,
                 )  # fmt: skip
                 self._gap_at = self._gap_at or self._stopped_at
             self._stopped_at, self.sequence = None, header.sequence
             try:
                 for record in decode_records(frame.content, header.record_bytes, file=file, offset=at + HEADER_BYTES):
-                    self._apply(opened_record(record, self.cipher, file=file, offset=at + HEADER_BYTES))
+                    self._apply(decrypt_record(record, self.cipher, file=file, offset=at + HEADER_BYTES))
             except CorruptionError as error:
-                logger.error("dropped what cannot be read of the journal: %s", error)  # noqa: TRY400
+                logger.error("dropped unreadable journal data: %s", error)  # noqa: TRY400
                 self._gap_at = self._gap_at or (file, at)
             at += header.frame_bytes
 
     def _apply(self, record: Record) -> None:
         match record:
             case EntryRecord():
-                if record.index in self.entries:  # what cut it off cannot be read
-                    self._cut_off(record.index)
-                self.entries[record.index] = (record.command, record.index, record.term)
+                if record.index in self.entries:  # the truncate record before it was unreadable
+                    self._truncate_from(record.index)
+                self.entries[record.index] = LogEntry(record.command, record.index, record.term)
                 self._gap_at = None
             case TruncateRecord():
-                self._cut_off(record.index)
+                self._truncate_from(record.index)
             case ResetRecord():
                 self.entries = {}
             case VoteRecord() | StateRecord():
                 self.term = max(self.term, record.term)
             case _:
-                pass  # a trim: what is not needed does no harm
+                pass  # a trim can be ignored: surplus old entries do no harm
 
-    def _cut_off(self, index: int) -> None:
+    def _truncate_from(self, index: int) -> None:
         self.entries = {known: entry for known, entry in self.entries.items() if known < index}
 
-    def behind(self, applied_index: int) -> list[LogEntry]:
-        """The entries that follow this one, up to the first that is missing. Logs what is lost."""
+    def entries_after(self, applied_index: int) -> list[LogEntry]:
+        """Return the consecutive entries after `applied_index`, up to the first missing one, and log any loss."""
         found: list[LogEntry] = []
         while (entry := self.entries.get(applied_index + len(found) + 1)) is not None:
             found.append(entry)
         last, last_readable = applied_index + len(found), max(self.entries, default=0)
         if last_readable > last:
             logger.error(
-                "dropped entries %d to %d of the journal: the first one cannot be read, and the others build on it",
+                "dropped entries %d to %d of the journal: the first is unreadable, and the others depend on it",
                 last + 1, last_readable,
             )  # fmt: skip
         if self.lost_end is not None:
             logger.error(
-                "dropped the end of the journal, which cannot be read, from byte %d of %s on: entries behind %d are lost, if there were any",
+                "dropped the end of the journal, which is unreadable from byte %d of %s: any entries after %d are lost",
                 self.lost_end[1], self.lost_end[0], last,
             )  # fmt: skip
         return found
 
 
-def read_behind(directory: Path, applied_index: int, cipher: EntryCipher | None = None) -> list[LogEntry]:
-    """What can be read of the journal in `directory`, damaged or not, behind that entry. Changes nothing; nobody may write it.
+def read_entries_after(directory: Path, applied_index: int, cipher: EntryCipher | None = None) -> list[LogEntry]:
+    """Return the consecutive readable entries after `applied_index` from a possibly corrupt journal.
 
-    `cipher` decrypts entries that are encrypted. Raises CorruptionError when it does not even say whose it is, OSError.
+    The journal is not modified, and must not be written to meanwhile. `cipher` decrypts encrypted entries. Raises
+    CorruptionError if the identity file is missing or corrupt, and OSError.
     """
     identity = read_identity(directory)
     if identity is None:
         raise CorruptionError(directory / IDENTITY_FILE, 0, expected="the identity of a journal", found="no file")
-    return _readable(directory, journal_seed(identity.incarnation), cipher).behind(applied_index)
+    return _readable(directory, journal_seed(identity.incarnation), cipher).entries_after(applied_index)
 
 
 def _readable(directory: Path, seed: int, cipher: EntryCipher | None) -> ReadableRecords:
@@ -135,11 +147,10 @@ def _readable(directory: Path, seed: int, cipher: EntryCipher | None) -> Readabl
 
 
 def repair_journal(directory: Path, applied_index: int, applied_term: int, cipher: EntryCipher | None = None) -> bool:
-    """Repair the journal in `directory`, if it is damaged, for a store whose last entry is `applied_index`.
+    """Repair the journal in `directory` if it is corrupt, and return whether a repair was needed.
 
-    `cipher` decrypts entries that are encrypted.
-
-    Whether there was anything to repair. Blocks. Raises CorruptionError when it does not even say whose it is, JournalInUseError, OSError.
+    `applied_index` and `applied_term` identify the store's last entry. `cipher` decrypts encrypted entries. The call
+    blocks. Raises CorruptionError if the identity file is corrupt, JournalInUseError or OSError.
     """
     identity = read_identity(directory)
     if identity is None:
@@ -149,23 +160,25 @@ def repair_journal(directory: Path, applied_index: int, applied_term: int, ciphe
     try:
         recover(directory, seed, cipher)
     except CorruptionError as error:
-        logger.warning("the journal is repaired: %s", error)
+        logger.warning("repairing the journal: %s", error)
     else:
         os.close(lock)
         return False
     numbers = sorted(segment_numbers(directory))
     readable = _readable(directory, seed, cipher)
-    entries = readable.behind(applied_index)
-    term = max(readable.term, applied_term, *(entry[2] for entry in entries))
-    _write(directory, lock, readable, _log(entries, applied_index, applied_term, term), max(numbers, default=0) + 1)
+    entries = readable.entries_after(applied_index)
+    term = max(readable.term, applied_term, *(entry.term for entry in entries))
+    _write(
+        directory, lock, readable, _build_log(entries, applied_index, applied_term, term), max(numbers, default=0) + 1
+    )
     for number in numbers:
         segment_file(directory, number).unlink()
         sync_directory(directory)
     return True
 
 
-def _log(entries: list[LogEntry], applied_index: int, applied_term: int, term: int) -> Log:
-    """A log that continues the store."""
+def _build_log(entries: list[LogEntry], applied_index: int, applied_term: int, term: int) -> Log:
+    """Return a new log that starts at the store's last applied entry and contains `entries`."""
     log = Log()
     if applied_index:
         log.reset(applied_index, applied_term, applied_term)
@@ -176,7 +189,7 @@ def _log(entries: list[LogEntry], applied_index: int, applied_term: int, term: i
 
 
 def _write(directory: Path, lock: int, readable: ReadableRecords, log: Log, number: int) -> None:
-    """Write `log` durably to a segment of its own. Closes `lock`."""
+    """Write `log` durably to a new segment with the given number, and close the `lock` descriptor."""
     file = segment_file(directory, number)
     file.touch(mode=0o600)
     begin = JournalRecovery(

@@ -1,7 +1,6 @@
-"""Applies the records of a journal to the log they were recorded for, one after the other. Pure.
+"""Rebuilds a log by applying journal records in order. Pure.
 
-Rule: a record that this log could not have emitted is refused, whatever its checksum says.
-State: the entries held are the last ones before `next_index`; those of files trimmed away are not among them.
+A record that the log could not have produced in its current state is rejected, even if its checksum is valid.
 """
 
 from dataclasses import dataclass, field
@@ -13,7 +12,11 @@ from .record import EntryRecord, Record, ResetRecord, StateRecord, TrimRecord, T
 
 @dataclass(slots=True)
 class ReplayedLog:
-    """The log as far as it was replayed. `first_index` is the first entry still needed."""
+    """The state of the log after the records that have been replayed so far.
+
+    `entries` are consecutive and end just before `next_index`. They exclude the entries of segments that were trimmed
+    away. `first_index` is the index of the oldest entry that is still needed.
+    """
 
     entries: list[LogEntry] = field(default_factory=list)
     term: int = 0
@@ -23,19 +26,22 @@ class ReplayedLog:
 
     @property
     def start_index(self) -> int:
-        """Index of the first entry held, or of the next one if none is."""
+        """Index of the first element of `entries`, or `next_index` if the list is empty."""
         return self.next_index - len(self.entries)
 
     def begin(self, state: StateRecord) -> str | None:
-        """Begin where older files have ended; what would have been right if that cannot be."""
+        """Initialise the log from the state record of the oldest segment.
+
+        Return None on success. If the record is invalid, return a description of what was expected.
+        """
         if not 0 <= state.first_index <= state.next_index:
-            return "a first index up to the next one"
+            return "a first index that does not exceed the next index"
         self.term, self.voted_for = state.term, state.voted_for
         self.first_index, self.next_index = state.first_index, state.next_index
         return None
 
     def apply(self, record: Record) -> str | None:
-        """Change the log; what would have been right if it cannot be changed so."""
+        """Apply `record` and return None. If the record is invalid here, return a description of what was expected."""
         match record:
             case EntryRecord():
                 problem = self._append(record)
@@ -57,9 +63,9 @@ class ReplayedLog:
     def _append(self, entry: EntryRecord) -> str | None:
         if entry.index != self.next_index:
             return f"entry {self.next_index}"
-        if self.entries and entry.term < self.entries[-1][2]:
-            return f"an entry of term {self.entries[-1][2]} or later"
-        self.entries.append((entry.command, entry.index, entry.term))
+        if self.entries and entry.term < self.entries[-1].term:
+            return f"an entry of term {self.entries[-1].term} or later"
+        self.entries.append(LogEntry(entry.command, entry.index, entry.term))
         self.next_index += 1
         return None
 
@@ -78,10 +84,10 @@ class ReplayedLog:
 
     def _reset(self, reset: ResetRecord) -> str | None:
         if reset.index < 1 or reset.previous_term > reset.term:
-            return "a reset to entry 1 or later, and terms that do not fall"
+            return "a reset to entry 1 or later, and terms that do not decrease"
         self.entries = [
-            (BASE_COMMAND, reset.index - 1, reset.previous_term),
-            (BASE_COMMAND, reset.index, reset.term),
+            LogEntry(BASE_COMMAND, reset.index - 1, reset.previous_term),
+            LogEntry(BASE_COMMAND, reset.index, reset.term),
         ]
         self.first_index, self.next_index = reset.index - 1, reset.index + 1
         return None

@@ -1,7 +1,7 @@
-"""The port behind which entries may be encrypted, and how a group is written with it. Pure.
+"""Encrypts and decrypts journal entries, using a cipher that the caller provides. Pure.
 
-Only commands are: index and term stay readable, and authenticated with the command. Checksums of frames cover what is written,
-so the end of a journal is found without a key.
+Only commands are encrypted. An entry's index and term stay readable, and are authenticated together with the command.
+Frame checksums cover the encrypted bytes, so the end of a journal can be found without the key.
 """
 
 from collections.abc import Iterator, Sequence
@@ -10,47 +10,59 @@ from typing import Protocol
 
 from raft.errors import CorruptionError
 
-from .record import EntryRecord, Record, encode_place, encode_sealed_header, is_entry_header, place_in_log
+from .record import (
+    EntryRecord,
+    Record,
+    encode_index_term,
+    encode_sealed_header,
+    index_term_from_header,
+    is_entry_header,
+)
 
 
 class EntryCipher(Protocol):
-    """Encrypts commands for the disk."""
+    """The interface of the cipher that encrypts commands in the journal."""
 
     @property
     def is_sealing(self) -> bool:
-        """Whether new entries are to be encrypted; old ones are decrypted in any case."""
+        """Whether new entries are encrypted. Existing encrypted entries are decrypted regardless."""
 
     def seal(self, data: bytes, bound_to: bytes) -> tuple[bytes, bytes]:
-        """`data` encrypted, in two pieces, of which the first is short. In one thread at a time."""
+        """Encrypt `data`, authenticating `bound_to` with it, and return a short prefix and the rest of the result.
+
+        Only one thread may call this method at a time.
+        """
 
     def open(self, sealed: bytes, bound_to: bytes) -> bytes:
-        """What `seal` got. Raises ValueError if it cannot be decrypted."""
+        """Decrypt the output of `seal` and return the plaintext. Raises ValueError if it cannot be decrypted."""
 
 
-def sealed_parts(parts: Sequence[bytes], cipher: EntryCipher) -> list[bytes]:
-    """The records `parts`, as `Log` makes them, with the commands of entries encrypted."""
-    return list(_sealed(iter(parts), cipher))
+def encrypt_parts(parts: Sequence[bytes], cipher: EntryCipher) -> list[bytes]:
+    """Return the buffers of a batch of journal records, with the command of every log entry encrypted."""
+    return list(_encrypt(iter(parts), cipher))
 
 
-def _sealed(parts: Iterator[bytes], cipher: EntryCipher) -> Iterator[bytes]:
+def _encrypt(parts: Iterator[bytes], cipher: EntryCipher) -> Iterator[bytes]:
     for part in parts:
         if is_entry_header(part):
-            head, sealed = cipher.seal(next(parts), place_in_log(part))
+            head, sealed = cipher.seal(next(parts), index_term_from_header(part))
             yield encode_sealed_header(part, len(head) + len(sealed)) + head
             yield sealed
         else:
             yield part
 
 
-def opened_record(record: Record, cipher: EntryCipher | None, *, file: Path, offset: int) -> Record:
-    """`record`, with its command decrypted if it is an encrypted entry; raises CorruptionError."""
+def decrypt_record(record: Record, cipher: EntryCipher | None, *, file: Path, offset: int) -> Record:
+    """Return `record` with its command decrypted, or unchanged if it is not encrypted. Raises CorruptionError."""
     if not isinstance(record, EntryRecord) or not record.is_sealed:
         return record
     found = f"entry {record.index} of term {record.term}, encrypted"
     if cipher is None:
-        raise CorruptionError(file, offset, expected="plain entries, as there is no key", found=found)
+        raise CorruptionError(file, offset, expected="unencrypted entries, as no key is set", found=found)
     try:
-        command = cipher.open(record.command, encode_place(record.index, record.term))
+        command = cipher.open(record.command, encode_index_term(record.index, record.term))
     except ValueError as error:
-        raise CorruptionError(file, offset, expected="an entry that its data key opens", found=str(error)) from error
+        raise CorruptionError(
+            file, offset, expected="an entry that its data key can decrypt", found=str(error)
+        ) from error
     return EntryRecord(record.index, record.term, command)

@@ -1,7 +1,8 @@
-"""Finds the last entry of a journal that another process may be writing. Changes nothing, needs no lock.
+"""Finds the last index of a journal that another process may be writing. It only reads, and takes no lock.
 
-What was synced before the call is found: it is in the file of the highest number, or in the one before if that was just
-begun. A reused file has older frames of the same journal in it, whose sequence is lower.
+Every entry that was fsynced before the call is found. The last one is in the segment with the highest number, or in the
+previous segment if the newest has only just been started. Leftover frames in a reused file are recognised by their
+lower sequences.
 """
 
 from pathlib import Path
@@ -14,27 +15,31 @@ from .frame import HEADER_BYTES, journal_seed, read_frame
 from .identity import IDENTITY_FILE, read_identity
 from .record import EntryRecord, ResetRecord, StateRecord, TruncateRecord, decode_records
 
-TRIES: Final = 5
-"""How often the files are looked for: one may be taken out of the journal before it is read."""
+ATTEMPTS_MAX: Final = 5
+"""Maximum number of attempts to read the newest segments, which the writer may recycle before they are opened."""
 
 
 class _End(NamedTuple):
-    """Where a file ends: the sequence of its last frame, and the index of the log's last entry then."""
+    """The position at which a journal segment file ends.
+
+    `sequence` is the serial number of its last frame (one checksummed write), and `last_index` is the Raft log's last
+    index after that write.
+    """
 
     sequence: int
     last_index: int
 
 
 def read_last_index(directory: Path) -> int:
-    """Index of the last entry of the journal in `directory`; 0 if it has none.
+    """Return the index of the last entry in the journal in `directory`, or 0 if the journal is empty.
 
-    Raises CorruptionError, VersionError, OSError.
+    Raises CorruptionError, VersionError or OSError.
     """
     identity = read_identity(directory)
     if identity is None:
         raise CorruptionError(directory / IDENTITY_FILE, 0, expected="the identity of a journal", found="no file")
     seed = journal_seed(identity.incarnation)
-    for _ in range(TRIES):
+    for _ in range(ATTEMPTS_MAX):
         newest = sorted(segment_numbers(directory))[-2:]
         try:
             return max(_end_of(segment_file(directory, number), seed) for number in newest).last_index
@@ -47,7 +52,7 @@ def _end_of(file: Path, seed: int) -> _End:
     data = file.read_bytes()
     end = _End(0, 0)
     at = 0
-    while (frame := read_frame(data, at, seed)) is not None:  # else it is the end, or being written now
+    while (frame := read_frame(data, at, seed)) is not None:  # None at the end, or at a frame being written
         header, content, _ = frame
         if at and header.sequence != end.sequence + 1:
             break

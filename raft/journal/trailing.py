@@ -1,6 +1,7 @@
-"""Decides how far the journal may be trimmed: behind what is durable, less a tail kept for members that lag. Pure.
+"""Decides how far the log may be trimmed. Pure.
 
-A member that was away shortly catches up from that tail instead of needing a snapshot. A cluster of one needs none.
+An entry may be trimmed once the store has made it durable, but the most recent (trailing) entries are kept, so that a
+member that was briefly disconnected can catch up without a snapshot. A cluster of one node needs no trailing entries.
 """
 
 from collections import deque
@@ -11,31 +12,39 @@ from typing import Final
 from .log import LogEntry
 
 TRAILING_ENTRIES_MAX: Final = 10240
-"""Applied entries kept for lagging members, unless the operator says otherwise (O419)."""
+"""Default maximum number of applied entries that are kept for lagging members (O419)."""
 
 TRAILING_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Applied entries kept for lagging members, bytes of commands, whatever their number: they are in memory."""
+"""Maximum total command size in bytes of the applied entries kept for lagging members. They are held in memory."""
 
 SNAPSHOT_HOLD_BYTES: Final = 256 * 1024 * 1024
-"""While a member fetches a snapshot the log keeps what is behind it, up to this size, bytes; else it would need another."""
+"""Maximum size in bytes of the applied entries that are kept while a member fetches a snapshot.
+
+Without the entries that follow the snapshot, the member would immediately need another one.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class TrailingBounds:
-    """Which of both is reached first decides."""
+    """Limits on the applied entries kept for lagging members. Entries are trimmed when either limit is exceeded."""
 
     entries_max: int = TRAILING_ENTRIES_MAX
     bytes_max: int = TRAILING_BYTES_MAX
+    hold_bytes_max: int = SNAPSHOT_HOLD_BYTES
+    """Maximum bytes of applied log entries that are kept while another node fetches a snapshot.
+
+    That node needs them to catch up afterwards. During the fetch, this replaces the normal count and size limits.
+    """
 
 
 class TrailingEntries:
-    """The applied entries that the log holds, as batches.
+    """Tracks the number and size of the applied entries that are still in the log, in batches as they were applied.
 
-    Invariant: `_bytes` and `_entries` are those of all batches held.
+    Invariant: `_entries` and `_bytes` are the totals of `_batches`.
     """
 
     def __init__(self, log: Iterable[LogEntry] = (), applied_index: int = 0) -> None:
-        """Begin with those of `log` up to `applied_index`."""
+        """Start tracking the entries of `log` up to and including `applied_index`."""
         self._batches: deque[tuple[int, int, int]] = deque()  # last index, entries, bytes
         self._entries = 0
         self._bytes = 0
@@ -45,13 +54,16 @@ class TrailingEntries:
                 self.applied(index, 1, len(command))
 
     def applied(self, last_index: int, entries: int, size: int) -> None:
-        """Count the entries up to `last_index`: `entries` and `size` bytes since the last call."""
+        """Record a newly applied batch that ends at `last_index` and has `entries` entries of `size` bytes in total."""
         self._batches.append((last_index, entries, size))
         self._entries += entries
         self._bytes += size
 
     def trim_index(self, durable_index: int, bounds: TrailingBounds) -> int:
-        """Index of the last entry that may go; 0 if none. Grows only. Costs what it newly lets go."""
+        """Return the index of the last entry that may be trimmed, or 0 if there is none.
+
+        The result never decreases. The cost is proportional to the number of batches that have become trimmable.
+        """
         batches = self._batches
         while (
             batches

@@ -1,14 +1,16 @@
-"""Writes groups of records in a thread of its own, and says when each is on stable storage. Decides nothing.
+"""Writes batches of records to the journal (the Raft log on disk) in a thread, and reports when each is durable.
 
 Rules:
-- Completion is told through `post` (such as `loop.call_soon_threadsafe`), never from inside `submit`.
-- The first failure ends the writer: `on_failure` is posted once, and nothing is written any more. A failed sync is not
-  tried again, because the kernel may have dropped the pages and would call the next attempt a success.
+
+- Completion is reported through `post` (such as `loop.call_soon_threadsafe`), never from within `submit`.
+- The first failure stops the writer: `on_failure` is posted once, and nothing more is written. A failed fsync is not
+  retried, because the kernel may have dropped the dirty pages and would report the retry as successful.
 """
 
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
+from enum import Enum, auto
 from queue import Empty, SimpleQueue
 from time import perf_counter
 from typing import Final, Protocol, TypeAlias, TypeVar
@@ -25,63 +27,76 @@ _T = TypeVar("_T")
 
 
 class Post(Protocol):
-    """Has `callback(argument)` called soon, on the owner's thread."""
+    """A function that schedules `callback(argument)` on the event loop of the writer's owner."""
 
     def __call__(self, callback: Callable[[_T], object], argument: _T, /) -> object:
-        """Schedule the call; may be used from another thread."""
+        """Schedule the callback. This may be called from another thread."""
 
 
 @dataclass(frozen=True, slots=True)
 class WriterStatistics:
-    """What a writer did since its start, and what it has on disk. All zero for a journal in memory."""
+    """A journal writer's counters since startup, and its disk usage. All are zero for an in-memory journal."""
 
     writes: int = 0
     write_s: float = 0.0
-    """Time of these writes together, each with its sync, seconds."""
+    """Total duration of all writes in seconds, including their fsyncs."""
     disk_bytes: int = 0
 
 
 class JournalWriter(Protocol):
-    """Where groups go. The owner submits the next one after the one before is done."""
+    """The interface for persisting batches of log records. The caller submits one only after the last one is done."""
 
     def sync(self) -> None:
-        """Put what was written on stable storage soon, where a write alone does not. Does not wait."""
+        """Request an fsync of everything written so far, without waiting. Used when per-write fsync is turned off."""
+
+    def shrink(self) -> None:
+        """Request that unneeded journal files be deleted after the submitted writes. Does not wait."""
 
     def statistics(self) -> WriterStatistics:
-        """For monitoring. Looks at the directory."""
+        """Return the writer's statistics for monitoring. This scans the journal directory."""
 
     def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:
-        """Write and sync `group`, then post `done(group)`. `may_block`: the caller can wait for a disk."""
+        """Write and fsync a batch of records, then schedule `done(group)` on the event loop.
+
+        If `may_block` is true, the write may happen on the caller's thread.
+        """
 
     def close(self) -> None:
-        """Write what was submitted, then stop. Blocks until then."""
+        """Finish the submitted writes and stop the writer. Blocks until it has stopped."""
 
 
 class MemoryWriter:
-    """Keeps nothing: a journal in memory is as durable as it gets at once. `post` may be `loop.call_soon`."""
+    """The writer for an in-memory journal. It stores nothing, and reports each batch as done immediately.
+
+    `post` is only called on the caller's thread, so it may be `loop.call_soon`.
+    """
 
     def __init__(self, post: Post) -> None:
         self._post = post
 
-    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:  # noqa: ARG002  it never does
-        """Post `done(group)`."""
+    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:  # noqa: ARG002  never blocks
+        """Schedule `done(group)` on the event loop without writing anything."""
         self._post(done, group)
 
     def sync(self) -> None:
-        """Nothing to do."""
+        """Do nothing: there are no files to fsync."""
+
+    def shrink(self) -> None:
+        """Do nothing: there are no files."""
 
     def statistics(self) -> WriterStatistics:
-        """Nothing."""
+        """Return statistics that are all zero."""
         return WriterStatistics()
 
     def close(self) -> None:
-        """Nothing to do."""
+        """Do nothing: there is no thread to stop and no file to close."""
 
 
 class FileWriter:
-    """A daemon thread that owns `files` and closes them when it ends; on a fast disk the caller writes small groups itself.
+    """Writes the journal in a daemon thread, which owns `files` and closes them when it exits.
 
-    `post` may be called from any thread, `post_here` from the caller's only (such as `loop.call_soon`).
+    On a fast disk, small batches are written inline on the caller's thread. `post` must be thread-safe.
+    `post_here` is called only on the caller's thread, so it may be `loop.call_soon`.
     """
 
     def __init__(
@@ -94,7 +109,7 @@ class FileWriter:
         rule: InlineRule | None = None,
         guard: Callable[[], None] | None = None,
     ) -> None:
-        """`guard` raises when the files may be written to no more: asked before each time."""
+        """Start the writer thread. `guard` is called before each write, and raises if writing is no longer allowed."""
         self._files = files
         self._post = post
         self._post_here = post_here
@@ -104,18 +119,18 @@ class FileWriter:
         self._files_lock = threading.Lock()
         self._writes = 0
         self._write_s = 0.0
-        self._is_over = False
-        """Nothing is written any more: a write failed, or the thread has ended. Changed with the lock of the files."""
+        self._is_stopped = False
+        """Whether writing has stopped, because a write failed or the thread exited. Protected by `_files_lock`."""
         self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="journal-writer", daemon=True)
         self._thread.start()
 
     def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:
-        """Write and sync `group`, then post `done(group)`. After a failure or `close` neither happens."""
+        """Write and fsync a batch of records, then schedule `done(group)`. Do neither after a failure or `close`."""
         if (
             may_block
             and self._rule.allows(group.record_bytes)
-            and not self._files.has_to_recycle
+            and not self._files.has_obsolete_segments
             and self._files_lock.acquire(blocking=False)
         ):
             try:
@@ -128,15 +143,22 @@ class FileWriter:
             self._jobs.put((group, done))
 
     def sync(self) -> None:
-        """Put what was written on stable storage, in the thread. A failure ends the writer."""
-        self._jobs.put(_SYNC)
+        """Queue an fsync of everything written so far for the writer thread. A failure stops the writer."""
+        self._jobs.put(_Maintenance.SYNC)
+
+    def shrink(self) -> None:
+        """Ask the writer thread to free disk space by deleting obsolete segment files, including those kept for reuse.
+
+        A failure stops the writer.
+        """
+        self._jobs.put(_Maintenance.SHRINK)
 
     def statistics(self) -> WriterStatistics:
-        """A snapshot."""
+        """Return the current write counters and the size of the journal's files."""
         return WriterStatistics(self._writes, self._write_s, self._files.disk_bytes())
 
     def close(self) -> None:
-        """Write what was submitted, then end the thread and close the files. Blocks until then."""
+        """Finish the submitted writes, stop the thread and close the files. Blocks until the thread has exited."""
         self._jobs.put(_END)
         self._thread.join()
 
@@ -144,61 +166,69 @@ class FileWriter:
         try:
             while (job := self._next_job()) is not None:
                 with self._files_lock:
-                    if isinstance(job, _Sync):
-                        self._sync()
+                    if isinstance(job, _Maintenance):
+                        self._maintain(job)
                     else:
                         self._write(*job, self._post)
                         self._files.recycle()
-        except BaseException as error:  # noqa: BLE001  # the thread's top: whatever ended it, the owner must stop too
+        except BaseException as error:  # noqa: BLE001  # whatever stopped the thread, the owner must stop too
             self._post(self._on_failure, error)
         finally:
             with self._files_lock:
-                self._is_over = True  # before the descriptor may become another file's
+                self._is_stopped = True  # set before closing, because the descriptor may be reused
                 self._files.close()
 
     def _write(self, group: WriteGroup, done: Done, post: Post) -> None:
-        """Write, sync and tell; with the lock of the files."""
-        if self._is_over:
+        """Write and fsync a batch of records, then schedule `done(group)` with `post`. Requires `_files_lock`."""
+        if self._is_stopped:
             return
-        self._is_over = True  # until it is known better
+        self._is_stopped = True  # stays set if an exception is raised below
         if self._guard is not None:
             self._guard()
         begin = perf_counter()
         self._files.write(group)
-        took_s = perf_counter() - begin
-        self._rule.took(group.record_bytes, took_s)
+        duration_s = perf_counter() - begin
+        self._rule.record(group.record_bytes, duration_s)
         self._writes += 1
-        self._write_s += took_s
-        self._is_over = False
+        self._write_s += duration_s
+        self._is_stopped = False
         post(done, group)
 
-    def _sync(self) -> None:
-        """With the lock of the files."""
-        if not self._is_over:
-            self._is_over = True  # until it is known better
+    def _maintain(self, task: "_Maintenance") -> None:
+        """Fsync or shrink the journal, as `task` specifies. The caller must hold `_files_lock`."""
+        if self._is_stopped:
+            return
+        self._is_stopped = True  # stays set if an exception is raised below
+        if task is _Maintenance.SYNC:
             self._files.sync()
-            self._is_over = False
+        elif self._files.can_shrink:
+            if self._guard is not None:
+                self._guard()
+            self._files.shrink()
+        self._is_stopped = False
 
     def _next_job(self) -> "_Job | None":
-        """Wait for the next job; prepare files ahead while there is none."""
+        """Wait for the next job and return it, preallocating journal files while the queue is empty."""
         while self._files.can_prepare:
             try:
                 return self._jobs.get(timeout=PREPARE_IDLE_S)
             except Empty:
                 with self._files_lock:
-                    if not self._is_over:
+                    if not self._is_stopped:
                         if self._guard is not None:
                             self._guard()
                         self._files.prepare()
         return self._jobs.get()
 
 
-class _Sync:
-    """A job: no group, only a sync."""
+class _Maintenance(Enum):
+    """A job for the writer thread other than writing records."""
+
+    SYNC = auto()
+    SHRINK = auto()
 
 
-_Job: TypeAlias = tuple[WriteGroup, Done] | _Sync
+_Job: TypeAlias = tuple[WriteGroup, Done] | _Maintenance
 
-_SYNC: Final = _Sync()
 _END: Final = None
-"""Job that ends the thread."""
+"""Sentinel job that stops the writer thread."""

@@ -1,5 +1,6 @@
-"""One member of a cluster, driven from the event loop, and the parts that it alone needs."""
+"""Runs one cluster member on the event loop. `RaftNode` is the entry point; the other modules are its components."""
 
-from .node import NodeEvents, RaftNode
+from .events import NodeEvents
+from .node import RaftNode
 
 __all__ = ["NodeEvents", "RaftNode"]

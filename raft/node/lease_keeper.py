@@ -1,4 +1,4 @@
-"""Watches a leader's lease with a timer, and tells when it ends and when it is there again (B401)."""
+"""Watches the leader's lease with a timer, and reports when it lapses and when it is renewed (B401)."""
 
 import logging
 import math
@@ -12,80 +12,93 @@ from .wakeup import Scheduler, Wakeup
 
 logger = logging.getLogger(__name__)
 
-RENEWED_BELOW: Final = 0.95
-"""Share of its length that is left when an answer prolongs the lease: not every one of thousands a second needs to."""
+RENEWAL_THRESHOLD: Final = 0.95
+"""A follower's response renews the leader's lease only if less than this fraction of the lease remains.
 
-DELIVERED_S: Final = 5.0
-"""So long behind a leadership may what it decided to deliver still wait to leave, seconds."""
+This avoids recomputing the lease for each of thousands of responses per second.
+"""
+
+DRAIN_S: Final = 5.0
+"""How long a former leader may still have deliveries queued for sending, in seconds."""
 
 
 class LeaseKeeper:
-    """The lease of one node, leadership after leadership."""
+    """Tracks the leader lease, the time during which no other node can be elected, whenever this node is the leader."""
 
     def __init__(
         self, core: RaftCore, loop: Scheduler, timing: Timing, held: Callable[[], None], released: Callable[[], None]
     ) -> None:
-        """Between `held` and `released` the leader must keep silent."""
+        """Create a tracker for the leader's lease.
+
+        `held` is called when the lease lapses and the leader must stop sending to clients, and `released` when the
+        lease is renewed and it may resume.
+        """
         self._core = core
         self._loop = loop
-        self._renewed_below_s = RENEWED_BELOW * timing.lease_s
+        self._renewal_threshold_s = RENEWAL_THRESHOLD * timing.lease_s
         self._held = held
         self._released = released
         self._wakeup = Wakeup(loop, self.update)
-        self._is_open = False
-        self._is_given_up = False
+        self._is_serving = False
+        self._is_revoked = False
         self._until_s = -math.inf
-        self.is_held = False
+        self.is_suspended = False
         self._ended_s = -math.inf
 
     @property
-    def is_long_over(self) -> bool:
-        """Whether nothing of a leadership of this node can be on its way any more."""
-        return not self._is_open and self._loop.time() > self._ended_s + DELIVERED_S
+    def is_drained(self) -> bool:
+        """Whether this node is not serving as leader, and stopped so long ago that no client output is still queued.
+
+        Only then may a follower block its event loop on a disk write.
+        """
+        return not self._is_serving and self._loop.time() > self._ended_s + DRAIN_S
 
     @property
     def is_confirmed(self) -> bool:
-        """Whether no other node can have been elected by now. Cheap."""
-        return not self.is_held and self._loop.time() < self._until_s
+        """Whether the lease is valid now, so that no other node can have been elected. The check is cheap."""
+        return not self.is_suspended and self._loop.time() < self._until_s
 
     def begin(self) -> None:
-        """This node begins to serve; `update` must follow when that was told."""
-        self._is_open = True
+        """Start tracking the lease, because this node has become the leader.
+
+        Call `update` after the application has been notified of that through its `leading` callback.
+        """
+        self._is_serving = True
         self._until_s = self._core.lease_until_s
 
     def end(self) -> None:
-        """It serves no more."""
-        if self._is_open:
+        """Stop tracking the lease, because this node has stopped serving."""
+        if self._is_serving:
             self._ended_s = self._loop.time()
-        self._is_open = self._is_given_up = self.is_held = False
+        self._is_serving = self._is_revoked = self.is_suspended = False
         self._until_s = -math.inf
         self._wakeup.set(None)
 
-    def give_up(self) -> None:
-        """Another was asked to take over and may be elected at any moment: silent for the rest of this leadership."""
-        self._is_given_up = True
+    def revoke(self) -> None:
+        """Void the lease for the rest of this leadership, because another member has been asked to take over."""
+        self._is_revoked = True
         self.update()
 
     def answered(self) -> None:
-        """An answer has come: it prolongs the lease, or gives it back."""
-        if self.is_held or self._until_s - self._loop.time() < self._renewed_below_s:
+        """Handle a follower's response by recomputing the leader's lease, if it has lapsed or is due for renewal."""
+        if self.is_suspended or self._until_s - self._loop.time() < self._renewal_threshold_s:
             self.update()
 
     def update(self) -> None:
-        """Find out how long the lease is now."""
-        if not self._is_open:
+        """Recompute when the lease expires, set the timer, and report whether it has just lapsed or been renewed."""
+        if not self._is_serving:
             return
-        self._until_s = -math.inf if self._is_given_up else self._core.lease_until_s
+        self._until_s = -math.inf if self._is_revoked else self._core.lease_until_s
         is_confirmed = self._loop.time() < self._until_s
         self._wakeup.set(self._until_s if is_confirmed and self._until_s != math.inf else None)
-        if is_confirmed is not self.is_held:
+        if is_confirmed is not self.is_suspended:
             return
-        self.is_held = not is_confirmed
-        if self._is_given_up:
+        self.is_suspended = not is_confirmed
+        if self._is_revoked:
             self._held()
-        elif self.is_held:
-            logger.warning("no majority confirms this leader: it keeps silent until one does")
+        elif self.is_suspended:
+            logger.warning("no majority confirms this leader: not serving clients until quorum is restored")
             self._held()
         else:
-            logger.info("a majority confirms this leader again")
+            logger.info("a majority confirms this leader again: resuming service to clients")
             self._released()

@@ -1,6 +1,6 @@
-"""Remembers who waits for which log entry, and tells each exactly once how it ended. Pure.
+"""Tracks proposed entries, and reports the outcome of each to its callback exactly once. Pure.
 
-Invariant: waiting entries are in log order, so outcomes are told in log order too.
+Proposals are kept in log order, so their outcomes are reported in log order too.
 """
 
 from collections import deque
@@ -13,14 +13,14 @@ from raft.journal.log import LogEntry
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """The entry was committed and applied; `result` is what the state machine returned for it."""
+    """The outcome of an entry that was committed and applied. `result` is the state machine's result for it."""
 
     result: object
 
 
 @dataclass(frozen=True, slots=True)
 class Unknown:
-    """The entry was logged, then leadership ended. It may or may not be committed later, by another leader."""
+    """The outcome of an entry that was logged before leadership ended. A later leader may or may not commit it."""
 
 
 Outcome: TypeAlias = Applied | Unknown
@@ -30,36 +30,40 @@ _UNKNOWN = Unknown()
 
 
 class Proposals:
-    """Proposals of one leadership that wait for their outcome."""
+    """The log entries that this node has proposed as leader and whose callbacks are still waiting for an outcome."""
 
     def __init__(self) -> None:
         self._waiting: deque[tuple[int, int, Done]] = deque()
-        self._made: dict[tuple[int, int], object] = {}
+        self._encoded_from: dict[tuple[int, int], object] = {}
 
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def add(self, index: int, term: int, done: Done, made_of: object = None) -> None:
-        """Let `done` wait for the entry at `index`, which must be above all that wait."""
+    def add(self, index: int, term: int, done: Done, encoded_from: object = None) -> None:
+        """Register `done` for the outcome of the entry at `index`, which must be higher than every waiting index."""
         assert not self._waiting or self._waiting[-1][0] < index
         self._waiting.append((index, term, done))
-        self._made[index, term] = made_of
+        self._encoded_from[index, term] = encoded_from
 
-    def made_of(self, index: int, term: int) -> object:
-        """What the entry was made of, if it is one of these: index and term are those of no other (Raft paper, section 5.3)."""
-        return self._made.get((index, term))
+    def encoded_from(self, index: int, term: int) -> object:
+        """Return the original object behind a log entry that this node proposed, so that it need not be decoded again.
+
+        Return None if the entry is not one of this node's waiting proposals. The index and the term together identify
+        an entry uniquely (Raft paper, section 5.3).
+        """
+        return self._encoded_from.get((index, term))
 
     def settle(self, entries: Sequence[LogEntry], results: Sequence[object]) -> None:
-        """Tell the outcome of applied entries and their results, in log order. May add from inside."""
+        """Report the `results` of applied `entries` to their callbacks, in log order. A callback may call `add`."""
         waiting = self._waiting
         for (_, index, term), result in zip(entries, results, strict=True):
             if waiting and waiting[0][0] == index:
                 _, proposed_term, done = waiting.popleft()
-                del self._made[index, proposed_term]
+                del self._encoded_from[index, proposed_term]
                 done(Applied(result) if term == proposed_term else _UNKNOWN)
 
     def abandon(self) -> None:
-        """Leadership ended: nobody will hear of these entries again."""
-        self._made.clear()
+        """Complete every waiting proposal as `Unknown`, because leadership has ended."""
+        self._encoded_from.clear()
         while self._waiting:
             self._waiting.popleft()[2](_UNKNOWN)

@@ -1,4 +1,4 @@
-"""A node at one moment, for monitoring. Values only."""
+"""Immutable records of a node's Raft state at one moment, for monitoring."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -10,7 +10,7 @@ from raft.membership import Member
 
 @dataclass(frozen=True, slots=True)
 class PeerStatistics:
-    """What a leader knows of another member. Indexes of the log; bytes of appends under way."""
+    """The leader's view of replication to one follower, for monitoring. `MemberProgress` explains the fields."""
 
     node_id: str
     is_up: bool
@@ -20,7 +20,7 @@ class PeerStatistics:
 
 
 def peer_statistics(sender: LogSender | None, is_up: Callable[[Member], bool]) -> tuple[PeerStatistics, ...]:
-    """Of every member that a leader sends to; nothing on any other role."""
+    """Return the statistics of every follower, or an empty tuple if this node is not the leader."""
     return tuple(
         PeerStatistics(one.member.node_id, is_up(one.member), one.match_index, one.next_index, one.in_flight_bytes)
         for one in (() if sender is None else sender.progress())
@@ -29,13 +29,14 @@ def peer_statistics(sender: LogSender | None, is_up: Callable[[Member], bool]) -
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeStatistics:
-    """One node. `is_held`: it leads, and keeps silent because no majority confirms it."""
+    """The Raft state and counters of one node at one moment."""
 
     role: Role
     term: int
     leader_id: str | None
     is_serving: bool
-    is_held: bool
+    is_suspended: bool
+    """Whether this node is the leader, but has stopped sending to clients until a quorum renews its lapsed lease."""
     members: tuple[str, ...]
     last_index: int
     durable_index: int
@@ -46,3 +47,5 @@ class NodeStatistics:
     ticks: int
     writes: int
     peers: tuple[PeerStatistics, ...]
+    is_member: bool = True
+    """False for a node that was removed, or is still joining."""

@@ -1,44 +1,44 @@
-"""Wakes a driver up when a deadline has passed, with one timer that is set anew only when it must ring earlier."""
+"""A timer for a deadline that is often postponed. It is rescheduled only when it must fire earlier."""
 
 from collections.abc import Callable
 from typing import Final, Protocol
 
 SLACK_S: Final = 0.001
-"""Added to a deadline: the engine compares strictly, and a tick at the deadline itself would do nothing."""
+"""Seconds added to each deadline. The engine compares times strictly, so a tick exactly on time would do nothing."""
 
 
 class Cancellable(Protocol):
-    """What a scheduled call returns."""
+    """The handle of a scheduled call, such as `asyncio.Handle`."""
 
     def cancel(self) -> None:
-        """Do not make the call."""
+        """Cancel the scheduled call."""
 
 
 class Scheduler(Protocol):
-    """The part of an asyncio event loop that a node needs; a simulation brings its own."""
+    """The subset of the asyncio event loop that a node uses. The simulation provides its own implementation."""
 
     def time(self) -> float:
-        """Monotonic seconds."""
+        """Return the monotonic time in seconds."""
 
     def call_soon(self, callback: Callable[[], object], /) -> Cancellable:
-        """Call `callback` in the next turn."""
+        """Call `callback` in the next loop iteration."""
 
     def call_at(self, when: float, callback: Callable[[], object], /) -> Cancellable:
         """Call `callback` at time `when`."""
 
 
 class Wakeup:
-    """One deadline, which moves later far more often than it passes: moving it later costs nothing."""
+    """A timer that calls a callback once a deadline has passed, and whose deadline is cheap to postpone repeatedly."""
 
     def __init__(self, loop: Scheduler, callback: Callable[[], None]) -> None:
         self._loop = loop
         self._callback = callback
         self._deadline: float | None = None
         self._timer: Cancellable | None = None
-        self._rings_at = 0.0
+        self._fires_at = 0.0
 
     def set(self, deadline: float | None) -> None:
-        """Call back once the loop's time is behind `deadline`; None: not at all."""
+        """Schedule the callback for when the loop's time has passed `deadline`. None cancels the callback."""
         self._deadline = deadline
         if deadline is None:
             if self._timer is not None:
@@ -46,13 +46,13 @@ class Wakeup:
                 self._timer = None
             return
         if self._timer is not None:
-            if self._rings_at <= deadline + SLACK_S:
+            if self._fires_at <= deadline + SLACK_S:
                 return
             self._timer.cancel()
-        self._rings_at = deadline + SLACK_S
-        self._timer = self._loop.call_at(self._rings_at, self._ring)
+        self._fires_at = deadline + SLACK_S
+        self._timer = self._loop.call_at(self._fires_at, self._fire)
 
-    def _ring(self) -> None:
+    def _fire(self) -> None:
         self._timer = None
         assert self._deadline is not None
         if self._deadline < self._loop.time():

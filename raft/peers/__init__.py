@@ -1,4 +1,6 @@
-"""Talks to the other nodes: cuts messages into frames, notices what was lost, and knows who can be reached.
+"""Communication between cluster nodes: message framing, loss detection, and tracking of reachable nodes.
 
-From the node to the bytes: `peers`, `links`, `session`, `frame`. `wire` encodes the messages.
+The layers, from the Raft node down to the bytes, are `peers`, `links`, `session` and `frame`. `wire` encodes the
+messages. Frames travel over a carrier (NATS in production), which may lose them. A hello is the periodic frame with
+which a node announces itself and confirms that it receives from the other side.
 """

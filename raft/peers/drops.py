@@ -1,7 +1,8 @@
-"""Counts what the link drops, by reason, and logs it without flooding the log. Pure, but for the log.
+"""Counts dropped frames and messages by reason, and logs them at a limited rate. Pure except for logging.
 
-The first of a reason is logged at once, then at most one per `QUIET_S`, with the number of those in between. What healthy
-nodes cause, too, when a connection is made anew is logged for debugging only.
+The first drop for a reason is logged immediately. After that, at most one is logged per `LOG_INTERVAL_S`, with the
+number of suppressed ones. Drops that also occur between healthy nodes, for example after a reconnect, are logged at
+debug level.
 """
 
 import logging
@@ -9,45 +10,46 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Final
 
-QUIET_S: Final = 10.0
-"""Least time between two lines of one reason, seconds."""
+LOG_INTERVAL_S: Final = 10.0
+"""Minimum interval in seconds between two log lines for the same drop reason."""
 
 logger = logging.getLogger(__name__)
 
 
 class DropReason(StrEnum):
-    """Why a frame or a message was dropped."""
+    """The reason why a frame or message was dropped."""
 
     MALFORMED = "malformed"
-    """It is not what our release sends."""
+    """The frame or message is not valid in this release's format."""
     UNAUTHENTICATED = "unauthenticated"
-    """It was not made with the cluster's secret."""
+    """The frame was not authenticated with this cluster's secret."""
     MISADDRESSED = "misaddressed"
-    """It is for another node."""
+    """The frame is addressed to another node."""
     OWN_NODE_ID = "own_node_id"
-    """It is of another process that has our node id."""
+    """The frame comes from another process that uses this node's ID."""
     TOO_MANY_PEERS = "too_many_peers"
-    """Its node is unknown, and there is no room for one more."""
+    """The sender is unknown, and the table of known nodes is full."""
     OLD_SESSION = "old_session"
-    """Its node has begun a later session."""
+    """The frame is outdated: its sender has since restarted or reconnected, and so started a newer session."""
     RIVAL = "rival"
-    """Another process of its node id is a member, and alive."""
+    """The sender claims the node ID of a live cluster member, but is another process with a different Raft log."""
     NO_HELLO = "no_hello"
-    """Its session has not said hello."""
+    """The data frame arrived before any hello (announcement frame) since its sender last started or reconnected."""
     OTHER_DESTINATION = "other_destination"
-    """It was meant for another session of ours."""
+    """The frame is addressed to another session of this node, such as the one before a restart or reconnect."""
     REPEATED = "repeated"
-    """It, or one sent after it, was already taken."""
+    """This frame, or one sent after it, has already been accepted."""
     NOT_UP = "not_up"
-    """Its node has not yet said that it hears us."""
+    """The frame arrived before the link was up: its sender has not yet confirmed that it receives this node's
+    frames."""
     FRAGMENT = "fragment"
-    """It is a slice that does not follow the one before, or the beginning of a message whose end never came."""
+    """A fragment arrived out of order, or the rest of a partly received message never arrived."""
     OVERSIZED = "oversized"
-    """The slices make a message that is too large."""
+    """The fragments add up to a message that exceeds the size limit."""
     UNREACHABLE = "unreachable"
-    """To be sent to a member that is not up."""
+    """An outgoing message is addressed to a member whose link is down."""
     CARRIER_LIMIT = "carrier_limit"
-    """To be sent over a carrier whose messages are too small."""
+    """An outgoing frame cannot be sent, because the transport's message size limit (NATS max_payload) is too low."""
 
 
 _LEVELS: Final = {
@@ -63,25 +65,25 @@ _LEVELS: Final = {
 
 
 class Drops:
-    """What one link has dropped since it was made."""
+    """Counts and logs the frames and messages that this node's links have dropped since startup."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        """`clock` tells seconds and never goes back."""
+        """Create empty counters. `clock` returns monotonic time in seconds."""
         self._clock = clock
         self._counts: dict[DropReason, int] = {}
-        self._logged: dict[DropReason, tuple[float, int]] = {}  # when a line was written, dropped since
+        self._logged: dict[DropReason, tuple[float, int]] = {}  # time of the last log line, and drops since then
 
-    def note(self, reason: DropReason, text: str) -> None:
-        """Count one; `text` says what it was, as a sentence without payload."""
+    def note(self, reason: DropReason, message: str) -> None:
+        """Count one drop and log it, subject to the rate limit. `message` describes it and must not contain payload."""
         self._counts[reason] = self._counts.get(reason, 0) + 1
         now = self._clock()
         logged_s, suppressed = self._logged.get(reason, (float("-inf"), 0))
-        if now - logged_s < QUIET_S:
+        if now - logged_s < LOG_INTERVAL_S:
             self._logged[reason] = (logged_s, suppressed + 1)
             return
         self._logged[reason] = (now, 0)
-        logger.log(_LEVELS.get(reason, logging.DEBUG), "%s reason=%s suppressed=%d", text, reason, suppressed)
+        logger.log(_LEVELS.get(reason, logging.DEBUG), "%s reason=%s suppressed=%d", message, reason, suppressed)
 
     def counts(self) -> dict[str, int]:
-        """How many of each reason that occurred, by name."""
+        """Return the number of drops for each reason that has occurred, keyed by the reason's name."""
         return {str(reason): self._counts[reason] for reason in sorted(self._counts)}

@@ -1,11 +1,14 @@
-"""Decides how a node that was never part of a cluster gets into one that is started with a list of peers. Pure.
+"""Decides whether a new node that was started with a list of peers forms a cluster, joins one, or waits. Pure.
 
 Rules:
-- A cluster that exists is joined, never formed again: a peer that knows one is proof.
-- A new one is formed when all peers were seen and none of them ever belonged to one. A majority would not do: a node that lost
-  its disk, with one that was never started, would found a second cluster while the third node has acknowledged data.
-- The node with the lowest id forms it; the configuration names the journals it has seen, so that no other counts.
-- Nodes that were started with different lists form nothing.
+
+- If any peer knows of an existing cluster, the node joins it. A cluster is never formed twice.
+- A new cluster is formed only when all peers are reachable and none of them has ever belonged to a cluster. A quorum is
+  not enough: a node that lost its disk and a node that was never started could form a second cluster, while the third
+  node holds acknowledged data.
+- The node with the lowest ID forms the cluster. The configuration lists the incarnations (journal IDs) that it has
+  seen, so a node with any other journal does not count as a member.
+- Nodes that were started with different peer lists do not form a cluster.
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,43 +22,49 @@ from .frame import NodeInfo
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Not yet: these peers were not seen, or it is another's turn when there are none."""
+    """The decision to wait for the `missing` peers or, if none is missing, for another node to form the cluster."""
 
     missing: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """Form a cluster of these."""
+    """The decision to form a new cluster with these members."""
 
     members: tuple[Member, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """A cluster exists: ask its leader to be added. `witness` is the node that knows it."""
+    """The decision to ask the leader of an existing cluster to add this node.
+
+    `witness` is the ID of the node whose status showed that the cluster exists.
+    """
 
     witness: str
 
 
 @dataclass(frozen=True, slots=True)
-class Mixed:
-    """That node was started with another list of peers."""
+class PeerListMismatch:
+    """The decision not to form a cluster, because node `node_id` was started with a different peer list."""
 
     node_id: str
 
 
-Decision: TypeAlias = Wait | Form | Join | Mixed
+Decision: TypeAlias = Wait | Form | Join | PeerListMismatch
 
 
 def peers_digest(me: str, peers: Sequence[str]) -> int:
-    """What nodes started with the same list have in common, whether a list names its own node or not."""
+    """Return a digest of a node's peer list that is the same whether or not the list includes the node itself."""
     return digest_of_peers([me, *peers])
 
 
-def decide(me: Member, peers: Sequence[str], infos: Mapping[Member, NodeInfo]) -> Decision:
-    """What a new node does, by what the nodes that it can reach say about themselves. `peers` may contain this node."""
-    by_id = {member.node_id: (member, info) for member, info in infos.items()}
+def decide(me: Member, peers: Sequence[str], peer_infos: Mapping[Member, NodeInfo]) -> Decision:
+    """Decide whether a new node forms a cluster, joins one or waits, from the status that reachable nodes announce.
+
+    `peers` may include this node.
+    """
+    by_id = {member.node_id: (member, info) for member, info in peer_infos.items()}
     for node_id, (_, info) in sorted(by_id.items()):
         if info.genesis or not info.is_fresh:
             return Join(node_id)
@@ -63,7 +72,7 @@ def decide(me: Member, peers: Sequence[str], infos: Mapping[Member, NodeInfo]) -
     digest = peers_digest(me.node_id, others)
     for node_id in others:
         if node_id in by_id and by_id[node_id][1].peers_digest != digest:
-            return Mixed(node_id)
+            return PeerListMismatch(node_id)
     missing = tuple(node_id for node_id in others if node_id not in by_id)
     if missing or any(node_id < me.node_id for node_id in others):
         return Wait(missing)

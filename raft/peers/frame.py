@@ -1,8 +1,12 @@
-"""One frame, which is the payload of one message of the carrier, to bytes and back. Pure.
+"""Encodes and decodes the frames that nodes exchange. Each frame is the payload of one NATS message. Pure.
 
-`u16 little-endian length of the header | header | body | 32 bytes of HMAC-SHA256 if the cluster has a secret`. The header is
-protobuf (wire.proto) and ends with a checksum of itself and the body. The code covers everything before it; its key is made of the secret and the cluster's id, so that
-frames of another cluster with the same secret are strangers' too. The body is a slice of a message, or a `NodeInfo`.
+Layout:
+
+    u16 little-endian header length | header | body | 32 bytes of HMAC-SHA256, if the cluster has a secret
+
+The header is protobuf (wire.proto), and ends with a checksum of itself and the body. The body is a fragment of a
+message, or a `NodeInfo`. The HMAC covers everything before it. Its key is derived from the secret and the cluster ID,
+so frames from another cluster with the same secret are rejected too.
 """
 
 import hashlib
@@ -19,44 +23,51 @@ from google.protobuf.message import DecodeError
 
 from raft.errors import WireError
 from raft.membership import GENESIS_BYTES, Member, check_member
+from raft.space import SpaceLevel
 
 from . import wire_pb2 as pb
 from .wire import MESSAGE_MAX_BYTES, check_integer
 
 FRAME_FORMAT_VERSION: Final = 1
-"""Format of a frame. Any other is refused."""
+"""Version of the frame format. Frames of any other version are rejected."""
 
 MAC_BYTES: Final = 32
-"""Length of the authentication code."""
+"""Length in bytes of a frame's message authentication code (HMAC-SHA256)."""
 
-SLICE_MIN_BYTES: Final = 256
-"""A carrier that leaves less room for a body than this, bytes, cannot be used: a hello must fit in one frame."""
+FRAGMENT_MIN_BYTES: Final = 256
+"""Minimum frame body size in bytes that the transport must allow, so that a node's status fits in one frame."""
 
-FRAGMENTS_MAX: Final = -(-MESSAGE_MAX_BYTES // SLICE_MIN_BYTES)
-"""Most slices of one message."""
+FRAGMENTS_MAX: Final = -(-MESSAGE_MAX_BYTES // FRAGMENT_MIN_BYTES)
+"""Maximum number of fragments of one message."""
 
 RELEASE_MAX_BYTES: Final = 128
-"""Longest release text of a node, bytes of UTF-8."""
+"""Maximum length of the protocol version string that a node announces to its peers, in bytes of UTF-8."""
 
 HEADER_FIXED_BYTES: Final = 128
-"""Bound on an encoded header without the texts in it, bytes: nine integers of at most 11, a checksum, three lengths."""
+"""Upper bound in bytes on the size of an encoded frame header, excluding its strings.
+
+It allows for nine integers of at most 11 bytes each, a checksum, and three string lengths.
+"""
 
 JOIN_BELOW_BYTES: Final = 16 * 1024
-"""Parts that are smaller than this on average are joined: that costs less than to check each one."""
+"""Average buffer size in bytes below which a frame's body is concatenated before it is checksummed.
 
-NAMES_KEPT: Final = 256
-"""Names in headers that were checked and need not be again."""
+Copying small buffers is cheaper than checksumming each one separately.
+"""
+
+NODE_ID_CACHE_SIZE: Final = 256
+"""Number of validated node IDs from frame headers that are cached, to avoid validating them for every frame."""
 
 _GENESIS_SIZES: Final = (0, GENESIS_BYTES)
 _LENGTH: Final = struct.Struct("<H")
 _CHECKSUM: Final = struct.Struct("<BI")
 _CHECKSUM_TAG: Final = pb.FrameHeader.CHECKSUM_FIELD_NUMBER << 3 | 5
-"""Protobuf's tag of a fixed32 field. Appending a field to an encoded message is setting it."""
+"""Protobuf tag of the header's fixed32 checksum field. Appending a field to an encoded message sets that field."""
 _KEY_LABEL: Final = b"streaming.raft frame 1\x00"
 
 
 class FrameKind(IntEnum):
-    """What a frame's body is: who the source is, or a slice of a message."""
+    """The type of a frame's body: a hello (the sender's periodic status announcement), or a fragment of a message."""
 
     HELLO = 1
     DATA = 2
@@ -67,10 +78,12 @@ _KINDS: Final = frozenset(FrameKind)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Header:
-    """Who sent a frame to whom, and its place in the stream.
+    """The header of a frame: its sender, its destination, and its position among the frames of the link.
 
-    `destination_session` is the one of the destination that the source hears, 0 if it hears none. `sequence` counts the
-    frames of the source's session to this destination, from 1; `fragment_number` those of one message, from 0.
+    A session lasts until a node restarts or reconnects. `destination_session` is the destination's session from which
+    the sender currently receives hellos (periodic status frames), or 0 if there is none. `sequence` numbers the frames
+    from the sender's session to this destination, starting at 1. `fragment_number` numbers the fragments of one
+    message, starting at 0.
     """
 
     kind: FrameKind
@@ -85,7 +98,7 @@ class Header:
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """A decoded frame."""
+    """A decoded frame from another node: its header, and a body that is a status or a fragment of a message."""
 
     header: Header
     body: bytes
@@ -93,50 +106,70 @@ class Frame:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeInfo:
-    """What a node says about itself.
-
-    `genesis` is empty while it knows of no cluster, `is_fresh` as long as it was never part of one; `peers_digest` sums up
-    the initial peers it was started with (`raft.membership.digest_of_peers`), 0 without. `settings_digest` sums up what its
-    user wants all members to have alike; 0 of a node that does not tell.
-    """
+    """The status that a node announces to the other nodes in every hello, its periodic liveness frame."""
 
     genesis: bytes = b""
+    """Identifier that the node's cluster received when it was formed. Empty while the node knows of no cluster."""
     is_fresh: bool = False
+    """Whether the node has never belonged to a cluster."""
     peers_digest: int = 0
+    """Digest of the peer list that the node was started with, or 0 if none (see `raft.membership.digest_of_peers`).
+
+    Nodes compare it to check that they agree on the initial members before they form a cluster.
+    """
     release: str = ""
     settings_digest: int = 0
+    """Digest of the settings that should be identical on all members, or 0 if the node does not report one."""
+    excluded_in_term: int = 0
+    """The leader's notice to the recipient that it is not part of the cluster.
+
+    It is the sender's term if the sender is the leader and the recipient is neither a member nor a learner, else 0.
+    """
+    space: SpaceLevel = SpaceLevel.OK
+    """How short of disk space the node is: OK, LOW or FULL (see `raft.space`)."""
+    headroom_mib: int = 0
+    """The node's free disk space in MiB, not counting the space reserved for acks and deletes (see `raft.space`).
+
+    0 means that the node has plenty, or does not report it.
+    """
 
 
-def key_of(secret: bytes, cluster_id: str) -> bytes:
-    """The key of a cluster's authentication codes."""
+def derive_key(secret: bytes, cluster_id: str) -> bytes:
+    """Derive the key that authenticates a cluster's frames from its secret and its cluster ID."""
     assert secret
     return hmac.digest(secret, _KEY_LABEL + cluster_id.encode(), hashlib.sha256)
 
 
-def slice_max(max_bytes: int, source: Member, destination: str, *, is_authenticated: bool) -> int:
-    """The largest body, bytes, whose frame has at most `max_bytes`; below `SLICE_MIN_BYTES` the carrier cannot be used."""
-    texts = len(source.node_id.encode()) + len(source.incarnation) + len(destination.encode())
-    return max_bytes - _LENGTH.size - HEADER_FIXED_BYTES - texts - (MAC_BYTES if is_authenticated else 0)
+def fragment_max_bytes(max_bytes: int, source: Member, destination: str, *, is_authenticated: bool) -> int:
+    """Return the largest body size for which a frame fits in `max_bytes`.
+
+    If the result is below `FRAGMENT_MIN_BYTES`, the transport cannot be used.
+    """
+    string_bytes = len(source.node_id.encode()) + len(source.incarnation) + len(destination.encode())
+    return max_bytes - _LENGTH.size - HEADER_FIXED_BYTES - string_bytes - (MAC_BYTES if is_authenticated else 0)
 
 
-def cut(parts: Sequence[bytes | memoryview], limit: int) -> Iterator[list[bytes]]:
-    """The concatenation of `parts` in slices of `limit` bytes, the last one shorter; whole `bytes` are not copied."""
-    pieces: list[bytes] = []
-    room = limit
+def split_fragments(parts: Sequence[bytes | memoryview], limit: int) -> Iterator[list[bytes]]:
+    """Split the concatenation of `parts` into fragments of `limit` bytes, and yield each as a list of buffers.
+
+    The last fragment may be shorter. A `bytes` object that falls entirely within one fragment is not copied.
+    """
+    buffers: list[bytes] = []
+    remaining = limit
     for part in parts:
         start = 0
-        while len(part) - start > room:
-            pieces.append(bytes(part[start : start + room]))
-            yield pieces
-            start += room
-            pieces, room = [], limit
-        pieces.append(bytes(part[start:]))
-        room -= len(part) - start
-    yield pieces
+        while len(part) - start > remaining:
+            buffers.append(bytes(part[start : start + remaining]))
+            yield buffers
+            start += remaining
+            buffers, remaining = [], limit
+        buffers.append(bytes(part[start:]))
+        remaining -= len(part) - start
+    yield buffers
 
 
 def encode_frame(header: Header, body: Sequence[bytes], key: bytes | None) -> list[bytes]:
-    """The frame as parts to be written one after the other, with an authentication code if there is a key."""
+    """Encode a frame as a list of buffers to be sent in order. An HMAC is appended if `key` is given."""
     body_size = sum(map(len, body))
     if body_size < JOIN_BELOW_BYTES * len(body):
         body = [b"".join(body)]
@@ -154,8 +187,8 @@ def encode_frame(header: Header, body: Sequence[bytes], key: bytes | None) -> li
         body_size=body_size,
     ).SerializeToString()
     checksum = google_crc32c.value(encoded)
-    for piece in body:
-        checksum = google_crc32c.extend(checksum, piece)
+    for buffer in body:
+        checksum = google_crc32c.extend(checksum, buffer)
     parts = [_LENGTH.pack(len(encoded) + _CHECKSUM.size) + encoded + _CHECKSUM.pack(_CHECKSUM_TAG, checksum), *body]
     if key is not None:
         code = hmac.new(key, digestmod=hashlib.sha256)
@@ -166,54 +199,64 @@ def encode_frame(header: Header, body: Sequence[bytes], key: bytes | None) -> li
 
 
 def authenticate(data: bytes | memoryview, key: bytes) -> memoryview:
-    """The frame without its authentication code. Raises WireError unless somebody with the same key made it."""
+    """Verify the frame's HMAC with `key`, and return the frame without it. Raises WireError if it does not match."""
     view = memoryview(data)
     content, code = view[:-MAC_BYTES], view[-MAC_BYTES:]
     if not hmac.compare_digest(hmac.new(key, content, hashlib.sha256).digest(), code):
         raise WireError(
-            f"frame of {len(data)} bytes is not authenticated; allowed: frames made with this node's secret and cluster id"
+            f"frame of {len(data)} bytes is not authenticated; allowed: frames signed with this node's secret"
+            " and cluster ID"
         )
     return content
 
 
 def decode_frame(content: bytes | memoryview) -> Frame:
-    """The frame that `encode_frame` wrote, without authentication code.
+    """Decode and validate a frame whose HMAC, if any, has been removed.
 
-    Raises WireError naming the field, its value and what is allowed.
+    Raises WireError with the invalid field, its value and the allowed values.
     """
     if len(content) < _LENGTH.size:
-        raise WireError(f"frame of {len(content)} bytes; allowed: at least {_LENGTH.size}")
+        raise WireError(f"truncated frame of {len(content)} bytes; allowed: at least {_LENGTH.size}")
     end = _LENGTH.size + _LENGTH.unpack_from(content)[0]
     if end > len(content):
-        raise WireError(f"frame of {len(content)} bytes, whose header ends at {end}; allowed: within the frame")
+        raise WireError(
+            f"truncated frame of {len(content)} bytes, whose header ends at {end}; allowed: within the frame"
+        )
     header = bytes(content[_LENGTH.size : end])
     try:
         encoded = pb.FrameHeader.FromString(header)
     except DecodeError as error:
         raise WireError(
-            f"header of {end - _LENGTH.size} bytes cannot be decoded: {error}; allowed: protobuf"
+            f"frame header of {end - _LENGTH.size} bytes cannot be decoded: {error}; allowed: protobuf"
         ) from error
     if encoded.version != FRAME_FORMAT_VERSION:
-        raise WireError(f"format version {encoded.version} of a frame; allowed: {FRAME_FORMAT_VERSION}")
+        raise WireError(f"unsupported format version {encoded.version} of a frame; allowed: {FRAME_FORMAT_VERSION}")
     body_size = len(content) - end
     if body_size == encoded.body_size + MAC_BYTES:
         raise WireError(
-            f"frame carries {MAC_BYTES} bytes behind its body of {encoded.body_size}, an authentication code; allowed: none,"
-            " as this node has no cluster secret"
+            f"frame carries {MAC_BYTES} bytes after its body of {encoded.body_size}, apparently an authentication code;"
+            " allowed: none, as this node has no cluster secret"
         )
     if body_size != encoded.body_size:
-        raise WireError(f"body of {body_size} bytes; allowed: {encoded.body_size}, as the header says")
+        raise WireError(
+            f"wrong length: frame body of {body_size} bytes; allowed: {encoded.body_size}, the size in the header"
+        )
     body = bytes(content[end:])
     checksum = int(google_crc32c.extend(google_crc32c.value(header[: -_CHECKSUM.size]), body))
     if checksum != encoded.checksum:
-        raise WireError(f"checksum {encoded.checksum:#010x}; allowed: {checksum:#010x}, that of header and body")
+        raise WireError(
+            f"corrupt data: frame checksum {encoded.checksum:#010x}; allowed: {checksum:#010x},"
+            " the checksum of header and body"
+        )
     return Frame(_checked(encoded), body)
 
 
 def _checked(encoded: pb.FrameHeader) -> Header:
-    """The header, if every field has an allowed value."""
+    """Validate the fields of a protobuf header and convert it to a `Header`. Raises WireError."""
     if encoded.kind not in _KINDS:
-        raise WireError(f"kind {encoded.kind} of a frame; allowed: {', '.join(f'{kind:d}' for kind in FrameKind)}")
+        raise WireError(
+            f"unknown kind {encoded.kind} of a frame; allowed: {', '.join(f'{kind:d}' for kind in FrameKind)}"
+        )
     kind = FrameKind(encoded.kind)
     source = _checked_source(encoded.source_node_id, encoded.source_incarnation)
     _checked_destination(encoded.destination_node_id)
@@ -231,22 +274,22 @@ def _checked(encoded: pb.FrameHeader) -> Header:
     )
 
 
-@lru_cache(maxsize=NAMES_KEPT)
+@lru_cache(maxsize=NODE_ID_CACHE_SIZE)
 def _checked_source(node_id: str, incarnation: str) -> Member:
     source = Member(node_id, incarnation)
     check_member(source)
     if not incarnation:
-        raise WireError("source_incarnation is empty; allowed: an incarnation")
+        raise WireError("frame header: source_incarnation is empty; allowed: an incarnation (the sender's journal ID)")
     return source
 
 
-@lru_cache(maxsize=NAMES_KEPT)
+@lru_cache(maxsize=NODE_ID_CACHE_SIZE)
 def _checked_destination(node_id: str) -> None:
     check_member(Member(node_id, ""))
 
 
 def encode_info(info: NodeInfo) -> bytes:
-    """The body of a hello."""
+    """Encode a node's status as the body of a hello, the frame with which it periodically announces itself."""
     assert len(info.genesis) in _GENESIS_SIZES
     assert len(info.release.encode()) <= RELEASE_MAX_BYTES
     return pb.NodeInfo(
@@ -255,24 +298,41 @@ def encode_info(info: NodeInfo) -> bytes:
         peers_digest=info.peers_digest,
         release=info.release,
         settings_digest=info.settings_digest,
+        excluded_in_term=info.excluded_in_term,
+        space=info.space,
+        headroom_mib=info.headroom_mib,
     ).SerializeToString()
 
 
 def decode_info(body: bytes) -> NodeInfo:
-    """What `encode_info` wrote. Raises WireError naming the field, its value and what is allowed."""
+    """Decode a node's status from the body of a hello, the frame with which it periodically announces itself.
+
+    Raises WireError with the invalid field, its value and the allowed values.
+    """
     try:
         encoded = pb.NodeInfo.FromString(body)
     except DecodeError as error:
-        raise WireError(f"hello of {len(body)} bytes cannot be decoded: {error}; allowed: protobuf") from error
+        raise WireError(
+            f"invalid handshake from a node: hello of {len(body)} bytes cannot be decoded: {error}; allowed: protobuf"
+        ) from error
     if len(encoded.genesis) not in _GENESIS_SIZES:
-        raise WireError(f"genesis of {len(encoded.genesis)} bytes; allowed: 0 or {GENESIS_BYTES}")
+        raise WireError(
+            f"invalid cluster formation ID in a node status:"
+            f" genesis of {len(encoded.genesis)} bytes; allowed: 0 or {GENESIS_BYTES}"
+        )
     release_bytes = len(encoded.release.encode())
     if release_bytes > RELEASE_MAX_BYTES:
-        raise WireError(f"release of {release_bytes} bytes; allowed: at most {RELEASE_MAX_BYTES}")
+        raise WireError(
+            f"protocol version in a node status is too long:"
+            f" release of {release_bytes} bytes; allowed: at most {RELEASE_MAX_BYTES}"
+        )
     return NodeInfo(
         genesis=encoded.genesis,
         is_fresh=encoded.is_fresh,
         peers_digest=encoded.peers_digest,
         release=encoded.release,
         settings_digest=encoded.settings_digest,
+        excluded_in_term=encoded.excluded_in_term,
+        space=SpaceLevel(min(encoded.space, SpaceLevel.FULL)),  # a later release may define more severe levels
+        headroom_mib=encoded.headroom_mib,
     )

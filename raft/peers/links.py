@@ -1,20 +1,30 @@
-"""Keeps the links to all other nodes: who is up, hellos, and messages in order at most once. Pure; the clock is given.
+"""Maintains the links to all other nodes: liveness, hellos, and in-order, at-most-once delivery of messages.
+
+A hello is the periodic frame with which a node announces its status. A session lasts until a node restarts or
+reconnects. A target is a node that is sent hellos even if it does not respond.
+
+The module is pure: the caller provides the clock. All methods run on one thread, and the order of events depends only
+on the order of the calls.
 
 Rules:
-- A node is up when both directions are proven: its hello names our current session as the one it hears. It is down when it
-  was silent for `SILENCE_S`, when it says that it does not hear us, and when it or we begin a new session.
-- Hellos go every `HELLO_S` to the targets and to whoever is heard. Another goes at once when what it says to a node has
-  changed, which is the case once per session and side: hellos never chase one another.
-- Of two processes with one node id the one with the newer session is heard; the other one is complained about, not followed.
-- The regular hello goes to our own node id as well: that is how another process that was given it hears of us.
-- A message to a member that is not up is dropped: who sends has to begin anew when it comes up, and probe after a gap.
-All methods run on one thread. The order of everything depends on the calls alone.
+
+- A link is up when both directions are confirmed, that is, when the peer's hello names this node's current session. It
+  goes down when nothing has been received for `SILENCE_S`, when the peer's hello does not name this node's session, or
+  when either side starts a new session.
+- A hello is sent every `HELLO_S` to each target, and to each node from which frames are being received. An extra hello
+  is sent immediately when its content for a node changes. That happens once per session on each side, so hellos never
+  trigger an endless exchange.
+- If two processes use the same node ID, a live cluster member takes precedence, and otherwise the process with the
+  newer session. The other process is ignored, with a warning.
+- The periodic hello is also sent to this node's own ID, so that another process with the same ID detects the conflict.
+- A message to a member whose link is down is dropped. The sender must start over when the link comes up, and probe the
+  member after a gap.
 """
 
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
 from raft.constants import MEMBERS_MAX
@@ -24,40 +34,51 @@ from raft.messages import Message
 
 from .drops import DropReason, Drops
 from .frame import (
-    SLICE_MIN_BYTES,
+    FRAGMENT_MIN_BYTES,
     Frame,
     FrameKind,
     Header,
     NodeInfo,
     authenticate,
-    cut,
     decode_frame,
     decode_info,
+    derive_key,
     encode_frame,
     encode_info,
-    key_of,
-    slice_max,
+    fragment_max_bytes,
+    split_fragments,
 )
-from .session import LinkSession, Opening
+from .session import AcceptedHello, LinkSession
 from .wire import MESSAGE_MAX_BYTES, decode, encode
 
 HELLO_S: Final = 0.25
-"""Time between two hellos to one node, seconds."""
+"""Interval in seconds between hellos, the frames with which a node announces its status and shows that it is alive."""
 
 SILENCE_S: Final = 2.0
-"""A node that was not heard for so long is down, seconds."""
+"""Time in seconds without a frame from a node after which its link is down."""
 
 FORGET_S: Final = 30.0
-"""A node that was not heard for so long may come back with a lower session, seconds: its clock was set back meanwhile."""
+"""Seconds without a frame from a node after which it may return with a lower or previously used session number.
+
+Session numbers come from the clock and normally grow with each restart or reconnect. This exception allows for a node
+whose clock was set back in the meantime.
+"""
 
 PEERS_MAX: Final = 4 * MEMBERS_MAX
-"""Most nodes that are remembered. One more takes the place of the one silent for longest that is no target, or is refused."""
+"""Maximum number of nodes for which link state is kept.
+
+When the table is full, a new node replaces the node that has been unresponsive for longest, other than those that this
+node must keep contacting. If there is no such node, the new one is rejected.
+"""
 
 OWN_SESSIONS_KEPT: Final = 16
-"""How many of our sessions are remembered, to know late frames of ours."""
+"""Number of this node's recent session numbers (one per start or reconnect) that are remembered.
 
-TWINS_MAX: Final = 64
-"""How many pairs of incarnations of one node id are remembered as complained about."""
+They keep the node from mistaking its own delayed frames for those of another process with the same node ID.
+"""
+
+DUPLICATES_MAX: Final = 64
+"""Number of duplicate node ID conflicts that are remembered, so that each is logged only once."""
 
 assert HELLO_S * 4 <= SILENCE_S <= FORGET_S
 
@@ -65,41 +86,45 @@ logger = logging.getLogger(__name__)
 
 
 class Carrier(Protocol):
-    """Brings frames to nodes, each as one message, or loses them."""
+    """The unreliable transport between nodes. It delivers each frame as one message, or loses it."""
 
     def send(self, node_id: str, parts: Sequence[bytes | memoryview]) -> None:
-        """Send the concatenation of `parts` and do not wait."""
+        """Send the concatenation of `parts` to the given node, without blocking."""
 
     @property
     def max_bytes(self) -> int:
-        """The largest message that can be sent now, bytes."""
+        """The current maximum size of a message, in bytes."""
 
 
 class LinkEvents(Protocol):
-    """What is told of the links. Callbacks may send, and set targets and info."""
+    """Callbacks through which `Links` reports events. They may call `send`, `set_targets` and `set_info`."""
 
     def on_up(self, member: Member, info: NodeInfo) -> None:
-        """The link works in both directions."""
+        """Called when the link to `member` has been confirmed in both directions."""
 
     def on_down(self, member: Member, reason: str) -> None:
-        """The link does not work any more, or began anew."""
+        """Called when the link to `member` has failed, or either node has restarted or reconnected."""
 
     def on_info(self, member: Member, info: NodeInfo) -> None:
-        """A member that is up says something else about itself than before."""
+        """Called when a connected member announces a changed status (`NodeInfo`)."""
 
     def on_gap(self, member: Member) -> None:
-        """Something that a member that is up has sent was lost."""
+        """Called when frames from a connected member have been lost."""
 
-    def on_part(self, member: Member) -> None:
-        """A slice of a message of a member that is up, whose end is still to come."""
+    def on_fragment(self, member: Member) -> None:
+        """Called when a fragment arrives from a connected member and its message is still incomplete."""
 
     def on_message(self, member: Member, message: Message) -> None:
-        """A message of a member that is up."""
+        """Called when a complete message arrives from a connected member."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerLinkStatistics:
-    """One node: the member heard last, its session, frames sent and taken, gaps told."""
+    """Statistics of the link to one node.
+
+    `incarnation` is the random ID of that node's Raft log, `session` identifies its latest start or reconnect, and
+    `gaps` counts the times that frames from it were lost.
+    """
 
     node_id: str
     incarnation: str
@@ -112,7 +137,10 @@ class PeerLinkStatistics:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinksStatistics:
-    """All links of a node: our session, the nodes by id, and what was dropped by reason."""
+    """Statistics of all of a node's links: the peers in order of node ID, and the dropped frames by reason.
+
+    `session` identifies this node's latest start or reconnect.
+    """
 
     session: int
     peers: tuple[PeerLinkStatistics, ...]
@@ -125,7 +153,7 @@ class _Peer:
     session: LinkSession = field(default_factory=LinkSession)
     info: NodeInfo = field(default_factory=NodeInfo)
     is_up: bool = False
-    is_heard: bool = False  # within the last `SILENCE_S`, and since our session began
+    is_heard: bool = False  # a frame arrived within `SILENCE_S`, and during this node's current session
     heard_s: float = float("-inf")
     sent_frames: int = 0
     received_frames: int = 0
@@ -133,12 +161,15 @@ class _Peer:
 
     @property
     def heard_session(self) -> int:
-        """What our hello to this node says."""
+        """The peer's session number, which identifies its latest start or reconnect, or 0 if it has been quiet.
+
+        Frames to the peer echo this number, to confirm that this node is receiving the peer's frames.
+        """
         return self.session.session if self.is_heard else 0
 
 
 class Links:
-    """The links of one member to all other nodes."""
+    """The links from this node to all other nodes."""
 
     def __init__(
         self,
@@ -151,9 +182,13 @@ class Links:
         new_session: Callable[[], int],
         events: LinkEvents,
     ) -> None:
-        """`clock` tells seconds and never goes back; `new_session` numbers that grow, over restarts too. No secret: None."""
+        """Create the links, all of them down, and start the first session.
+
+        `clock` returns monotonic time in seconds. `new_session` returns numbers that increase, even across restarts. If
+        `secret` is None, frames are not authenticated.
+        """
         self._me = me
-        self._key = None if secret is None else key_of(secret, cluster_id)
+        self._key = None if secret is None else derive_key(secret, cluster_id)
         self._carrier = carrier
         self._clock = clock
         self._new_session = new_session
@@ -161,25 +196,27 @@ class Links:
         self._session = new_session()
         self._own_sessions = deque([self._session], maxlen=OWN_SESSIONS_KEPT)
         self._info = NodeInfo()
-        self._targets: tuple[str, ...] = ()  # ascending, without ourselves
+        self._targets: tuple[str, ...] = ()  # sorted, and excluding this node
         self._members: dict[str, Member] = {}
-        self._hello_heard_s: dict[Member, float] = {}  # of whoever said hello lately
+        self._leader_term = 0  # 0 unless this node is the leader
+        self._followers: frozenset[Member] = frozenset()
+        self._hello_heard_s: dict[Member, float] = {}  # time of each recent sender's last hello
         self._peers: dict[str, _Peer] = {}
-        self._sequence_floor = 0  # of frames to nodes that were forgotten
+        self._sequence_floor = 0  # highest sequence sent to any evicted node
         self._self = _Peer(me.node_id)
         self._hello_s = clock()
         self._drops = Drops(clock)
-        self._twins: dict[tuple[str, str, str], None] = {}
+        self._duplicates: dict[tuple[str, str, str], None] = {}
 
     def set_info(self, info: NodeInfo) -> None:
-        """What our hellos say from now on; when that is new, they go at once."""
+        """Set the status that this node periodically announces to the others. A change is announced immediately."""
         if info != self._info:
             self._info = info
             for peer in self._recipients():
                 self._send_hello(peer)
 
     def set_targets(self, node_ids: Iterable[str]) -> None:
-        """The nodes that get hellos, whether heard or not; new ones at once."""
+        """Set the nodes that this node keeps contacting even if they do not respond. New ones are contacted at once."""
         known = set(self._targets)
         self._targets = tuple(sorted(set(node_ids) - {self._me.node_id}))
         for node_id in self._targets:
@@ -192,15 +229,33 @@ class Links:
                 self._forget(node_id)
 
     def set_members(self, members: Iterable[Member]) -> None:
-        """Of two processes with one node id the one among these is heard, as long as it lives."""
+        """Set the cluster members. While a member is alive, other processes that use its node ID are ignored."""
         self._members = {member.node_id: member for member in members}
 
+    def set_followers(self, leader_term: int, followers: Iterable[Member]) -> None:
+        """Set the nodes to which this leader replicates. `leader_term` is 0 if this node is not the leader.
+
+        Any other node learns from the leader's hellos (periodic status frames) that it is not a cluster member. A node
+        that is added or removed is sent a hello immediately.
+        """
+        wanted = frozenset(followers)
+        if (leader_term, wanted) == (self._leader_term, self._followers):
+            return
+        before = [(peer, self._excluded_in_term(peer)) for peer in self._recipients()]
+        self._leader_term, self._followers = leader_term, wanted
+        for peer, term in before:
+            if self._excluded_in_term(peer) != term:
+                self._send_hello(peer)
+
     def is_alive(self, member: Member) -> bool:
-        """Whether that very member has said hello lately, taken or not."""
+        """Return whether `member` announced itself within `SILENCE_S`, even if that frame was then dropped."""
         return self._hello_heard_s.get(member, float("-inf")) + SILENCE_S > self._clock()
 
     def restart(self) -> None:
-        """Our connection was lost or made anew: a new session begins, and everyone is down until heard."""
+        """Start a new session after the transport disconnected or reconnected, so that older frames are rejected.
+
+        Every link is down until both of its nodes have confirmed again that they receive each other's frames.
+        """
         self._session = max(self._new_session(), self._session + 1)
         self._own_sessions.append(self._session)
         lost = self.up_members()
@@ -208,41 +263,47 @@ class Links:
             peer.is_up = peer.is_heard = False
             peer.session.restarted()
         for member in lost:
-            self._events.on_down(member, "our connection was made anew")
+            self._events.on_down(member, "the connection to NATS was lost or re-established")
         self._hello_all()
 
     def send(self, member: Member, message: Message) -> None:
-        """Send `message` if that very member is up."""
+        """Send `message` if the link to `member` is up, and drop it otherwise.
+
+        A node that has the member's node ID but was recreated with a new Raft log does not count as that member.
+        """
         if not self.is_up(member):
-            self._drops.note(DropReason.UNREACHABLE, f"message to {member.key!r}, which is not up")
+            self._drops.note(DropReason.UNREACHABLE, f"dropped a message to {member.key!r}: the link is down")
             return
         peer = self._peers[member.node_id]
         parts = encode(message)
         size = sum(map(len, parts))
         assert size <= MESSAGE_MAX_BYTES, size
-        room = self._room(peer)
-        if room is None:
+        limit = self._body_limit(peer)
+        if limit is None:
             return
-        count = -(-size // room)
-        for number, pieces in enumerate(cut(parts, room)):
-            self._send_frame(peer, FrameKind.DATA, pieces, number=number, count=count)
+        count = -(-size // limit)
+        for number, buffers in enumerate(split_fragments(parts, limit)):
+            self._send_frame(peer, FrameKind.DATA, buffers, number=number, count=count)
 
     def is_up(self, member: Member) -> bool:
-        """Whether that very member can be reached."""
+        """Return whether the link to `member` works in both directions.
+
+        A node that has the member's node ID but was recreated with a new Raft log does not count as that member.
+        """
         peer = self._peers.get(member.node_id)
         return peer is not None and peer.is_up and peer.session.member == member
 
     def up_members(self) -> list[Member]:
-        """The members that can be reached, by node id."""
+        """Return the members whose links are up, sorted by node ID."""
         peers = [self._peers[node_id] for node_id in sorted(self._peers)]
         return [peer.session.member for peer in peers if peer.is_up and peer.session.member is not None]
 
-    def info_of(self, member: Member) -> NodeInfo | None:
-        """What a member says about itself; None unless it is up."""
+    def peer_info(self, member: Member) -> NodeInfo | None:
+        """Return the status that `member` last announced, or None if its link is down."""
         return self._peers[member.node_id].info if self.is_up(member) else None
 
     def receive(self, data: bytes | memoryview) -> None:
-        """Take one message of the carrier. What is wrong with it is counted and logged, never raised."""
+        """Process one frame from another node. An invalid frame is counted and logged, and never raises an error."""
         if self._key is not None:
             try:
                 data = authenticate(data, self._key)
@@ -266,22 +327,22 @@ class Links:
             self._receive_data(frame)
 
     def tick(self) -> None:
-        """Say hello and notice silence, as far as that is due."""
+        """Mark the links to unresponsive nodes as down, and send this node's periodic status frames if they are due."""
         now = self._clock()
         for peer in [self._peers[node_id] for node_id in sorted(self._peers)]:
             if peer.is_heard and peer.heard_s + SILENCE_S <= now:
                 peer.is_heard = False
-                self._down(peer, f"silent for {SILENCE_S} s")
+                self._down(peer, f"no response for {SILENCE_S} s")
         if self._hello_s <= now:
             self._hello_all()
 
     def next_deadline(self) -> float:
-        """When `tick` is due, on the clock given."""
+        """Return the clock time at which `tick` must next be called."""
         silences = (peer.heard_s + SILENCE_S for peer in self._peers.values() if peer.is_heard)
         return min((self._hello_s, *silences))
 
     def statistics(self) -> LinksStatistics:
-        """All links at this moment."""
+        """Return the current statistics of all links."""
         peers = [self._peers[node_id] for node_id in sorted(self._peers)]
         return LinksStatistics(
             session=self._session,
@@ -300,17 +361,17 @@ class Links:
             dropped=self._drops.counts(),
         )
 
-    # ---- what comes in
+    # ---- receiving
 
     def _receive_own(self, header: Header) -> None:
-        """A frame with our node id: of ourselves, or of another process that must not have it."""
+        """Handle a frame that carries this node's ID: ignore this node's own frames, and report any other sender."""
         if header.source == self._me and header.source_session in self._own_sessions:
             return
         self._drops.note(
             DropReason.OWN_NODE_ID,
-            f"another running node has our node id {self._me.node_id!r}: its incarnation is {header.source.incarnation}"
-            f" with session {header.source_session}, ours {self._me.incarnation} with session {self._session};"
-            " give every node an id and a journal of its own",
+            f"another running node uses this node's ID {self._me.node_id!r}: it has incarnation"
+            f" {header.source.incarnation} and session {header.source_session}, this node has incarnation"
+            f" {self._me.incarnation} and session {self._session}; give each node its own ID and journal",
         )
 
     def _receive_hello(self, header: Header, info: NodeInfo) -> None:
@@ -323,31 +384,35 @@ class Links:
         member = self._members.get(header.source.node_id)
         if self._is_rival(header, member):
             return
-        before, was_heard, said = peer.session.member, peer.is_heard, peer.heard_session
+        before, was_heard, advertised_session = peer.session.member, peer.is_heard, peer.heard_session
         is_reclaimed = header.source == member and before != member
-        opening = peer.session.take_hello(
+        hello = peer.session.accept_hello(
             header, own_session=self._session, is_forgotten=is_reclaimed or peer.heard_s + FORGET_S <= now
         )
-        twin = before if before != header.source else None
-        if twin is not None and (was_heard or not isinstance(opening, Opening)):
-            self._complain_of_twins(header, twin)
-        if not isinstance(opening, Opening):
-            self._drop(opening, header)
+        other_incarnation = before if before != header.source else None
+        if other_incarnation is not None and (was_heard or not isinstance(hello, AcceptedHello)):
+            self._warn_of_duplicate_id(header, other_incarnation)
+        if not isinstance(hello, AcceptedHello):
+            self._drop(hello, header)
             return
         peer.received_frames += 1
         peer.is_heard, peer.heard_s = True, now
-        if opening.is_new:
-            self._down(peer, "another incarnation runs" if twin else "it has begun a new session", before)
+        if hello.is_new:
+            self._down(
+                peer,
+                "the node has a new incarnation" if other_incarnation else "the node started a new session",
+                before,
+            )
         elif header.destination_session != self._session:
-            self._down(peer, "it does not hear us")
-        if peer.heard_session != said:
+            self._down(peer, "the node is not receiving our frames")
+        if peer.heard_session != advertised_session:
             self._send_hello(peer)
-        if peer.is_up and opening.is_gap:
+        if peer.is_up and hello.is_gap:
             self._gap(peer, header.source)
-        self._take_info(peer, header, info)
+        self._update_info(peer, header, info)
 
-    def _take_info(self, peer: _Peer, header: Header, info: NodeInfo) -> None:
-        """A hello was taken: the link is up if it hears us, and what it says may be new."""
+    def _update_info(self, peer: _Peer, header: Header, info: NodeInfo) -> None:
+        """Store the status that a peer has announced, and report a link that has come up or a change in the status."""
         is_new, peer.info = info != peer.info, info
         if header.destination_session == self._session and not peer.is_up:
             peer.is_up = True
@@ -356,10 +421,14 @@ class Links:
             self._events.on_info(header.source, info)
 
     def _is_rival(self, header: Header, member: Member | None) -> bool:
-        """Whether the hello is of another process than the living `member` of that node id; then it is dropped."""
+        """Return whether the frame comes from a second process that uses the node ID of `member`, which is alive.
+
+        Such a process is recognised by the different ID of its Raft log. The conflict is logged, and the frame is
+        counted as dropped.
+        """
         is_rival = member is not None and member != header.source and self.is_alive(member)
         if is_rival and member is not None:
-            self._complain_of_twins(header, member)
+            self._warn_of_duplicate_id(header, member)
             self._drop(DropReason.RIVAL, header)
         return is_rival
 
@@ -375,30 +444,30 @@ class Links:
         if peer is None:
             self._drop(DropReason.NO_HELLO, header)
             return
-        refusal = peer.session.refusal(header, self._session)
-        if refusal is not None or not peer.is_up:
-            self._drop(refusal or DropReason.NOT_UP, header)
+        drop_reason = peer.session.drop_reason(header, self._session)
+        if drop_reason is not None or not peer.is_up:
+            self._drop(drop_reason or DropReason.NOT_UP, header)
             return
-        arrival = peer.session.take(frame)
+        result = peer.session.accept(frame)
         peer.received_frames += 1
         peer.heard_s = self._clock()
-        if arrival.dropped is not None:
-            self._drop(arrival.dropped, header)
-        if arrival.is_gap:
+        if result.dropped is not None:
+            self._drop(result.dropped, header)
+        if result.is_gap:
             self._gap(peer, header.source)
-        if arrival.message is None:
-            if arrival.dropped is None:
-                self._events.on_part(header.source)
+        if result.message is None:
+            if result.dropped is None:
+                self._events.on_fragment(header.source)
             return
         try:
-            message = decode(arrival.message)
+            message = decode(result.message)
         except WireError as error:
-            self._drops.note(DropReason.MALFORMED, f"message of {header.source.key!r}: {error}")
+            self._drops.note(DropReason.MALFORMED, f"message from {header.source.key!r}: {error}")
             return
         self._events.on_message(header.source, message)
 
     def _peer(self, node_id: str) -> _Peer | None:
-        """What is known of a node; None if there is no room for one more."""
+        """Return the link state for `node_id`, creating it if necessary. Return None if the table is full."""
         peer = self._peers.get(node_id)
         if peer is None:
             if len(self._peers) >= PEERS_MAX:
@@ -410,7 +479,11 @@ class Links:
         return peer
 
     def _add(self, node_id: str) -> _Peer:
-        """A node that is not known, or was forgotten: it may have heard this session of ours, so its sequence goes on."""
+        """Create the link state for a node that is new, or was evicted from the table of known nodes.
+
+        An evicted node may already have received frames from this node, and would drop lower sequence numbers as
+        duplicates. Numbering therefore continues above the highest number sent to any evicted node.
+        """
         peer = self._peers[node_id] = _Peer(node_id, LinkSession(sequence_out=self._sequence_floor))
         return peer
 
@@ -422,7 +495,10 @@ class Links:
         self._events.on_gap(member)
 
     def _down(self, peer: _Peer, reason: str, member: Member | None = None) -> None:
-        """The node is down; `member` is the one that was up, if it is not the known one."""
+        """Mark the link to `peer` as down, and call `on_down` if it was up.
+
+        If the peer has just come back with a new Raft log, and so a new identity, pass its old identity as `member`.
+        """
         if peer.is_up:
             peer.is_up = False
             member = member or peer.session.member
@@ -436,21 +512,21 @@ class Links:
             f" to={header.destination!r} session={header.destination_session} sequence={header.sequence}",
         )
 
-    def _complain_of_twins(self, header: Header, other: Member) -> None:
+    def _warn_of_duplicate_id(self, header: Header, other: Member) -> None:
         first, second = sorted((header.source.incarnation, other.incarnation))
         pair = (header.source.node_id, first, second)
-        if pair in self._twins:
+        if pair in self._duplicates:
             return
-        if len(self._twins) >= TWINS_MAX:
-            del self._twins[next(iter(self._twins))]
-        self._twins[pair] = None
+        if len(self._duplicates) >= DUPLICATES_MAX:
+            del self._duplicates[next(iter(self._duplicates))]
+        self._duplicates[pair] = None
         logger.warning(
-            "two processes seem to run with node id %r: incarnations %s and %s; the one that is a member, or"
-            " began last, is heard, the other one must be stopped",
+            "two processes appear to use node ID %r: incarnations %s and %s; only the cluster member, or else the one"
+            " that started last, is accepted: stop the other process (an incarnation is the ID of a node's Raft log)",
             *pair,
         )
 
-    # ---- what goes out
+    # ---- sending
 
     def _recipients(self) -> list[_Peer]:
         heard = [peer.node_id for peer in self._peers.values() if peer.is_heard]
@@ -461,22 +537,25 @@ class Links:
         for peer in (*self._recipients(), self._self):
             self._send_hello(peer)
 
+    def _excluded_in_term(self, peer: _Peer) -> int:
+        return self._leader_term if peer.is_heard and peer.session.member not in self._followers else 0
+
     def _send_hello(self, peer: _Peer) -> None:
-        body = encode_info(self._info)
-        assert len(body) <= SLICE_MIN_BYTES
-        if self._room(peer) is not None:
+        term = self._excluded_in_term(peer)
+        body = encode_info(replace(self._info, excluded_in_term=term) if term else self._info)
+        assert len(body) <= FRAGMENT_MIN_BYTES
+        if self._body_limit(peer) is not None:
             self._send_frame(peer, FrameKind.HELLO, [body])
 
-    def _room(self, peer: _Peer) -> int | None:
-        """The largest body of a frame to this node, bytes; None, noted as a drop, when it would be too small."""
+    def _body_limit(self, peer: _Peer) -> int | None:
+        """Return the maximum frame body size for this peer. If it is too small to use, count a drop and return None."""
         max_bytes = self._carrier.max_bytes
-        room = slice_max(max_bytes, self._me, peer.node_id, is_authenticated=self._key is not None)
-        if room >= SLICE_MIN_BYTES:
-            return room
+        limit = fragment_max_bytes(max_bytes, self._me, peer.node_id, is_authenticated=self._key is not None)
+        if limit >= FRAGMENT_MIN_BYTES:
+            return limit
         self._drops.note(
             DropReason.CARRIER_LIMIT,
-            f"the largest message that can be carried has {max_bytes} bytes; allowed: at least"
-            f" {max_bytes - room + SLICE_MIN_BYTES}, or node {peer.node_id!r} cannot be reached",
+            f"node {peer.node_id!r} is unreachable: raise max_payload by at least {FRAGMENT_MIN_BYTES - limit} bytes",
         )
         return None
 

@@ -1,8 +1,8 @@
-"""Holds messages back until what they assert is on stable storage; what follows to the same member waits behind. Pure.
+"""Holds outgoing Raft messages back until the state that they report has been fsynced. Pure.
 
-Rule (Raft paper, section 5.1; R8): votes, vote requests and answers to appends leave only when the journal has synced every
-record made before them. Appends and questions assert nothing about this node's disk, so the leader's disk and those of its
-followers work at the same time.
+Votes, vote requests and append responses are sent only after the journal has fsynced every record produced before them
+(Raft paper, section 5.1; R8). Later messages to the same member queue behind them, to preserve the order. Appends and
+the other messages promise nothing about this node's disk, so the leader and its followers can write in parallel.
 """
 
 from collections import deque
@@ -12,19 +12,24 @@ from raft.membership import Member
 from raft.messages import AppendResponse, Message, VoteRequest, VoteResponse
 
 GATED = (AppendResponse, VoteRequest, VoteResponse)
+"""The message types that must wait for the journal's fsync."""
 
 
 class SyncedOutbox:
-    """Messages on their way out, in order per member."""
+    """A queue for each member of the outgoing messages that are waiting for the journal's fsync."""
 
     def __init__(self, *, send: Callable[[Member, Message], None], synced: Callable[[], int]) -> None:
-        """`synced` counts the journal's records on stable storage."""
+        """Create an empty outbox. `synced` returns the log sequence number up to which the journal is durable."""
         self._send = send
         self._synced = synced
         self._waiting: dict[Member, deque[tuple[int, Message]]] = {}
 
     def put(self, member: Member, message: Message, lsn: int) -> bool:
-        """Send `message`, once the journal's first `lsn` records are synced if it asserts them; whether it has left."""
+        """Send or queue `message`, and return whether it was sent immediately.
+
+        A message of a `GATED` type waits until the journal is durable up to `lsn`. Any message waits for earlier
+        messages to the same member.
+        """
         gate = lsn if isinstance(message, GATED) else 0
         waiting = self._waiting.get(member)
         if waiting is None and gate <= self._synced():
@@ -36,7 +41,7 @@ class SyncedOutbox:
         return False
 
     def flush(self) -> None:
-        """The journal has synced more."""
+        """Send the queued messages whose records are now durable. Call this after each fsync of the journal."""
         synced = self._synced()
         for member in list(self._waiting):
             waiting = self._waiting[member]
@@ -46,5 +51,5 @@ class SyncedOutbox:
                 del self._waiting[member]
 
     def drop(self, member: Member) -> None:
-        """The link to a member is gone: what waited for it would be meant for another time."""
+        """Discard the messages queued for a member whose link is down. They would be stale when it reconnects."""
         self._waiting.pop(member, None)

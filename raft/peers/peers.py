@@ -1,6 +1,7 @@
-"""The other nodes as this one sees them: whose link is up, who is foreign, who was not heard for long. Pure but for its ports.
+"""Tracks the other nodes: which are reachable, which belong to a different cluster, and which are unresponsive.
 
-Rule: nodes of clusters that began apart never mix, whatever their names: messages of a foreign one are dropped.
+Nodes of clusters that were formed separately never mix, even if their cluster IDs are equal. A node of such a cluster
+is called foreign, and its messages are dropped. The module performs I/O only through its callbacks.
 """
 
 import logging
@@ -11,6 +12,7 @@ from typing import Final
 
 from raft.membership import Configuration, Member
 from raft.messages import Message
+from raft.space import SpaceLevel
 
 from .frame import NodeInfo
 from .links import Carrier, Links
@@ -18,44 +20,55 @@ from .links import Carrier, Links
 logger = logging.getLogger(__name__)
 
 RELEASE: Final = "1"
-"""Version of what nodes say to one another; told with every hello."""
+"""Version of the protocol between nodes. Each node includes it in the status that it announces."""
 
 UNREACHABLE_S: Final = 10.0
-"""A member that was not heard for so long is reported, seconds (O415)."""
+"""Time in seconds after which a warning is logged about an unreachable member (O415)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Network:
-    """How the members of a cluster reach one another."""
+    """The transport and credentials with which the members of a cluster communicate."""
 
     cluster_id: str
     secret: bytes | None
     carrier: Carrier
     new_session: Callable[[], int]
-    """A number that grows with every call and every start, such as Unix nanoseconds."""
+    """Returns a new session number, which distinguishes a node's frames from those before a restart or reconnect.
+
+    It must increase with every call and across restarts, as Unix time in nanoseconds does.
+    """
     flush: Callable[[], None]
-    """Have the carrier send what it has collected."""
+    """Makes the transport send its buffered frames."""
     settings_digest: Callable[[], int] = lambda: 0
-    """Of settings that all members should have alike; told with hellos, asked for with every tick."""
+    """Returns a hash of the settings that should be equal on all cluster members.
+
+    This node includes the hash in its periodic status message, so that a mismatch can be detected.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerPorts:
-    """What becomes of what the links tell."""
+    """Callbacks through which `Peers` reports link events and messages to the Raft node."""
 
     connected: Callable[[Member], None]
-    """The link to a member is new, or something was lost on it."""
+    """Called when the link to a member comes up, and when frames on that link have been lost."""
     disconnected: Callable[[Member], None]
-    """A member was not heard for too long, or has begun anew."""
+    """Called when the link to a member goes down, because of a timeout, a restart or a reconnect."""
     message: Callable[[Member, Message], None]
     changed: Callable[[], None]
-    """A node came, went or said something new about itself."""
-    part: Callable[[Member], None] = lambda _member: None
-    """A piece of a large message has come: its sender lives, though nothing behind it can arrive yet."""
+    """Called when any link comes up or goes down, or a node's `NodeInfo` changes."""
+    fragment_received: Callable[[Member], None] = lambda _member: None
+    """Called for each fragment of an incomplete message.
+
+    The fragment shows that the sender is alive, although its later messages are delayed by the large one.
+    """
+    excluded: Callable[[int], None] = lambda _term: None
+    """Called with a leader's term when that leader reports that this node is not a cluster member."""
 
 
 class Peers:
-    """The nodes around one that has a network."""
+    """A clustered node's view of the other nodes. It wraps `Links` and filters out nodes of other clusters."""
 
     def __init__(
         self,
@@ -73,7 +86,7 @@ class Peers:
         self._settings_digest = network.settings_digest
         self._info = NodeInfo()
         self._foreign: set[Member] = set()
-        self._down_since: dict[Member, float] = {}  # infinity: was reported
+        self._down_since: dict[Member, float] = {}  # infinity once the warning has been logged
         self._links = Links(
             cluster_id=network.cluster_id,
             me=me,
@@ -84,37 +97,46 @@ class Peers:
             events=self,
         )
 
-    # ---- what is known
+    # ---- queries
 
     def is_up(self, member: Member) -> bool:
-        """Whether that very member can be reached."""
+        """Return whether `member` is reachable and does not belong to a different cluster.
+
+        A node that has the member's ID but a different journal (Raft log on disk) does not count as that member.
+        """
         return member not in self._foreign and self._links.is_up(member)
 
     def is_alive(self, member: Member) -> bool:
-        """Whether it was heard lately, even if another process of its node id is heard instead."""
+        """Return whether `member` was heard from recently, even if the link is to another process with its node ID."""
         return self._links.is_alive(member)
 
     def up_members(self) -> list[Member]:
-        """Everybody of our cluster that can be reached."""
+        """Return the reachable nodes, excluding those of a different cluster."""
         return [member for member in self._links.up_members() if member not in self._foreign]
 
-    def infos(self) -> dict[Member, NodeInfo]:
-        """What everybody that can be reached says about itself, foreign nodes included."""
-        found = ((member, self._links.info_of(member)) for member in self._links.up_members())
+    def peer_infos(self) -> dict[Member, NodeInfo]:
+        """Return the latest `NodeInfo` of every reachable node, including those of a different cluster."""
+        found = ((member, self._links.peer_info(member)) for member in self._links.up_members())
         return {member: info for member, info in found if info is not None}
 
-    # ---- what is told
+    # ---- commands
 
-    def listen_to(self, node_ids: Iterable[str], peers_digest: int) -> None:
-        """Say hello to these too: peers that a cluster is to be formed of, or a leader that has accepted us.
+    def set_hello_targets(self, node_ids: Iterable[str], peers_digest: int) -> None:
+        """Set the non-members that also receive this node's periodic status message, from the next `configure` call on.
 
-        The digest stays when the new one is 0: a peer that waits still would take this node for one with another list.
+        These are the peers of a cluster that is to be formed, or a leader that has accepted this node. `peers_digest`
+        is a hash of the peer list, and 0 leaves it unchanged. Otherwise a peer that is still waiting to form the
+        cluster would conclude that this node has a different peer list.
         """
         self._peers = tuple(node_ids)
         self._peers_digest = peers_digest or self._peers_digest
 
     def configure(self, configuration: Configuration | None, *, is_new: bool, newcomers: Iterable[str]) -> None:
-        """Who belongs to the cluster, whether this node never did, and who else is to get hellos."""
+        """Update this node's periodic status message, and its recipients, from the cluster's current membership.
+
+        `is_new` is true if this node has never belonged to a cluster. `newcomers` are non-members that also receive the
+        status.
+        """
         self._configuration = configuration
         members = () if configuration is None else configuration.members
         self._links.set_members(member for member in members if member.incarnation)
@@ -127,70 +149,95 @@ class Peers:
             peers_digest=self._peers_digest,
             release=RELEASE,
             settings_digest=self._settings_digest(),
+            space=self._info.space,
+            headroom_mib=self._info.headroom_mib,
         )
         self._links.set_info(self._info)
-        for member, info in self.infos().items():
+        for member, info in self.peer_infos().items():
             self._check_genesis(member, info)
 
+    def set_followers(self, leader_term: int, followers: Iterable[Member]) -> None:
+        """Set the nodes to which this node replicates in `leader_term`, which is 0 unless this node is the leader."""
+        self._links.set_followers(leader_term, followers)
+
+    def set_space(self, level: SpaceLevel, headroom_mib: int) -> None:
+        """Set the free disk space that this node reports to the others. A change is sent immediately."""
+        self._info = replace(self._info, space=level, headroom_mib=headroom_mib)
+        self._links.set_info(self._info)
+
     def send(self, member: Member, message: Message) -> None:
-        """Send, if that very member can be reached."""
+        """Send `message` to `member`, or drop it if `member` is unreachable.
+
+        A node that has the member's ID but a different journal (Raft log on disk) does not count as that member.
+        """
         self._links.send(member, message)
 
     def receive(self, data: bytes | memoryview) -> None:
-        """Take what the carrier has brought."""
+        """Process one frame that has arrived from another node."""
         self._links.receive(data)
 
     def restart(self) -> None:
-        """The carrier's connection is lost or new."""
+        """Reset all links after the transport has disconnected or reconnected, because frames may have been lost."""
         self._links.restart()
 
     def tick(self) -> None:
-        """Do what is due: hellos, and who is silent."""
+        """Send this node's periodic status message if it is due, and log a warning about unreachable members.
+
+        The hash of this node's settings, which is part of the status, is recomputed first.
+        """
         settings_digest = self._settings_digest()
         if settings_digest != self._info.settings_digest:
             self._info = replace(self._info, settings_digest=settings_digest)
             self._links.set_info(self._info)
         self._links.tick()
-        self._report_silent(self._clock())
+        self._report_unreachable(self._clock())
 
     def next_deadline(self) -> float:
-        """Clock time at which `tick` has something to do."""
+        """Return the clock time at which `tick` must next be called."""
         return self._links.next_deadline()
 
-    # ---- events of the links
+    # ---- link events
 
     def on_up(self, member: Member, info: NodeInfo) -> None:
-        """The link to a node works in both directions."""
+        """Report `member` to the Raft node as connected, now that frames are known to flow in both directions."""
         if self._down_since.pop(member, 0.0) == math.inf:
             logger.info('node "%s" can be reached again', member.node_id)
-        self._check_genesis(member, info)
+        self._update_info(member, info)
         self._ports.connected(member)
         self._ports.changed()
 
     def on_down(self, member: Member, reason: str) -> None:
-        """A node was not heard for too long, or has begun anew."""
+        """Report a node as disconnected after its link timed out, or either node restarted or reconnected."""
         logger.debug("link is down node=%s reason=%s", member.key, reason)
         self._ports.disconnected(member)
         self._ports.changed()
 
     def on_info(self, member: Member, info: NodeInfo) -> None:
-        """A node says something new about itself."""
-        self._check_genesis(member, info)
+        """Record the changed status (`NodeInfo`) that another node has announced, and notify the Raft node."""
+        self._update_info(member, info)
         self._ports.changed()
 
     def on_gap(self, member: Member) -> None:
-        """Something from that node was lost on the way: what we sent may be, too."""
+        """Recover from frames that were lost on the way from `member`, by reporting it to the Raft node as reconnected.
+
+        Frames sent to it may have been lost too.
+        """
         self._ports.connected(member)
 
-    def on_part(self, member: Member) -> None:
-        """A piece of a message of a node whose link is up."""
+    def on_fragment(self, member: Member) -> None:
+        """Report that part of a large message has arrived, unless its sender belongs to a different cluster."""
         if member not in self._foreign:
-            self._ports.part(member)
+            self._ports.fragment_received(member)
 
     def on_message(self, member: Member, message: Message) -> None:
-        """A message of a node whose link is up."""
+        """Pass a received message to the Raft node, unless its sender belongs to a different cluster."""
         if member not in self._foreign:
             self._ports.message(member, message)
+
+    def _update_info(self, member: Member, info: NodeInfo) -> None:
+        self._check_genesis(member, info)
+        if info.excluded_in_term and member not in self._foreign:
+            self._ports.excluded(info.excluded_in_term)
 
     def _check_genesis(self, member: Member, info: NodeInfo) -> None:
         own = b"" if self._configuration is None else self._configuration.genesis
@@ -199,13 +246,13 @@ class Peers:
         elif member not in self._foreign:
             self._foreign.add(member)
             logger.error(
-                'node "%s" belongs to a cluster with the same id that began apart from this one and is ignored; delete the'
-                " data of whichever was started by mistake",
+                'ignoring node "%s": it belongs to a separately formed cluster with the same ID; delete the data of'
+                " the cluster that was started by mistake",
                 member.node_id,
             )
 
-    def _report_silent(self, now: float) -> None:
-        """Tell once of members that cannot be reached for long (O415)."""
+    def _report_unreachable(self, now: float) -> None:
+        """Log one warning for each member that has been unreachable for `UNREACHABLE_S` (O415)."""
         members = () if self._configuration is None else self._configuration.members
         for member in members:
             if member == self._me or self.is_up(member):

@@ -1,16 +1,20 @@
-"""Decides which frames of one node are taken, and puts messages together. Pure.
+"""Decides which frames from one node are accepted, and reassembles fragmented messages. Pure.
 
-A session begins with every start of a process and whenever its connection is made anew; its number is higher than all
-before. Every frame takes the next sequence of its sender's session, hellos included, so that the hello behind a lost message
-shows the loss.
+A node starts a new session, with a higher number than any before, whenever its process starts or it reconnects. Every
+frame, including a hello (the periodic status frame), carries the next sequence number of the sender's session, so the
+next hello reveals a lost message.
 
-- A hello of a higher session replaces the one known: everything before is forgotten. One of a lower session does so only if it
-  answers to our current session, and was never replaced itself: that node's clock was set back before it started. One that
-  was replaced comes back only when the node was not heard for very long.
-- Data is taken only from the known session, for our current one, and with a higher sequence than the last: nothing that
-  was recorded or delayed from before a restart on either side comes through, and nothing comes twice or out of order.
-- A jump in the sequence is a gap. It is told once, the message it tore is dropped, and the stream goes on.
-- A message is cut into slices with consecutive sequences. Any other order is dropped, and is a gap, too.
+Rules:
+
+- A hello with a higher session number replaces the known session, whose state is discarded. A hello with a lower number
+  does so only if it acknowledges this node's current session and its session has not been replaced before, which means
+  that the peer's clock was set back before it started. A replaced session is accepted again only after the peer has
+  been unresponsive for a long time.
+- A data frame is accepted only if it comes from the known session, is addressed to this node's current session, and has
+  a higher sequence than the last frame. Frames that were replayed or delayed from before a restart of either side are
+  therefore rejected, as are duplicate and reordered frames.
+- A jump in the sequence is a gap. It is reported once, the incomplete message is dropped, and reception continues.
+- The fragments of a message have consecutive sequences. Fragments in any other order are dropped and count as a gap.
 """
 
 from collections import deque
@@ -24,20 +28,30 @@ from .frame import Frame, Header
 from .wire import MESSAGE_MAX_BYTES
 
 REPLACED_KEPT: Final = 16
-"""Sessions of one node that are remembered as replaced: their delayed hellos must not bring them back."""
+"""Number of a peer's earlier sessions that are remembered, so that delayed frames cannot reinstate them.
+
+A session lasts until the peer restarts or reconnects.
+"""
 
 
 @dataclass(frozen=True, slots=True)
-class Opening:
-    """A hello that was taken. `is_new`: it began a session; `is_gap`: something before it was lost."""
+class AcceptedHello:
+    """The result of accepting a peer's status frame (hello): whether the peer began a new session or frames were lost.
+
+    A peer begins a new session whenever it restarts or reconnects.
+    """
 
     is_new: bool
     is_gap: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Arrival:
-    """What a slice that was taken has brought: a whole message, news of a loss, what had to be dropped."""
+class FragmentResult:
+    """The result of accepting a data frame.
+
+    `message` is the reassembled message if this frame completed it. `is_gap` is true if a loss must be reported.
+    `dropped` is the reason if this fragment or an incomplete message had to be dropped.
+    """
 
     message: bytes | memoryview | None
     is_gap: bool
@@ -46,7 +60,11 @@ class Arrival:
 
 @dataclass(slots=True)
 class LinkSession:
-    """Both directions of the link to one node id. `member` and `session` are the known ones, 0 and None at first."""
+    """The sequence numbers and the reassembly buffer of the link to one node ID.
+
+    `member` is the peer's current identity, and `session` identifies its latest start or reconnect. They are None and 0
+    until the peer first announces itself.
+    """
 
     member: Member | None = None
     session: int = 0
@@ -54,22 +72,26 @@ class LinkSession:
     sequence_out: int = 0
     _replaced: deque[int] = field(default_factory=lambda: deque(maxlen=REPLACED_KEPT))
     _buffer: bytearray = field(default_factory=bytearray, init=False)
-    _slices: int = field(default=0, init=False)  # of the message being put together; 0: none is
-    _next_slice: int = field(default=0, init=False)
-    _is_torn: bool = field(default=False, init=False)  # a loss was told, and no message has begun since
+    _fragment_count: int = field(default=0, init=False)  # of the message being reassembled; 0 if none
+    _next_fragment: int = field(default=0, init=False)
+    _is_gap_reported: bool = field(default=False, init=False)  # reset when the next message starts
 
     def next_sequence(self) -> int:
-        """The sequence of our next frame to this node."""
+        """Allocate and return the sequence number of the next frame to this peer."""
         self.sequence_out += 1
         return self.sequence_out
 
     def restarted(self) -> None:
-        """We have begun a new session: our frames count from 1, and what was being put together is void."""
+        """Handle a reconnect of this node: number outgoing frames from 1 again, and discard any incomplete message."""
         self.sequence_out = 0
-        self._forget_slices()
+        self._discard_fragments()
 
-    def take_hello(self, header: Header, *, own_session: int, is_forgotten: bool) -> Opening | DropReason:
-        """Take a hello, or say why not. `is_forgotten`: the node was not heard for very long."""
+    def accept_hello(self, header: Header, *, own_session: int, is_forgotten: bool) -> AcceptedHello | DropReason:
+        """Accept a peer's periodic status frame (hello), or return the reason to drop it.
+
+        A hello from a session that the peer has since replaced, by restarting or reconnecting, is normally dropped.
+        `is_forgotten` allows such a session to return, for example after the peer has long been unresponsive.
+        """
         is_known = header.source == self.member and header.source_session == self.session
         if is_known:
             if header.sequence <= self.last_sequence:
@@ -81,60 +103,60 @@ class LinkSession:
             self.member, self.session = header.source, header.source_session
         else:
             return DropReason.OLD_SESSION
-        is_gap = is_known and (header.sequence != self.last_sequence + 1 or self._slices > 0)
+        is_gap = is_known and (header.sequence != self.last_sequence + 1 or self._fragment_count > 0)
         self.last_sequence = header.sequence
-        self._forget_slices()
-        self._is_torn = is_gap
-        return Opening(is_new=not is_known, is_gap=is_gap)
+        self._discard_fragments()
+        self._is_gap_reported = is_gap
+        return AcceptedHello(is_new=not is_known, is_gap=is_gap)
 
-    def refusal(self, header: Header, own_session: int) -> DropReason | None:
-        """Why a frame with data is not to be taken, if so."""
+    def drop_reason(self, header: Header, own_session: int) -> DropReason | None:
+        """Return the reason to drop a data frame with this header, or None if it can be accepted."""
         if header.source != self.member or header.source_session != self.session:
             return DropReason.OLD_SESSION if header.source_session <= self.session else DropReason.NO_HELLO
         if header.destination_session != own_session:
             return DropReason.OTHER_DESTINATION
         return DropReason.REPEATED if header.sequence <= self.last_sequence else None
 
-    def take(self, frame: Frame) -> Arrival:
-        """Take a frame with data that there is no `refusal` of."""
+    def accept(self, frame: Frame) -> FragmentResult:
+        """Add a data frame to the message being reassembled. `drop_reason` must have returned None for it."""
         header, body = frame.header, frame.body
         assert header.sequence > self.last_sequence
         is_gap = header.sequence != self.last_sequence + 1
         self.last_sequence = header.sequence
         if is_gap:
-            self._forget_slices()
-            self._is_torn = True
+            self._discard_fragments()
+            self._is_gap_reported = True
         if header.fragment_number == 0:
             return self._begin(header, body, is_gap=is_gap)
-        if header.fragment_number != self._next_slice or header.fragment_count != self._slices:
-            return self._tear(DropReason.FRAGMENT, is_gap=is_gap or not self._is_torn)
+        if header.fragment_number != self._next_fragment or header.fragment_count != self._fragment_count:
+            return self._discard_message(DropReason.FRAGMENT, is_gap=is_gap or not self._is_gap_reported)
         if len(self._buffer) + len(body) > MESSAGE_MAX_BYTES:
-            return self._tear(DropReason.OVERSIZED, is_gap=True)
+            return self._discard_message(DropReason.OVERSIZED, is_gap=True)
         self._buffer += body
-        self._next_slice += 1
-        if self._next_slice < self._slices:
-            return Arrival(None, is_gap=False, dropped=None)
+        self._next_fragment += 1
+        if self._next_fragment < self._fragment_count:
+            return FragmentResult(None, is_gap=False, dropped=None)
         message = memoryview(self._buffer)
-        self._forget_slices()
-        return Arrival(message, is_gap=False, dropped=None)
+        self._discard_fragments()
+        return FragmentResult(message, is_gap=False, dropped=None)
 
-    def _begin(self, header: Header, body: bytes, *, is_gap: bool) -> Arrival:
-        """The first slice of a message, which may be all of it."""
-        is_unfinished = self._slices > 0
+    def _begin(self, header: Header, body: bytes, *, is_gap: bool) -> FragmentResult:
+        """Handle the first fragment of a message, which may be its only one."""
+        is_unfinished = self._fragment_count > 0
         dropped = DropReason.FRAGMENT if is_unfinished else None
-        self._forget_slices()
-        self._is_torn = False
+        self._discard_fragments()
+        self._is_gap_reported = False
         if header.fragment_count == 1:
-            return Arrival(body, is_gap=is_gap or is_unfinished, dropped=dropped)
+            return FragmentResult(body, is_gap=is_gap or is_unfinished, dropped=dropped)
         self._buffer += body
-        self._slices, self._next_slice = header.fragment_count, 1
-        return Arrival(None, is_gap=is_gap or is_unfinished, dropped=dropped)
+        self._fragment_count, self._next_fragment = header.fragment_count, 1
+        return FragmentResult(None, is_gap=is_gap or is_unfinished, dropped=dropped)
 
-    def _tear(self, reason: DropReason, *, is_gap: bool) -> Arrival:
-        self._forget_slices()
-        self._is_torn = True
-        return Arrival(None, is_gap=is_gap, dropped=reason)
+    def _discard_message(self, reason: DropReason, *, is_gap: bool) -> FragmentResult:
+        self._discard_fragments()
+        self._is_gap_reported = True
+        return FragmentResult(None, is_gap=is_gap, dropped=reason)
 
-    def _forget_slices(self) -> None:
+    def _discard_fragments(self) -> None:
         self._buffer = bytearray()
-        self._slices = self._next_slice = 0
+        self._fragment_count = self._next_fragment = 0

@@ -1,9 +1,14 @@
-"""Messages between members to bytes and back. Pure.
+"""Encodes and decodes the messages that cluster members exchange. Pure.
 
-`u32 little-endian length of the head | head | raw bytes`. The head is protobuf (wire.proto) with the format version; raw are
-the commands of an append's entries one after the other, or the data of a snapshot chunk, which are never copied on the way
-out. What comes in is checked to the last byte: an append that decodes breaks no rule that the log relies on, except where
-the log has to be asked.
+Layout:
+
+    u32 little-endian length of the head | head | raw bytes
+
+The head is protobuf (wire.proto) and includes the format version. The raw bytes are the concatenated commands of an
+append's entries, or the data of a snapshot chunk. They are never copied during encoding.
+
+Incoming messages are validated completely. A decoded append satisfies every invariant that the log relies on, except
+those that depend on the log's content.
 """
 
 import struct
@@ -28,21 +33,21 @@ from raft.messages import (
     SnapshotOffer,
     SnapshotRequest,
 )
-from store.codec import codec_of, registers
+from store.codec import codec_of, oneof_codecs
 
 from . import wire_pb2 as pb
 
 WIRE_FORMAT_VERSION: Final = 1
-"""Format of a message. Any other is refused."""
+"""Version of the message format. Messages of any other version are rejected."""
 
 MESSAGE_MAX_BYTES: Final = ENTRY_MAX_BYTES + 1024 * 1024
-"""Largest encoded message, bytes: one entry of the largest size, small ones before it, and the head."""
+"""Maximum size of an encoded message in bytes. It allows for one maximal entry, small ones before it, and the head."""
 
 INTEGER_MAX: Final = 2**63 - 1
-"""Largest term, index, size or other number in a message: what a signed 64-bit integer holds."""
+"""Maximum value of a term, index, size or other integer in a message: the largest signed 64-bit integer."""
 
 REASON_MAX_BYTES: Final = 1024
-"""Longest reason in a message, bytes of UTF-8."""
+"""Maximum length of the reason in a `SnapshotGone` message, in bytes of UTF-8."""
 
 _LENGTH: Final = struct.Struct("<I")
 _SNAPSHOT_ID_SIZES: Final = (0, SNAPSHOT_ID_BYTES)
@@ -52,9 +57,9 @@ _Raw: TypeAlias = bytes | memoryview
 
 
 def encode(message: Message) -> list[bytes | memoryview]:
-    """`message` as parts to be written one after the other; commands and data are referred to, not copied.
+    """Encode `message` as a list of buffers to be sent in order. Commands and chunk data are referenced, not copied.
 
-    A reason that is too long loses its end.
+    A reason longer than `REASON_MAX_BYTES` is truncated.
     """
     head = pb.MessageHead(version=WIRE_FORMAT_VERSION)
     raw = _write_append(head, message) if isinstance(message, AppendEntries) else _write_other(head, message)
@@ -63,43 +68,47 @@ def encode(message: Message) -> list[bytes | memoryview]:
 
 
 def decode(data: bytes | memoryview) -> Message:
-    """The message that `encode` wrote, with copies of its commands or data.
+    """Decode and validate a message. Its commands or chunk data are copied out of `data`.
 
-    Raises WireError naming the field, its value and what is allowed.
+    Raises WireError with the invalid field, its value and the allowed values.
     """
     head, start = _read_head(data)
     kind = head.WhichOneof("kind")
     if kind is None:
-        raise WireError(f"kind of message is unknown; allowed: {', '.join(_READERS)}")
+        raise WireError(f"cannot decode a Raft message: kind of message is unknown; allowed: {', '.join(_READERS)}")
     if kind == "append":
         return _read_append(head, data, start)
     if kind == "snapshot_chunk":
         return _checked(_READERS[kind](head, bytes(data[start:])))
     if len(data) != start:
-        raise WireError(f"raw bytes of {kind}: {len(data) - start}; allowed: 0")
+        raise WireError(f"unexpected data after the message head: raw bytes of {kind}: {len(data) - start}; allowed: 0")
     return _checked(_READERS[kind](head))
 
 
 def check_integer(field: str, value: int, low: int = 0, high: int = INTEGER_MAX) -> int:
-    """`value`, if it is between `low` and `high`, both inclusive. Raises WireError."""
+    """Return `value` if it is between `low` and `high` inclusive, and raise WireError otherwise."""
     if not low <= value <= high:
         raise WireError(f"{field} {value}; allowed: {low} to {high}")
     return value
 
 
 def _read_head(data: _Raw) -> tuple[pb.MessageHead, int]:
-    """The head, and where the raw bytes begin."""
+    """Decode a message's protobuf head, and return it with the offset at which the raw bytes start."""
     if len(data) < _LENGTH.size:
-        raise WireError(f"message of {len(data)} bytes; allowed: at least {_LENGTH.size}")
+        raise WireError(f"truncated Raft message of {len(data)} bytes; allowed: at least {_LENGTH.size}")
     end = _LENGTH.size + _LENGTH.unpack_from(data)[0]
     if end > len(data):
-        raise WireError(f"message of {len(data)} bytes, whose head ends at {end}; allowed: within the message")
+        raise WireError(
+            f"truncated Raft message of {len(data)} bytes, whose head ends at {end}; allowed: within the message"
+        )
     try:
         head = pb.MessageHead.FromString(bytes(data[_LENGTH.size : end]))
     except DecodeError as error:
-        raise WireError(f"head of {end - _LENGTH.size} bytes cannot be decoded: {error}; allowed: protobuf") from error
+        raise WireError(
+            f"message head of {end - _LENGTH.size} bytes cannot be decoded: {error}; allowed: protobuf"
+        ) from error
     if head.version != WIRE_FORMAT_VERSION:
-        raise WireError(f"format version {head.version} of a message; allowed: {WIRE_FORMAT_VERSION}")
+        raise WireError(f"unsupported format version {head.version} of a message; allowed: {WIRE_FORMAT_VERSION}")
     return head, end
 
 
@@ -109,16 +118,16 @@ def _read_head(data: _Raw) -> tuple[pb.MessageHead, int]:
 def _write_append(head: pb.MessageHead, message: AppendEntries) -> Sequence[_Raw]:
     target, entries = head.append, message.entries
     if entries:
-        assert entries[0][1] == message.previous_index + 1
-        assert entries[-1][1] == message.previous_index + len(entries)
+        assert entries[0].index == message.previous_index + 1
+        assert entries[-1].index == message.previous_index + len(entries)
     target.term = message.term
     target.commit_index = message.commit_index
     target.previous_index = message.previous_index
     target.previous_term = message.previous_term
     target.round = message.round
-    commands = [command for command, _, _ in entries]
+    commands = [entry.command for entry in entries]
     assert all(commands)
-    target.terms.extend([term for _, _, term in entries])
+    target.terms.extend([entry.term for entry in entries])
     target.sizes.extend(map(len, commands))
     return commands
 
@@ -131,12 +140,18 @@ def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntri
     terms, sizes = list(head.terms), list(head.sizes)
     _check_terms(terms, previous_term, term)
     if len(sizes) != len(terms):
-        raise WireError(f"sizes of {len(sizes)} entries; allowed: {len(terms)}, as there are terms")
+        raise WireError(
+            f"invalid append message:"
+            f" it lists the sizes of {len(sizes)} entries; allowed: {len(terms)}, one for each term"
+        )
     if sizes and (min(sizes) < 1 or max(sizes) > ENTRY_MAX_BYTES):
         wrong = next(size for size in sizes if not 1 <= size <= ENTRY_MAX_BYTES)
-        raise WireError(f"size of an entry {wrong}; allowed: 1 to {ENTRY_MAX_BYTES}")
+        raise WireError(f"invalid append message: size of an entry {wrong}; allowed: 1 to {ENTRY_MAX_BYTES}")
     if sum(sizes) != len(data) - start:
-        raise WireError(f"raw bytes of an append: {len(data) - start}; allowed: {sum(sizes)}, the sum of its sizes")
+        raise WireError(
+            f"wrong length of entry data:"
+            f" raw bytes of an append: {len(data) - start}; allowed: {sum(sizes)}, the sum of its sizes"
+        )
     check_integer("previous_index", previous_index, 1, INTEGER_MAX - len(sizes))
     entries: list[LogEntry] = []
     index = previous_index
@@ -145,8 +160,10 @@ def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntri
         end = start + size
         command = bytes(data[start:end])
         if command[0] not in _COMMAND_TYPES:
-            raise WireError(f"command type {command[0]} of entry {index}; allowed: {sorted(_COMMAND_TYPES)}")
-        entries.append((command, index, entry_term))
+            raise WireError(
+                f"unsupported command type {command[0]} of entry {index}; allowed: {sorted(_COMMAND_TYPES)}"
+            )
+        entries.append(LogEntry(command, index, entry_term))
         start = end
     return AppendEntries(
         term=term,
@@ -159,14 +176,14 @@ def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntri
 
 
 def _check_terms(terms: list[int], previous: int, last: int) -> None:
-    """Raise WireError unless `terms` never fall, beginning from `previous` and ending at most at `last`."""
+    """Raise WireError unless `terms` never decrease and all lie between `previous` and `last`."""
     if terms and (terms[0] < previous or terms[-1] > last or terms != sorted(terms)):
         for term in terms:
             check_integer("term of an entry", term, previous, last)
             previous = term
 
 
-# ---- all others
+# ---- other messages
 
 
 def _write_other(head: pb.MessageHead, message: Message) -> Sequence[_Raw]:
@@ -188,21 +205,24 @@ def _write_other(head: pb.MessageHead, message: Message) -> Sequence[_Raw]:
 
 
 def _checked(message: Message) -> Message:
-    """`message`, if its fields are within their bounds and fit together. Raises WireError."""
+    """Return `message` if its fields are within their bounds and consistent, and raise WireError otherwise."""
     if isinstance(message, AppendResponse) and (message.is_success or message.is_rejection):
         if message.is_success and message.is_rejection:
-            raise WireError("is_success and is_rejection True; allowed: one of them")
+            raise WireError("invalid append response: both is_success and is_rejection True; allowed: one of them")
         check_integer("next_index", message.next_index, 1)
     for name, low, highest in _BOUNDS[type(message)]:
         high = getattr(message, highest) if highest else INTEGER_MAX
-        if not low <= getattr(message, name) <= high:  # each append has an answer: a call for each integer would show
+        # Compared inline: every append gets a response, so a function call per integer would be measurable.
+        if not low <= getattr(message, name) <= high:
             check_integer(name, getattr(message, name), low, high)
     match message:
         case SnapshotRequest(snapshot_id=snapshot_id) | SnapshotGone(snapshot_id=snapshot_id):
             if len(snapshot_id) not in _SNAPSHOT_ID_SIZES:
-                raise WireError(f"snapshot_id of {len(snapshot_id)} bytes; allowed: 0 or {SNAPSHOT_ID_BYTES}")
+                raise WireError(
+                    f"wrong ID length: snapshot_id of {len(snapshot_id)} bytes; allowed: 0 or {SNAPSHOT_ID_BYTES}"
+                )
             if isinstance(message, SnapshotGone) and (size := len(message.reason.encode())) > REASON_MAX_BYTES:
-                raise WireError(f"reason of {size} bytes; allowed: at most {REASON_MAX_BYTES}")
+                raise WireError(f"snapshot refusal has a reason of {size} bytes; allowed: at most {REASON_MAX_BYTES}")
         case SnapshotChunk():
             _check_chunk(message)
     return message
@@ -210,18 +230,24 @@ def _checked(message: Message) -> Message:
 
 def _check_chunk(chunk: SnapshotChunk) -> None:
     if len(chunk.snapshot_id) != SNAPSHOT_ID_BYTES:
-        raise WireError(f"snapshot_id of {len(chunk.snapshot_id)} bytes; allowed: {SNAPSHOT_ID_BYTES}")
+        raise WireError(f"wrong ID length: snapshot_id of {len(chunk.snapshot_id)} bytes; allowed: {SNAPSHOT_ID_BYTES}")
     if chunk.offset + len(chunk.data) > chunk.size:
-        room = chunk.size - chunk.offset
-        raise WireError(f"data of {len(chunk.data)} bytes at offset {chunk.offset}; allowed: at most {room}")
+        remaining = chunk.size - chunk.offset
+        raise WireError(
+            f"chunk extends past the end of the snapshot:"
+            f" data of {len(chunk.data)} bytes at offset {chunk.offset}; allowed: at most {remaining}"
+        )
     checksum = int(google_crc32c.value(chunk.data))
     if checksum != chunk.checksum:
-        raise WireError(f"checksum {chunk.checksum:#010x} of a chunk; allowed: {checksum:#010x}, that of its data")
+        raise WireError(
+            f"corrupt snapshot data: checksum {chunk.checksum:#010x} of a chunk;"
+            f" allowed: {checksum:#010x}, the checksum of its data"
+        )
     if len(chunk.key) > SNAPSHOT_KEY_MAX_BYTES:
-        raise WireError(f"key of {len(chunk.key)} bytes; allowed: at most {SNAPSHOT_KEY_MAX_BYTES}")
+        raise WireError(f"snapshot encryption key of {len(chunk.key)} bytes; allowed: at most {SNAPSHOT_KEY_MAX_BYTES}")
 
 
-_READERS, _WRITERS = registers(
+_READERS, _WRITERS = oneof_codecs(
     pb.MessageHead,
     get_args(Message),
     by_hand={
@@ -240,4 +266,8 @@ _BOUNDS: Final = {
     one: [(name, *_NARROWER.get((one, name), (0, ""))) for name, hint in get_type_hints(one).items() if hint is int]
     for one in get_args(Message)
 }
-"""By message: each integer, its lowest value, and the field that holds the highest one if that is not INTEGER_MAX."""
+"""The valid range of each integer field of each message type, for validating messages from other nodes.
+
+Each item is (field name, minimum, name of the field whose value is the maximum). If the last name is empty, the maximum
+is `INTEGER_MAX`.
+"""

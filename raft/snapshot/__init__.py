@@ -1,1 +1,4 @@
-"""Moves a whole state from the leader to a member whose log ends before the leader's begins: chunks, pulled by the member."""
+"""Snapshot transfer: copies the store from the leader to a member that is too far behind to catch up from the log.
+
+The member pulls the snapshot in chunks.
+"""

@@ -1,4 +1,4 @@
-"""Gives snapshots to members that need one, and gets one when this node does. Wires server, puller and state machine."""
+"""Serves snapshots to other members and fetches them for this node, connecting both sides to the state machine."""
 
 import logging
 import math
@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from raft.membership import Member
-from raft.messages import Message, SnapshotMessage, SnapshotRequest
+from raft.messages import Message, SnapshotGone, SnapshotMessage, SnapshotRequest
 from raft.state_machine import PreparedSnapshot
 
 from .puller import Sink, SnapshotPuller
@@ -17,27 +17,34 @@ from .server import OpenSnapshot, SnapshotServer
 logger = logging.getLogger(__name__)
 
 UNUSABLE_RETRY_S: Final = 1.0
+"""Initial delay in seconds before fetching another snapshot after one turned out to be unusable."""
 UNUSABLE_RETRY_MAX_S: Final = 30.0
-"""After a snapshot that cannot be used none is fetched for so long, seconds, each time twice as long: the leader may have
-nothing better."""
+"""Maximum delay in seconds after an unusable snapshot. The delay doubles, as the leader may have no better one."""
+
+MEMBER_IS_FULL: Final = "the disk of the requesting node is too full for it"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SnapshotPorts:
-    """What snapshots are made of and become. Work that blocks is done in a thread, its end told on the loop's thread."""
+    """The state machine's functions for creating and installing snapshots.
+
+    Blocking work runs in a thread, and its completion callback runs on the event loop.
+    """
 
     create: Callable[[Callable[[OpenSnapshot | BaseException], None]], None]
-    """Make a snapshot of what is durable now."""
-    open_sink: Callable[[], Sink]
-    """A place for one that is being fetched."""
+    """Starts creating a snapshot of the durable state, and passes the snapshot or the error to the callback."""
+    open_sink: Callable[[int], Sink]
+    """Opens the destination for an incoming snapshot of the given size in bytes. Raises OSError."""
     prepare: Callable[[Path, bytes, Callable[[PreparedSnapshot | BaseException], None]], None]
-    """Check and load a fetched one with its key."""
+    """Starts verifying and loading a fetched snapshot, given its directory and key, and calls back with the result."""
     install: Callable[[PreparedSnapshot], None]
-    """Make it the state, at once."""
+    """Replaces the state machine's state with a prepared snapshot, synchronously."""
+    is_small: Callable[[], bool] = lambda: False
+    """Returns whether a snapshot created now might be small enough for a member whose disk is nearly full."""
 
 
 class SnapshotExchange:
-    """Both sides of one node."""
+    """Combines a node's two roles in snapshot transfer: serving snapshots, and fetching and installing them."""
 
     def __init__(
         self,
@@ -46,7 +53,10 @@ class SnapshotExchange:
         send: Callable[[Member, Message], None],
         clock: Callable[[], float],
         install: Callable[[PreparedSnapshot], None],
+        is_full: Callable[[Member], bool],
     ) -> None:
+        self._send = send
+        self._is_full = is_full
         self.ports = ports
         self._install = install
         self._clock = clock
@@ -57,38 +67,55 @@ class SnapshotExchange:
         self._server = SnapshotServer(create=ports.create, send=send, clock=clock)
         self._puller = SnapshotPuller(open_sink=ports.open_sink, send=send, clock=clock, complete=self._complete)
 
-    def need(self, leader: Member, at_least: int) -> None:
-        """Fetch a snapshot that reaches at least entry `at_least` from `leader`, unless one is being fetched from it."""
+    def fetch_snapshot(self, leader: Member, at_least: int) -> None:
+        """Start fetching a snapshot that includes entry `at_least` from `leader`, unless that is already under way.
+
+        The call is ignored while a fetched snapshot is being loaded, and during the delay after an unusable one.
+        """
         if not self._is_preparing and self._clock() >= self._not_before:
             self._puller.start(leader, at_least=at_least)
 
     def handle(self, member: Member, message: SnapshotMessage) -> None:
-        """A message of another node."""
-        if isinstance(message, SnapshotRequest):
-            self._server.handle(member, message)
-        else:
+        """Pass a snapshot request to the component that serves snapshots, or a response to the one that fetches."""
+        if not isinstance(message, SnapshotRequest):
             self._puller.handle(member, message)
+        elif not message.snapshot_id and self._is_full(member) and not self.ports.is_small():
+            # A small snapshot is still served: after a delete, it is the only way to replace the member's large
+            # store (O608).
+            self._send(member, SnapshotGone(b"", MEMBER_IS_FULL))
+        else:
+            self._server.handle(member, message)
+
+    def remove_unused(self) -> None:
+        """Free disk space by removing this node's outgoing snapshot if no member is fetching it."""
+        self._server.remove_unused()
 
     def lowest_index(self) -> int | None:
-        """The log must keep what is behind this, as somebody fetches a snapshot up to it."""
+        """Return the lowest index of a snapshot that other members may be fetching, or None if there is none.
+
+        The log entries after it must not be truncated, because those members need them to catch up.
+        """
         return self._server.lowest_index()
 
-    def log_begins_behind(self, index: int) -> None:
-        """A snapshot that ends before this leads nowhere."""
-        self._server.renew_below(index)
+    def set_log_start(self, index: int) -> None:
+        """Record that the Raft log was truncated up to `index`.
+
+        A snapshot that ends before `index` is then useless to a follower, which could not continue from the log.
+        """
+        self._server.set_log_start(index)
 
     def next_deadline(self) -> float:
-        """Clock time at which `tick` has something to do; infinity if never."""
+        """Return the clock time at which `tick` must next be called, or infinity if nothing is scheduled."""
         deadlines = (self._server.next_deadline(), self._puller.next_deadline())
         return min((one for one in deadlines if one is not None), default=math.inf)
 
     def tick(self) -> None:
-        """Ask again for what did not come; let go of what nobody fetches."""
+        """Retry chunk requests that have timed out, and remove an outgoing snapshot that is idle."""
         self._server.tick()
         self._puller.tick()
 
     def close(self) -> None:
-        """Give and get nothing any more."""
+        """Stop serving and fetching snapshots."""
         self._is_closed = True
         self._puller.close()
         self._server.close()
@@ -101,7 +128,7 @@ class SnapshotExchange:
     def _prepared(self, result: PreparedSnapshot | BaseException) -> None:
         self._is_preparing = False
         if isinstance(result, BaseException):
-            logger.error("a fetched snapshot cannot be used; another one is fetched later: %s", result)
+            logger.error("the fetched snapshot is unusable, will fetch another later: %s", result)
             self._not_before = self._clock() + self._pause_s
             self._pause_s = min(2 * self._pause_s, UNUSABLE_RETRY_MAX_S)
         elif self._is_closed:

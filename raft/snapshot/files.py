@@ -1,6 +1,6 @@
-"""Keeps copies of the state in files: those made here for other members, and the one that is being received.
+"""Stores snapshots on disk: those created for other members, and the one that is being received.
 
-A copy is one file in a directory of its own. None of them outlives the process: what is found at the start is removed.
+Each snapshot is one file in its own directory. Snapshots do not outlive the process: leftovers are removed at startup.
 """
 
 import logging
@@ -15,14 +15,15 @@ from pathlib import Path
 from typing import Final
 
 from raft.messages import SNAPSHOT_ID_BYTES
-from store.files.system import open_file, read_at, sync_directory, write_at, write_out
+from store.files.system import open_file, read_at, start_writeback, sync_directory, write_at
+from store.files.volume import check_free_space
 
 from .server import OpenSnapshot
 
 logger = logging.getLogger(__name__)
 
 COPY_FILE: Final = "data.mdb"
-"""Name of a copy's one file: the state machine's `copy` makes it, and its `prepare` looks for it."""
+"""Name of a snapshot's only file. The state machine's `copy` creates it, and its `prepare` reads it."""
 
 OUTGOING_DIRECTORY: Final = "outgoing"
 INCOMING_DIRECTORY: Final = "incoming"
@@ -30,40 +31,48 @@ INCOMING_DIRECTORY: Final = "incoming"
 REMOVAL_THREAD: Final = "snapshot-removal"
 
 WRITE_OUT_BYTES: Final = 4 * 1024 * 1024
-"""Received bytes after which they are sent on to the disk, without waiting: `finish` then has little left to wait for
-(measured with 400 MB: 12 ms instead of 150 ms)."""
+"""Number of received bytes after which asynchronous writeback to the disk is started.
+
+This shortens the fsync in `finish` (measured with 400 MB: 12 ms instead of 150 ms).
+"""
 
 
 class FileSnapshot:
-    """A copy that is read. Port: `OpenSnapshot`."""
+    """An outgoing snapshot in a file that is open for reading. Implements `OpenSnapshot`."""
 
     def __init__(self, snapshot_id: bytes, directory: Path, index: int, term: int, key: bytes) -> None:
-        """Open the copy of entry (`index`, `term`) in `directory`, which is then its own. Raises OSError."""
+        """Open the snapshot in `directory` and take ownership of the directory.
+
+        `index` and `term` identify the snapshot's last entry. Raises OSError.
+        """
         self.snapshot_id, self.index, self.term, self.key = snapshot_id, index, term, key
         self._directory = directory
         self._descriptor = open_file(directory / COPY_FILE, os.O_RDONLY)
         self.size = os.fstat(self._descriptor).st_size
 
     def read(self, offset: int, length: int) -> bytes:
-        """`length` bytes from `offset`; raises OSError."""
+        """Return exactly `length` bytes from `offset`. Raises OSError."""
         data = read_at(self._descriptor, length, offset)
         while len(data) < length:
             more = read_at(self._descriptor, length - len(data), offset + len(data))
             if not more:
-                raise OSError(f"{self._directory / COPY_FILE} ends at byte {offset + len(data)}, expected {self.size}")
+                raise OSError(
+                    f"truncated snapshot: {self._directory / COPY_FILE} ends at byte {offset + len(data)},"
+                    f" expected {self.size}"
+                )
             data += more
         return data
 
     def close(self) -> None:
-        """Remove its files, soon."""
+        """Close the snapshot and remove its files in a background thread."""
         _remove_soon(self._descriptor, self._directory)
 
 
 class FileSink:
-    """A copy that is received. Port: `Sink`."""
+    """Writes an incoming snapshot to a file. Implements `Sink`."""
 
     def __init__(self, directory: Path) -> None:
-        """Begin it in `directory`, which is created. Raises OSError."""
+        """Create `directory` and an empty snapshot file in it. Raises OSError."""
         self._directory = directory
         directory.mkdir(mode=0o700)
         try:
@@ -71,24 +80,27 @@ class FileSink:
         except OSError:
             _remove(directory)
             raise
-        self._unsent: tuple[int, int] | None = None
-        """Bytes from the first to behind the last that were not sent on."""
+        self._unflushed: tuple[int, int] | None = None
+        """Start and end offset of the written range for which writeback has not been started, or None."""
 
     def write(self, offset: int, data: bytes | memoryview) -> None:
-        """Put `data` at `offset`; raises OSError."""
+        """Write `data` at `offset`. Raises OSError."""
         view, end = memoryview(data), offset + len(data)
-        first, last = self._unsent or (offset, end)
+        first, last = self._unflushed or (offset, end)
         first, last = min(first, offset), max(last, end)
         while view:
             view = view[write_at(self._descriptor, [view], end - len(view)) :]
         if last - first < WRITE_OUT_BYTES:
-            self._unsent = (first, last)
+            self._unflushed = (first, last)
         else:
-            write_out(self._descriptor, first, last - first)
-            self._unsent = None
+            start_writeback(self._descriptor, first, last - first)
+            self._unflushed = None
 
     def finish(self) -> Path:
-        """Make it durable; the directory, which is the caller's from now on. Raises OSError; `discard` it then."""
+        """Fsync and close the snapshot, and return its directory, which the caller then owns.
+
+        Raises OSError, after which the caller must call `discard`.
+        """
         os.fsync(self._descriptor)
         sync_directory(self._directory)
         sync_directory(self._directory.parent)
@@ -96,15 +108,18 @@ class FileSink:
         return self._directory
 
     def discard(self) -> None:
-        """Remove what is there, soon."""
+        """Close the incomplete snapshot and remove its files in a background thread."""
         _remove_soon(self._descriptor, self._directory)
 
 
 class SnapshotFiles:
-    """The directory of all copies. On the file system of the state machine's data, so that one can be renamed into it."""
+    """The directory that holds all incoming and outgoing snapshots.
+
+    It must be on the same file system as the state machine's data, so that a snapshot can be installed by renaming it.
+    """
 
     def __init__(self, directory: Path) -> None:
-        """Create it, or remove what an earlier process left in it. Raises OSError."""
+        """Create the snapshot directories, removing anything that an earlier process left in them. Raises OSError."""
         self._outgoing = directory / OUTGOING_DIRECTORY
         self._incoming = directory / INCOMING_DIRECTORY
         self._numbers = count(1)
@@ -120,14 +135,15 @@ class SnapshotFiles:
         done: Callable[[OpenSnapshot | BaseException], None],
         copy_key: Callable[[], bytes] = lambda: b"",
     ) -> None:
-        """Let `copy` fill a directory in a thread; `done` is called as `run_in_thread` calls back.
+        """Create an outgoing snapshot by running `copy` in a thread, and pass the snapshot or the error to `done`.
 
-        `copy_key` is asked afterwards, in the thread, for what reading the copy takes.
+        `copy` fills a new directory and returns the index and term of the snapshot's last entry. `copy_key` is then
+        called in the same thread, and returns the key needed to read the snapshot.
         """
         snapshot_id = secrets.token_bytes(SNAPSHOT_ID_BYTES)
         directory = self._outgoing / snapshot_id.hex()
 
-        def make() -> FileSnapshot:
+        def create_copy() -> FileSnapshot:
             directory.mkdir(mode=0o700)
             try:
                 index, term = copy(directory)
@@ -136,18 +152,27 @@ class SnapshotFiles:
                 _remove(directory)
                 raise
 
-        run_in_thread(make, done)
+        run_in_thread(create_copy, done)
 
-    def open_sink(self) -> FileSink:
-        """A place for a copy from another member. Raises OSError."""
+    def open_sink(self, size: int) -> FileSink:
+        """Open a file for an incoming snapshot of `size` bytes.
+
+        Raises OSError, including when the snapshot would fill the disk (O604).
+        """
+        # A small reserve is enough, because little else is written until the snapshot is installed.
+        check_free_space(self._incoming, size, reserve_share=0.125)
         return FileSink(self._incoming / str(next(self._numbers)))
 
 
 def _remove_soon(descriptor: int, directory: Path) -> None:
-    """Close and remove a copy in a thread: a large one takes longer than a leader may be silent (measured: 0.5 s for 512 MB)."""
+    """Close and remove a snapshot in a background thread.
+
+    Removing a large file would block the event loop for longer than a leader may be unresponsive (measured: 0.5 s for
+    512 MB).
+    """
 
     def remove() -> None:
-        with suppress(OSError):  # a write that failed late, of what is not wanted
+        with suppress(OSError):  # a delayed write error is irrelevant for a discarded file
             os.close(descriptor)
         _remove(directory)
 
@@ -155,8 +180,8 @@ def _remove_soon(descriptor: int, directory: Path) -> None:
 
 
 def _remove(directory: Path) -> None:
-    """Remove a copy. What cannot be removed is removed at the next start, and costs only room."""
+    """Remove a snapshot's directory. A failure is only logged: it wastes disk space until the next start."""
     try:
         shutil.rmtree(directory)
     except OSError as error:
-        logger.warning("a copy cannot be removed directory=%s error=%s", directory, error)
+        logger.warning("failed to remove a snapshot directory=%s error=%s", directory, error)

@@ -1,8 +1,8 @@
-"""A follower's side of a snapshot: fetches it from the leader, chunk by chunk, and goes on where it was when interrupted. Pure.
+"""The follower's side of a snapshot transfer: fetches the snapshot in chunks, and resumes after interruptions. Pure.
 
-Rules: a few chunks are asked for at a time; one that does not come is asked for again. A chunk counts only if it was
-asked for, and is of the snapshot that is being fetched in every field. What was fetched is of use with the same leader
-only: another one has no snapshot of that id.
+A few chunks are requested at a time, and a request is repeated if it times out. A chunk is accepted only if it was
+requested and all its fields match the snapshot being fetched. A transfer can only be resumed with the same leader,
+because no other node has a snapshot with that ID.
 """
 
 import logging
@@ -19,44 +19,52 @@ from .server import CHUNK_MAX_BYTES
 logger = logging.getLogger(__name__)
 
 CHUNK_BYTES: Final = 256 * 1024
-"""Length of a chunk, bytes; the last one is shorter."""
+"""Size of a requested snapshot chunk in bytes. The last chunk may be shorter."""
 
 PIPELINE: Final = 4
-"""Chunks asked for at a time."""
+"""Maximum number of outstanding chunk requests."""
 
 CHUNK_TIMEOUT_S: Final = 2.0
-"""A chunk that did not come for so long is asked for again, seconds."""
+"""Timeout in seconds after which a chunk is requested again."""
 
 RETRY_S: Final = 1.0
-"""Pause before another snapshot is asked for, when the leader has none or one that is too old, seconds."""
+"""Delay in seconds before requesting another snapshot when the leader has none, or its snapshot is too old."""
 
 STALL_S: Final = 30.0
-"""A transfer without a chunk that counts for so long is given up, seconds: what began it may have been wrong."""
+"""Time in seconds without a valid chunk after which a transfer starts over.
+
+All chunks are checked against the first one, so a faulty first chunk would otherwise block the transfer forever.
+"""
 
 DISK_RETRY_S: Final = 5.0
-"""After a disk error no snapshot is fetched for so long, seconds: offers come many times a second."""
+"""Initial delay in seconds before fetching a snapshot again after a disk error."""
+DISK_RETRY_MAX_S: Final = 60.0
+"""Maximum delay in seconds after a disk error.
+
+The delay doubles with each error, because the leader copies its store for each attempt.
+"""
 
 assert CHUNK_BYTES <= CHUNK_MAX_BYTES
 
 
 class Sink(Protocol):
-    """Where a snapshot goes. Raises OSError."""
+    """The destination to which an incoming snapshot is written. `write` and `finish` raise OSError."""
 
     def write(self, offset: int, data: bytes | memoryview) -> None:
-        """Put `data` at `offset`."""
+        """Write `data` at `offset`."""
 
     def finish(self) -> Path:
-        """Everything is there: make it durable. Returns the directory that holds the copy, now the caller's."""
+        """Fsync the completely received snapshot and return its directory. The caller must remove the directory."""
 
     def discard(self) -> None:
-        """Remove what is there. Raises nothing."""
+        """Remove the data written so far. Never raises."""
 
 
 @dataclass(slots=True)
 class _Transfer:
-    """A snapshot of which the first chunk has come.
+    """The state of a snapshot transfer whose first chunk has arrived.
 
-    Invariant: what is below `next_offset` is in the sink, except for the chunks in `asked`.
+    Invariant: all bytes below `next_offset` are in the sink, except for the chunks in `outstanding`.
     """
 
     snapshot_id: bytes
@@ -65,24 +73,24 @@ class _Transfer:
     size: int
     sink: Sink
     began_at: float
-    moved_at: float
-    """When the last chunk came that counted."""
+    progress_at: float
+    """Clock time at which the last chunk was accepted."""
     key: bytes = field(repr=False)
     next_offset: int = 0
-    asked: dict[int, float] = field(default_factory=dict)
-    """Chunks that are to come, by offset: when they are asked for again."""
+    outstanding: dict[int, float] = field(default_factory=dict)
+    """The chunks that were requested and have not arrived, as a map from offset to retry deadline."""
 
     def length_at(self, offset: int) -> int:
-        """Length of the chunk at `offset`."""
+        """Return the expected length of the chunk at `offset`."""
         return min(CHUNK_BYTES, self.size - offset)
 
     @property
     def byte_count(self) -> int:
-        """Bytes in the sink."""
-        return self.next_offset - sum(map(self.length_at, self.asked))
+        """Number of bytes written to the sink so far."""
+        return self.next_offset - sum(map(self.length_at, self.outstanding))
 
-    def fits(self, chunk: SnapshotChunk) -> bool:
-        """Whether `chunk` is of this snapshot, and whole."""
+    def matches(self, chunk: SnapshotChunk) -> bool:
+        """Return whether `chunk` belongs to this snapshot and has the expected length."""
         return (chunk.snapshot_id, chunk.index, chunk.term, chunk.size, len(chunk.data)) == (
             self.snapshot_id,
             self.index,
@@ -93,17 +101,21 @@ class _Transfer:
 
 
 class SnapshotPuller:
-    """Fetches one snapshot at a time."""
+    """Fetches snapshots from the leader, one at a time."""
 
     def __init__(
         self,
         *,
-        open_sink: Callable[[], Sink],
+        open_sink: Callable[[int], Sink],
         send: Callable[[Member, Message], None],
         clock: Callable[[], float],
         complete: Callable[[Path, int, int, bytes], None],
     ) -> None:
-        """`complete` gets the directory, which is then its to remove, index, term and key: after that nothing is pulled."""
+        """Create an idle puller.
+
+        `complete` is called with the directory, index, term and encryption key of a fetched snapshot, and is
+        responsible for removing the directory. The puller is then idle until the next `start`.
+        """
         self._open_sink = open_sink
         self._send = send
         self._clock = clock
@@ -111,14 +123,18 @@ class SnapshotPuller:
         self._leader: Member | None = None
         self._at_least = 0
         self._transfer: _Transfer | None = None
-        self._begin_at = 0.0
-        """Without a transfer: when a snapshot is asked for (again)."""
+        self._request_at = 0.0
+        """Clock time at which to repeat the request for a snapshot's first chunk, if that chunk has not arrived."""
+        self._refusal = ""
+        """The leader's last reason for not providing a snapshot. Only a change is logged, since refusals can last
+        hours."""
         self._disk_failed_until = 0.0
+        self._disk_retry_s = DISK_RETRY_S
 
     def start(self, leader: Member, *, at_least: int) -> None:
-        """Fetch a snapshot up to entry `at_least` or a later one from `leader`.
+        """Start fetching a snapshot that includes entry `at_least` from `leader`.
 
-        Does nothing while that is under way, and for DISK_RETRY_S after a disk error.
+        Does nothing if such a transfer is already under way, or while a retry is being delayed after a disk error.
         """
         if self._clock() < self._disk_failed_until:
             return
@@ -126,88 +142,92 @@ class SnapshotPuller:
         self._leader, self._at_least = leader, at_least
         if is_new or (self._transfer is not None and self._transfer.index < at_least):
             self._discard()
-            self._ask_for_any()
+            self._request_first_chunk()
 
     def close(self) -> None:
-        """Fetch nothing any more, and remove what was fetched."""
+        """Stop fetching, and remove any partly fetched snapshot."""
         self._leader = None
         self._discard()
 
     def handle(self, member: Member, message: SnapshotChunk | SnapshotGone) -> None:
-        """Take an answer; one that was not asked for is dropped."""
+        """Process a chunk or a refusal from the leader. Unsolicited responses are dropped."""
         if member != self._leader:
             return
         if isinstance(message, SnapshotGone):
-            self._take_refusal(message)
+            self._handle_refusal(message)
         elif self._transfer is not None:
-            self._take(self._transfer, message)
+            self._handle_chunk(self._transfer, message)
         else:
-            self._take_first(member, message)
+            self._handle_first_chunk(member, message)
 
     def tick(self) -> None:
-        """Ask again for what did not come in time."""
+        """Repeat the requests that have timed out, or restart a transfer that has stalled."""
         deadline = self.next_deadline()
         if deadline is None or deadline > self._clock():
             return
         transfer = self._transfer
-        if transfer is not None and self._clock() >= transfer.moved_at + STALL_S:
-            logger.warning(
-                "snapshot stands still, it is begun anew bytes=%d size=%d", transfer.byte_count, transfer.size
-            )
+        if transfer is not None and self._clock() >= transfer.progress_at + STALL_S:
+            logger.warning("snapshot transfer stalled, restarting bytes=%d size=%d", transfer.byte_count, transfer.size)
             self._discard()
             transfer = None
         if transfer is None:
-            self._ask_for_any()
+            self._request_first_chunk()
         else:
-            self._ask(transfer)
+            self._request_chunks(transfer)
 
     def next_deadline(self) -> float | None:
-        """Clock time at which `tick` has something to do."""
+        """Return the clock time at which `tick` must next be called, or None if the puller is idle."""
         if self._leader is None:
             return None
-        return self._begin_at if self._transfer is None else min(self._transfer.asked.values())
+        return self._request_at if self._transfer is None else min(self._transfer.outstanding.values())
 
-    def _take_refusal(self, message: SnapshotGone) -> None:
+    def _handle_refusal(self, message: SnapshotGone) -> None:
         expected = b"" if self._transfer is None else self._transfer.snapshot_id
         if message.snapshot_id == expected:
-            logger.info("the leader has no snapshot, it is asked again: %s", message.reason)
+            if message.reason != self._refusal:
+                self._refusal = message.reason
+                logger.info("the leader did not provide a snapshot, retrying: %s", message.reason)
             self._discard()
-            self._begin_at = self._clock() + RETRY_S
+            self._request_at = self._clock() + RETRY_S
 
-    def _take_first(self, leader: Member, chunk: SnapshotChunk) -> None:
-        """The chunk that says which snapshot it will be."""
+    def _handle_first_chunk(self, leader: Member, chunk: SnapshotChunk) -> None:
+        """Start a transfer from its first chunk, which determines the snapshot's ID, index and size."""
         if chunk.index < self._at_least:
-            logger.info("the leader's snapshot is too old index=%d at_least=%d", chunk.index, self._at_least)
-            self._begin_at = self._clock() + RETRY_S
+            logger.info(
+                "the leader's snapshot is too old to catch up from, retrying index=%d at_least=%d",
+                chunk.index,
+                self._at_least,
+            )
+            self._request_at = self._clock() + RETRY_S
             return
         if len(chunk.snapshot_id) != SNAPSHOT_ID_BYTES or chunk.offset or chunk.size <= 0:
-            logger.debug("a chunk was dropped, it begins no snapshot: %s", _shown(chunk))
+            logger.debug("dropped a chunk that is not the start of a snapshot: %s", _describe_chunk(chunk))
             return
-        now = self._clock()
+        now, self._refusal = self._clock(), ""
         try:
-            sink = self._open_sink()
+            sink = self._open_sink(chunk.size)
         except OSError as error:
             self._fail(error)
             return
-        logger.info("snapshot begins leader=%s size=%d index=%d", leader.node_id, chunk.size, chunk.index)
+        logger.info("snapshot transfer started leader=%s size=%d index=%d", leader.node_id, chunk.size, chunk.index)
         self._transfer = _Transfer(chunk.snapshot_id, chunk.index, chunk.term, chunk.size, sink, now, now, chunk.key)
-        self._transfer.asked[0] = now + CHUNK_TIMEOUT_S
+        self._transfer.outstanding[0] = now + CHUNK_TIMEOUT_S
         self._transfer.next_offset = self._transfer.length_at(0)
-        self._take(self._transfer, chunk)
+        self._handle_chunk(self._transfer, chunk)
 
-    def _take(self, transfer: _Transfer, chunk: SnapshotChunk) -> None:
-        if chunk.offset not in transfer.asked or not transfer.fits(chunk):
-            logger.debug("a chunk was dropped, it was not asked for: %s", _shown(chunk))
+    def _handle_chunk(self, transfer: _Transfer, chunk: SnapshotChunk) -> None:
+        if chunk.offset not in transfer.outstanding or not transfer.matches(chunk):
+            logger.debug("dropped a chunk that was not requested: %s", _describe_chunk(chunk))
         else:
             try:
                 transfer.sink.write(chunk.offset, chunk.data)
             except OSError as error:
                 self._fail(error)
                 return
-            del transfer.asked[chunk.offset]
-            transfer.moved_at = self._clock()
-        if transfer.asked or transfer.next_offset < transfer.size:
-            self._ask(transfer)
+            del transfer.outstanding[chunk.offset]
+            transfer.progress_at = self._clock()
+        if transfer.outstanding or transfer.next_offset < transfer.size:
+            self._request_chunks(transfer)
         else:
             self._finish(transfer)
 
@@ -218,33 +238,35 @@ class SnapshotPuller:
             self._fail(error)
             return
         seconds = self._clock() - transfer.began_at
-        logger.info("snapshot done bytes=%d seconds=%.3f index=%d", transfer.size, seconds, transfer.index)
+        logger.info("snapshot transfer finished bytes=%d seconds=%.3f index=%d", transfer.size, seconds, transfer.index)
         self._leader = self._transfer = None
+        self._disk_retry_s = DISK_RETRY_S
         self._complete(directory, transfer.index, transfer.term, transfer.key)
 
     def _fail(self, error: OSError) -> None:
-        logger.error("a snapshot cannot be written, it is fetched anew later: %s", error)
-        self._disk_failed_until = self._clock() + DISK_RETRY_S
+        logger.error("failed to write a snapshot, will fetch it again later: %s", error)
+        self._disk_failed_until = self._clock() + self._disk_retry_s
+        self._disk_retry_s = min(2 * self._disk_retry_s, DISK_RETRY_MAX_S)
         self._leader = None
         self._discard()
 
-    def _ask_for_any(self) -> None:
+    def _request_first_chunk(self) -> None:
         assert self._leader is not None
-        self._begin_at = self._clock() + CHUNK_TIMEOUT_S
+        self._request_at = self._clock() + CHUNK_TIMEOUT_S
         self._send(self._leader, SnapshotRequest(b"", 0, CHUNK_BYTES))
 
-    def _ask(self, transfer: _Transfer) -> None:
-        """Ask for what is due again, and for new chunks as far as PIPELINE allows."""
+    def _request_chunks(self, transfer: _Transfer) -> None:
+        """Repeat the requests that have timed out, and request new chunks until `PIPELINE` are outstanding."""
         assert self._leader is not None
         now = self._clock()
-        offsets = [offset for offset, deadline in transfer.asked.items() if deadline <= now]
-        while len(transfer.asked) < PIPELINE and transfer.next_offset < transfer.size:
+        offsets = [offset for offset, deadline in transfer.outstanding.items() if deadline <= now]
+        while len(transfer.outstanding) < PIPELINE and transfer.next_offset < transfer.size:
             offset = transfer.next_offset
             offsets.append(offset)
-            transfer.asked[offset] = now
+            transfer.outstanding[offset] = now
             transfer.next_offset += transfer.length_at(offset)
         for offset in offsets:
-            transfer.asked[offset] = now + CHUNK_TIMEOUT_S
+            transfer.outstanding[offset] = now + CHUNK_TIMEOUT_S
         for offset in offsets:
             self._send(self._leader, SnapshotRequest(transfer.snapshot_id, offset, transfer.length_at(offset)))
 
@@ -254,8 +276,8 @@ class SnapshotPuller:
             transfer.sink.discard()
 
 
-def _shown(chunk: SnapshotChunk) -> str:
-    """A chunk without its data, for the log."""
+def _describe_chunk(chunk: SnapshotChunk) -> str:
+    """Format a chunk's fields, without its data, for a log line."""
     return (
         f"id={chunk.snapshot_id.hex()} index={chunk.index} term={chunk.term} size={chunk.size} offset={chunk.offset}"
         f" length={len(chunk.data)}"

@@ -1,8 +1,8 @@
-"""The leader's side of a snapshot: makes one when it is asked for, and hands out its chunks. Pure.
+"""The leader's side of a snapshot transfer: creates a snapshot on request, and serves its chunks. Pure.
 
-One snapshot at a time, for all who ask: it is made when the first one does, and the others wait for it or join. Every
-request is answered by a chunk or by `SnapshotGone`, except that of the requests of one member that wait for a snapshot
-only the newest is answered.
+All members share one snapshot. The first request triggers its creation, and other members wait for it or reuse it.
+Every request is answered with a chunk or with `SnapshotGone`, with one exception: while a member waits for the snapshot
+to be created, only its latest request is kept.
 """
 
 import logging
@@ -18,59 +18,67 @@ from raft.messages import SNAPSHOT_ID_BYTES, Message, SnapshotChunk, SnapshotGon
 logger = logging.getLogger(__name__)
 
 CHUNK_MAX_BYTES: Final = 512 * 1024
-"""Longest chunk a member may ask for, bytes."""
+"""Maximum size in bytes of a chunk that a member may request."""
 
 REUSE_S: Final = 10.0
-"""Age up to which a member that begins gets the snapshot that is there, seconds."""
+"""Age in seconds up to which a snapshot is reused for a new transfer even if no other member is fetching it."""
 
 IDLE_S: Final = 30.0
-"""How long a snapshot is kept behind its last request, seconds. A member that has all of it has as long to load it: only
-then does it ask for the entries behind it."""
+"""Time in seconds for which a snapshot, and the log after it, are kept after the last request.
+
+This is also the time that a member has to load a fetched snapshot, since it needs the following entries only then.
+"""
+
+ABANDONED_S: Final = 3.0
+"""Time in seconds without a request after which a snapshot counts as unused. Members retry lost requests sooner."""
+
+LOG_INTERVAL_S: Final = 30.0
+"""Minimum interval in seconds between log lines about failed snapshot creation. Members retry every second."""
 
 
 class OpenSnapshot(Protocol):
-    """A snapshot that can be read. Whoever has it must close it."""
+    """A snapshot that is open for reading. Its owner must close it."""
 
     @property
     def snapshot_id(self) -> bytes:
-        """Its random name, SNAPSHOT_ID_BYTES long."""
+        """The snapshot's random ID, which is `SNAPSHOT_ID_BYTES` long."""
 
     @property
     def index(self) -> int:
-        """Index of the last entry it contains."""
+        """Index of the last log entry that the snapshot includes."""
 
     @property
     def term(self) -> int:
-        """Term of that entry."""
+        """Term of the last log entry that the snapshot includes."""
 
     @property
     def size(self) -> int:
-        """Bytes in all, more than none."""
+        """Total size of the snapshot in bytes. Always positive."""
 
     @property
     def key(self) -> bytes:
-        """What reading it takes beside its bytes, if it is encrypted."""
+        """The key needed to decrypt the snapshot. Empty if the snapshot is not encrypted."""
 
     def read(self, offset: int, length: int) -> bytes:
-        """Exactly `length` bytes from `offset`, which lie within it; raises OSError."""
+        """Return exactly `length` bytes from `offset`. The range must lie within the snapshot. Raises OSError."""
 
     def close(self) -> None:
-        """Remove its files."""
+        """Close the snapshot and remove its files."""
 
 
 @dataclass(slots=True)
 class _Current:
-    """The snapshot that is handed out."""
+    """The snapshot that is currently being served, with the times of its creation and of its last request."""
 
     snapshot: OpenSnapshot
-    made_at: float
-    asked_at: float
+    created_at: float
+    requested_at: float
     fetching: dict[Member, float] = field(default_factory=dict)
-    """When members that have not asked for its end yet asked last."""
+    """Time of the last request of each member that has not yet requested the final chunk."""
 
 
 class SnapshotServer:
-    """Answers requests. Keeps at most one snapshot, and makes at most one."""
+    """Answers members' snapshot requests. It keeps at most one snapshot, and creates at most one at a time."""
 
     def __init__(
         self,
@@ -86,19 +94,21 @@ class SnapshotServer:
         self._is_creating = False
         self._waiting: dict[Member, SnapshotRequest] = {}
         self._first_index = 1
+        self._removed_index, self._removed_hold_until = 0, float("-inf")
+        self._log_suppressed_until = float("-inf")
         self._is_closed = False
 
     def handle(self, member: Member, request: SnapshotRequest) -> None:
-        """Answer `request`, now or when the snapshot it waits for is made."""
+        """Answer `request` immediately, or as soon as a new snapshot has been created for it."""
         if self._is_closed:
             return
         if len(request.snapshot_id) not in (0, SNAPSHOT_ID_BYTES) or not 0 < request.length <= CHUNK_MAX_BYTES:
-            self._refuse_nonsense(member, request)
+            self._refuse_invalid(member, request)
             return
         current = self._current
         if request.snapshot_id:
             if current is None or current.snapshot.snapshot_id != request.snapshot_id:
-                self._gone(member, request, "there is no such snapshot here")
+                self._refuse(member, request, "there is no such snapshot here")
             else:
                 self._answer(member, request, current)
         elif current is not None and not self._is_creating and self._is_reusable(current, member):
@@ -110,46 +120,69 @@ class SnapshotServer:
                 self._create(self._created)
 
     def lowest_index(self) -> int | None:
-        """The log must keep what is behind this index, for those who fetch the snapshot up to it; None: nobody does.
+        """Return the index after which log entries must not be trimmed, or None if no snapshot transfer needs them.
 
-        While one is being made, its index is not known: then it is the one that `renew_below` was told last.
+        A member that fetches a snapshot needs the entries that follow it. While the snapshot is still being created its
+        index is unknown, so the start of the log is used.
         """
         indexes = [] if self._current is None else [self._current.snapshot.index]
         if self._is_creating:
             indexes.append(self._first_index)
+        if self._clock() < self._removed_hold_until:
+            indexes.append(self._removed_index)
         return min(indexes, default=None)
 
-    def renew_below(self, index: int) -> None:
-        """The log now begins behind `index`: a snapshot that ends before it leads nowhere."""
-        self._first_index = max(index, 1)  # of an empty state there is nothing to fetch
+    def set_log_start(self, index: int) -> None:
+        """Record that the log can only supply entries after `index`, and remove the snapshot if it is older."""
+        self._first_index = max(index, 1)  # a snapshot of the empty state is useless
         if self._current is not None and self._current.snapshot.index < index:
-            logger.info("a snapshot is too old index=%d log_begins_behind=%d", self._current.snapshot.index, index)
+            logger.info(
+                "removing an outdated snapshot: the log entries that follow it were trimmed index=%d log_start=%d",
+                self._current.snapshot.index,
+                index,
+            )
+            self._drop()
+
+    def remove_unused(self) -> None:
+        """Delete the snapshot to free disk space, unless a member is fetching it (O608).
+
+        The log entries after the snapshot are still retained, because a member may be loading a snapshot that it has
+        fetched.
+        """
+        current = self._current
+        if current is not None and current.requested_at + ABANDONED_S <= self._clock():
+            logger.info("removing an unused snapshot, disk space is low: size=%d", current.snapshot.size)
+            self._removed_index, self._removed_hold_until = current.snapshot.index, current.requested_at + IDLE_S
             self._drop()
 
     def tick(self) -> None:
-        """Close a snapshot that nobody asked for during IDLE_S."""
+        """Remove the snapshot if it has not been requested for `IDLE_S`."""
         deadline = self.next_deadline()
         if deadline is not None and deadline <= self._clock():
             self._drop()
 
     def next_deadline(self) -> float | None:
-        """Clock time at which `tick` has something to do."""
-        return None if self._current is None else self._current.asked_at + IDLE_S
+        """Return the clock time at which `tick` must next be called, or None if there is no snapshot."""
+        return None if self._current is None else self._current.requested_at + IDLE_S
 
     def close(self) -> None:
-        """Close the snapshot, and the one that is being made as soon as it is; answer nothing any more."""
+        """Stop answering requests and remove the snapshot. One that is being created is removed when it is ready."""
         self._is_closed = True
         self._waiting.clear()
         self._drop()
 
     def _is_reusable(self, current: _Current, member: Member) -> bool:
-        """Whether `member` may begin with it. One that is fetched by itself alone did not serve it."""
+        """Return whether `member` may start a transfer with the current snapshot instead of a new one.
+
+        It may if the snapshot is recent or another member is fetching it. The member's own earlier transfer does not
+        count, because starting over shows that the snapshot did not help it.
+        """
         now = self._clock()
         is_fetched = any(one != member and at > now - IDLE_S for one, at in current.fetching.items())
-        return is_fetched or now - current.made_at < REUSE_S
+        return is_fetched or now - current.created_at < REUSE_S
 
     def _created(self, result: OpenSnapshot | BaseException) -> None:
-        """The end of `create`."""
+        """Handle the result of creating a snapshot, and answer the requests that were waiting for it."""
         self._is_creating = False
         if self._is_closed:
             if not isinstance(result, BaseException):
@@ -157,42 +190,49 @@ class SnapshotServer:
             return
         waiting, self._waiting = self._waiting, {}
         if isinstance(result, BaseException):
-            logger.error("a snapshot could not be made: %s", result, exc_info=result)
-            self._all_gone(waiting, f"it could not be made: {result}")
+            if self._clock() >= self._log_suppressed_until:
+                self._log_suppressed_until = self._clock() + LOG_INTERVAL_S
+                trace = None if isinstance(result, OSError) else result
+                logger.error("failed to create a snapshot: %s", result, exc_info=trace)
+            self._refuse_all(waiting, f"it could not be made: {result}")
         elif result.index < self._first_index:
-            logger.warning("a new snapshot is too old already index=%d first=%d", result.index, self._first_index)
+            logger.warning(
+                "discarding a new snapshot: the log entries that follow it were already trimmed index=%d first=%d",
+                result.index,
+                self._first_index,
+            )
             result.close()
-            self._all_gone(waiting, "it was too old when it was made")
+            self._refuse_all(waiting, "it was too old when it was made")
         else:
             assert len(result.snapshot_id) == SNAPSHOT_ID_BYTES
             assert result.size > 0
             self._drop()
             now = self._clock()
             self._current = current = _Current(result, now, now)
-            logger.info("a snapshot was made index=%d term=%d size=%d", result.index, result.term, result.size)
+            logger.info("created a snapshot index=%d term=%d size=%d", result.index, result.term, result.size)
             for member, request in waiting.items():
-                if self._current is not current:  # it could not be read
-                    self._gone(member, request, "it could not be read")
+                if self._current is not current:  # a read error has removed the snapshot
+                    self._refuse(member, request, "it could not be read")
                 else:
                     self._answer(member, request, current)
 
     def _answer(self, member: Member, request: SnapshotRequest, current: _Current) -> None:
         snapshot, offset = current.snapshot, request.offset
         if not 0 <= offset < snapshot.size:
-            self._refuse_nonsense(member, request)
+            self._refuse_invalid(member, request)
             return
         length = min(request.length, snapshot.size - offset)
-        current.asked_at = self._clock()
+        current.requested_at = self._clock()
         if offset + length < snapshot.size:
-            current.fetching[member] = current.asked_at
+            current.fetching[member] = current.requested_at
         else:
             current.fetching.pop(member, None)
         try:
             data = snapshot.read(offset, length)
         except OSError as error:
-            logger.error("a snapshot cannot be read: %s", error)  # noqa: TRY400  # the system's error says all
+            logger.error("failed to read a snapshot: %s", error)  # noqa: TRY400  # a traceback adds nothing
             self._drop()
-            self._gone(member, request, f"it could not be read: {error}")
+            self._refuse(member, request, f"it could not be read: {error}")
             return
         assert len(data) == length
         checksum = google_crc32c.value(data)
@@ -210,15 +250,15 @@ class SnapshotServer:
             ),
         )
 
-    def _refuse_nonsense(self, member: Member, request: SnapshotRequest) -> None:
-        logger.debug("a snapshot request makes no sense member=%s request=%s", member.key, request)
-        self._gone(member, request, f"no such piece: offset {request.offset}, length {request.length}")
+    def _refuse_invalid(self, member: Member, request: SnapshotRequest) -> None:
+        logger.debug("invalid snapshot request member=%s request=%s", member.key, request)
+        self._refuse(member, request, f"no such piece: offset {request.offset}, length {request.length}")
 
-    def _all_gone(self, waiting: dict[Member, SnapshotRequest], reason: str) -> None:
+    def _refuse_all(self, waiting: dict[Member, SnapshotRequest], reason: str) -> None:
         for member, request in waiting.items():
-            self._gone(member, request, reason)
+            self._refuse(member, request, reason)
 
-    def _gone(self, member: Member, request: SnapshotRequest, reason: str) -> None:
+    def _refuse(self, member: Member, request: SnapshotRequest, reason: str) -> None:
         self._send(member, SnapshotGone(request.snapshot_id, reason))
 
     def _drop(self) -> None:

@@ -1,5 +1,6 @@
-"""`stan-admin`: what operators ask of running servers, and what they do with data folders and backups.
+"""`stan-admin`, the operator's tool for running servers, data directories and backups.
 
-It reads monitoring pages, and sends requests about members over NATS. It changes a data folder only while no server has that.
-So NATS's permissions or the file system decide who may change something.
+It reads the monitoring endpoints over HTTP, and sends requests about cluster members and stored data over NATS. It
+modifies a data directory only while no server has it open. Access control is therefore left to NATS permissions and to
+the file system.
 """

@@ -1,30 +1,32 @@
-"""The commands of `stan-admin`: each module of commands adds its own."""
+"""The Typer application of `stan-admin`, on which each `*_commands` module registers its commands."""
 
 from typing import Annotated
 
 import typer
 
+from server.admin.arguments import CheckedGroup
 from server.version import VERSION
 
 app = typer.Typer(
     name="stan-admin",
-    help="Looks at streaming servers, changes their clusters, and keeps backups.",
+    cls=CheckedGroup,
+    help="Inspect and manage streaming servers, their clusters, stored data and backups.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
-    rich_markup_mode=None,  # plain help comes in half the time
+    rich_markup_mode=None,  # plain help is printed in half the time that Rich needs
 )
 
 
-def _show_version(is_wanted: bool) -> None:
-    if is_wanted:
+def _show_version(is_requested: bool) -> None:
+    if is_requested:
         print(f"{app.info.name} version {VERSION}")
         raise typer.Exit
 
 
 @app.callback()
-def _every_command(
+def _global_options(
     _: Annotated[
-        bool, typer.Option("--version", help="Print the version.", is_eager=True, callback=_show_version)
+        bool, typer.Option("--version", help="Print the version and exit.", is_eager=True, callback=_show_version)
     ] = False,
 ) -> None:
-    """Options that stand before a command."""
+    """Declare the options that precede the command name."""

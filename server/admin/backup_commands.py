@@ -1,4 +1,4 @@
-"""`stan-admin backup`, `verify`, `restore` and `encrypt`: what works on stored data."""
+"""The commands that work directly on stored data: `stan-admin backup`, `verify`, `restore` and `encrypt`."""
 
 import dataclasses
 import os
@@ -7,6 +7,7 @@ import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -16,6 +17,7 @@ from rich.table import Table
 
 from raft.errors import RaftError
 from server.admin.application import app
+from server.admin.confirmation import DryRun, IgnoredYes, Yes, finish_dry_run
 from server.admin.encryption_key import KeyOption, operator_key
 from server.admin.output import AsJson, fail, progress, show
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
@@ -25,58 +27,65 @@ from store.files.temporary import TemporaryDirectory
 from store.sql.source import Driver
 
 if TYPE_CHECKING:
-    from server.backup.report import Report
+    from server.storage.backup.report import Report
 
 STANDARD_STREAM: Final = Path("-")
-"""Stands for the standard output or input."""
+"""The file name that means standard input or standard output."""
 
 SIGTERM_STATUS: Final = 128 + signal.SIGTERM
 TEMPORARY_PREFIX: Final = "stan-backup-"
 
 UNCERTAIN_TEXT: Final = (
-    "log entries that are not known to be committed: {0.uncertain_entries:,}, with {0.uncertain_messages:,} messages, from index"
-    " {0.uncertain_from_index:,} on; they are in the backup, whether they were acknowledged or not"
+    "log entries that are not known to be committed: {0.uncertain_entries:,}, with {0.uncertain_messages:,} messages,"
+    " from index {0.uncertain_from_index:,} on; they are in the backup, whether they were acknowledged or not"
 )
-
-Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
 
 
 @app.command()
 def backup(  # noqa: PLR0913, PLR0917  options of a command
-    file: Annotated[Path, typer.Argument(help="The backup to write; - is the standard output.")],
-    directory: Annotated[Path, typer.Option("--dir", help="Data folder of the server, which may run.")],
+    file: Annotated[Path, typer.Argument(help="Backup file to write, or - for standard output.")],
+    directory: Annotated[Path, typer.Option("--dir", help="Data directory of the server, running or stopped.")],
     monitoring: Annotated[
         list[str] | None,
         typer.Option(
             metavar="URL",
-            help="Monitoring port of a node, to ask the leader what is acknowledged; once for each node.",
+            help="Monitoring URL of a node, used to find out from the leader which data is acknowledged."
+            " Repeat it for each node.",
         ),
     ] = None,
-    wait: Annotated[float, typer.Option(min=0, metavar="SECONDS", help="How long what is acknowledged may take.")] = 30,
+    wait: Annotated[
+        float,
+        typer.Option(
+            min=0, metavar="SECONDS", help="How long to wait for the server to write acknowledged data to its store."
+        ),
+    ] = 30,
     survivor: Annotated[
         bool,
         typer.Option(
             "--survivor",
-            help="Of a stopped node whose cluster has lost the others: everything that can be read, acknowledged or not.",
+            help="Back up a stopped node whose cluster has lost its other nodes."
+            " Includes all readable data, whether acknowledged or not.",
         ),
     ] = False,
     log_path: Annotated[
-        Path | None, typer.Option(help="With --survivor: its -cluster_log_path, if that lies elsewhere than it did.")
+        Path | None, typer.Option(help="With --survivor: the node's -cluster_log_path, if that directory has moved.")
     ] = None,
     key: KeyOption = "",
     yes: Yes = False,
+    dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Write everything that is acknowledged to a file, while the server runs or not."""
-    from server.backup.making import make_backup  # noqa: PLC0415  other commands start without it
-    from server.backup.survivor import back_up_survivor  # noqa: PLC0415  as above
+    """Write all acknowledged data to a backup file. The server may be running or stopped."""
+    from server.storage.backup.create import make_backup  # noqa: PLC0415  keeps other commands' startup fast
+    from server.storage.backup.directory import find_data_paths  # noqa: PLC0415
+    from server.storage.backup.salvage import back_up_survivor  # noqa: PLC0415  as above
 
     if survivor and monitoring:
-        fail("--monitoring asks the leader, and with --survivor there is none: leave one of them out")
+        fail("--monitoring cannot be used with --survivor: a surviving node has no leader to query")
     if log_path is not None and not survivor:
-        fail("--log-path is for --survivor: a node that may run says itself where its log is")
+        fail("--log-path requires --survivor: otherwise the location of the log is read from the data directory")
 
-    def make(target: Path) -> "Report":
+    def write_backup(target: Path) -> "Report":
         if survivor:
             made = back_up_survivor(directory, target, log_path=log_path, operator_key=operator_key(key))
             if made.uncertain_entries:
@@ -84,17 +93,23 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
             return made
         return make_backup(directory, target, wait_s=wait, monitoring_urls=monitoring or ())
 
-    with _explained():
+    with _exit_on_error():
+        if dry_run:
+            find_data_paths(directory, log_path)
+            replaces = file != STANDARD_STREAM and file.exists()
+            target = "standard output" if file == STANDARD_STREAM else f'"{file}"'
+            effect = f'Backing up "{directory}" {"replaces" if replaces else "writes to"} {target}'
+            finish_dry_run(effect, {"path": str(file), "replaces": replaces}, as_json=as_json)
         if file != STANDARD_STREAM:
             if file.exists() and not yes:
                 typer.confirm(f"Replace {file}?", abort=True, err=True)
-            _show(make(file), as_json=as_json)
+            _show(write_backup(file), as_json=as_json)
             return
         if sys.stdout.isatty():
-            fail("the standard output is a terminal: redirect it to a file, or name one")
+            fail("cannot write a backup to a terminal: redirect standard output, or pass a file name")
         with TemporaryDirectory(TEMPORARY_PREFIX) as temporary:
             made = temporary / "backup"
-            make(made)
+            write_backup(made)
             with made.open("rb") as source:
                 shutil.copyfileobj(source, sys.stdout.buffer)
                 sys.stdout.buffer.flush()
@@ -104,85 +119,105 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
 def verify(
     path: Annotated[
         Path,
-        typer.Argument(help="A backup, or the data folder of a server that does not run; - is the standard input."),
+        typer.Argument(help="Backup file, data directory of a stopped server, or - for standard input."),
     ],
     key: KeyOption = "",
     as_json: AsJson = False,
 ) -> None:
-    """Read all of a backup or data folder, and say what it holds."""
-    from server.backup.verifying import verify as verify_path  # noqa: PLC0415  as above
+    """Check a backup or data directory for corruption. This reads all of it, and prints a summary of its contents."""
+    from server.storage.backup.verify import verify as verify_path  # noqa: PLC0415  as above
 
-    with _explained(), _seekable(path) as named:
-        _show(dataclasses.replace(verify_path(named, operator_key(key)), path=str(path)), as_json=as_json)
+    with _exit_on_error(), _seekable(path) as source_path:
+        _show(dataclasses.replace(verify_path(source_path, operator_key(key)), path=str(path)), as_json=as_json)
 
 
 @app.command()
-def restore(  # options of a command
-    file: Annotated[Path, typer.Argument(help="The backup; - is the standard input.")],
-    directory: Annotated[Path, typer.Option("--dir", help="Data folder to make; absent or empty.")],
+def restore(  # noqa: PLR0913, PLR0917  options of a command
+    file: Annotated[Path, typer.Argument(help="Backup file, or - for standard input.")],
+    directory: Annotated[Path, typer.Option("--dir", help="Data directory to create. If it exists, it must be empty.")],
     clustered: Annotated[
-        bool, typer.Option("--clustered", help="For the first node of a new cluster, which others join.")
+        bool,
+        typer.Option("--clustered", help="Restore as the first node of a new cluster, which the others then join."),
     ] = False,
-    node_id: Annotated[str, typer.Option(help="Its id; by default that of the node the backup is of.")] = "",
+    node_id: Annotated[
+        str, typer.Option(help="With --clustered: the node ID. Defaults to the ID of the backed-up node.")
+    ] = "",
     log_path: Annotated[
-        str, typer.Option(help="What its -cluster_log_path will be; the default is the server's.")
+        str, typer.Option(help="With --clustered: the node's -cluster_log_path, if it will not use the default.")
     ] = "",
     key: KeyOption = "",
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Make a data folder of a backup, for a server that does not run yet."""
-    from server.backup.restoring import restore as restore_file  # noqa: PLC0415  as above
-    from server.data.new_folder import Clustered  # noqa: PLC0415
+    """Create a new data directory from a backup. Start the server on it afterwards."""
+    from server.storage.backup.restore import restore as restore_file  # noqa: PLC0415  as above
+    from server.storage.new_directory import Clustered  # noqa: PLC0415
 
     if not clustered and (node_id or log_path):
-        fail("--node-id and --log-path are for a clustered node: give --clustered, too")
+        fail("--node-id and --log-path require --clustered")
     node = Clustered(node_id=node_id, log_path=log_path) if clustered else None
-    with _explained(), _seekable(file) as named:
-        _show(restore_file(named, directory, node, operator_key(key)), as_json=as_json)
+    with _exit_on_error(), _seekable(file) as source_path:
+        done = restore_file(source_path, directory, node, operator_key(key), dry_run=dry_run)
+    if dry_run:
+        effect = f'Restoring creates "{done.path}" with the data that cluster "{done.cluster_id}" had at {done.created}'
+        planned = dataclasses.asdict(done) | ({} if clustered else {"node_id": None})  # a single server's ID is random
+        finish_dry_run(effect, planned, as_json=as_json)
+    _show(done, as_json=as_json)
 
 
 @app.command()
-def encrypt(  # options of a command
-    directory: Annotated[Path | None, typer.Option("--dir", help="Data folder of a server that does not run.")] = None,
+def encrypt(  # noqa: PLR0913, PLR0917  options of a command
+    directory: Annotated[Path | None, typer.Option("--dir", help="Data directory of a stopped server.")] = None,
     sql_driver: Annotated[
-        Driver | None, typer.Option("--sql_driver", "--sql-driver", help="Or its database, as the server has it.")
+        Driver | None, typer.Option("--sql_driver", "--sql-driver", help="The server's SQL driver, instead of --dir.")
     ] = None,
     sql_source: Annotated[
         str,
         typer.Option(
             "--sql_source",
             "--sql-source",
-            help=f"Where that is, as the server has it. It holds a password: prefer the variable {SOURCE_VARIABLE}.",
+            help="The server's SQL connection string."
+            f" It may contain a password, so prefer the environment variable {SOURCE_VARIABLE}.",
         ),
     ] = "",
     key: KeyOption = "",
     cipher: Annotated[
-        str, typer.Option(metavar="NAME", help="AES or CHACHA; by default what the processor is fast at.")
+        str, typer.Option(metavar="NAME", help="AES or CHACHA. The default depends on the CPU architecture.")
     ] = "",
-    off: Annotated[bool, typer.Option("--off", help="Decrypt everything instead.")] = False,
+    off: Annotated[bool, typer.Option("--off", help="Decrypt all data instead of encrypting it.")] = False,
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Encrypt all that is stored, whether it is encrypted or not, anew."""
-    from server.backup.reencryption import reencrypt, reencrypt_database  # noqa: PLC0415  as above
+    """Encrypt, re-encrypt or decrypt all stored data. The server must be stopped."""
+    from server.storage.backup.reencryption import reencrypt, reencrypt_database  # noqa: PLC0415  as above
 
     if (directory is None) != bool(sql_driver or sql_source):
-        fail("give either --dir, or --sql_driver and --sql_source")
-    with _explained(), progress() as report:
+        fail("pass either --dir, or --sql_driver and --sql_source")
+    with _exit_on_error():
         given = operator_key(key, encrypt=not off, cipher=cipher)
         if given is None:
             fail("encryption key required")
         if directory is not None:
-            done = reencrypt(directory, given, report)
+            run = partial(reencrypt, directory, given)
         else:
             source = SecretStr(sql_source or os.environ.get(SOURCE_VARIABLE, ""))
-            done = reencrypt_database(SqlOptions(driver=sql_driver or "", source=source), given, report)
+            run = partial(reencrypt_database, SqlOptions(driver=sql_driver or "", source=source), given)
+        if dry_run:
+            planned = run(dry_run=True)
+            form = "unencrypted" if planned.cipher is None else f"encrypted with {planned.cipher}"
+            effect = f"All data in {planned.path} is rewritten, {form}"
+            finish_dry_run(effect, dataclasses.asdict(planned), as_json=as_json)
+        with progress() as report:
+            done = run(report)
     _show(done, as_json=as_json)
 
 
 @contextmanager
-def _explained() -> Iterator[None]:
-    """Whatever goes wrong ends the command with one line; SIGTERM ends it, too, after what it has begun is removed."""
-    before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(SIGTERM_STATUS))
+def _exit_on_error() -> Iterator[None]:
+    """Turn expected errors into a one-line message, and SIGTERM into an exit that cleans up partial output."""
+    previous_handler = signal.signal(signal.SIGTERM, lambda *_: sys.exit(SIGTERM_STATUS))
     try:
         yield
     except (ServerError, StoreError, RaftError) as error:
@@ -190,12 +225,12 @@ def _explained() -> Iterator[None]:
     except OSError as error:
         fail(f'"{error.filename}": {(error.strerror or str(error)).lower()}' if error.filename else str(error))
     finally:
-        signal.signal(signal.SIGTERM, before)
+        signal.signal(signal.SIGTERM, previous_handler)
 
 
 @contextmanager
 def _seekable(file: Path) -> Iterator[Path]:
-    """`file`, or a temporary one with what the standard input brings."""
+    """Yield `file`, or, if it is `-`, a temporary file that holds a copy of standard input."""
     if file != STANDARD_STREAM:
         yield file
         return
@@ -214,7 +249,7 @@ def _show(value: object, *, as_json: bool) -> None:
 
 
 def _table(value: object) -> Table:
-
+    """Return a two-column table of the fields of the dataclass `value`, omitting those that are None."""
     table = Table.grid(padding=(0, 2))
     assert dataclasses.is_dataclass(value)
     for field in dataclasses.fields(value):

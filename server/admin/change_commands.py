@@ -1,150 +1,219 @@
-"""Adds the commands that change what is stored. What they need is imported when one runs."""
+"""The commands `channels delete`, `channels purge`, `channels move` and `clients close`.
+
+Their dependencies are imported only when a command runs, so that `--help` is fast.
+"""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Annotated, Any
+from dataclasses import replace
+from typing import TYPE_CHECKING, Annotated, Any, NoReturn
 
 import typer
 
-from server.admin.output import AsJson, fail, say
-from server.admin.place import ClusterAddress, at_place
-from server.admin.questions import Yes, confirm
+from server.admin.cluster_commands import run_cluster_request
+from server.admin.confirmation import DryRun, IgnoredYes, Yes, check_sequence, confirm, counted, finish_dry_run
+from server.admin.connection_options import ClusterAddress, with_connection_options
+from server.admin.output import AsJson, fail, show, show_result
 from server.admin.view_commands import channels_app, clients_app
 
 if TYPE_CHECKING:
     from server.admin.columns import Columns
+    from server.admin.data_requests import DataLink
 
 Names = Annotated[
     list[str],
     typer.Argument(
-        metavar="NAME", help="Channels. In quotes also patterns: * for one part of a name, > for all that follow."
+        metavar="NAME",
+        help="Channel names or quoted patterns: * matches one token, and > matches all remaining tokens.",
     ),
 ]
 
 
 @channels_app.command("delete")
-@at_place
-def delete_channels(place: ClusterAddress, names: Names, yes: Yes = False, as_json: AsJson = False) -> None:
-    """Delete channels with their messages and subscriptions. Who publishes to one makes it anew."""
+@with_connection_options
+def delete_channels(
+    address: ClusterAddress, names: Names, yes: Yes = False, dry_run: DryRun = False, as_json: AsJson = False
+) -> None:
+    """Delete channels with their messages and subscriptions. Publishing to a deleted channel recreates it."""
     from server.admin.channel_changes import delete, deletion_table, find  # noqa: PLC0415
-    from server.admin.data_requests import ask_all  # noqa: PLC0415
+    from server.admin.data_requests import run_requests  # noqa: PLC0415
 
-    found = ask_all(place, lambda data: find(data, names))
-    _ask_with(lambda: deletion_table(found.channels), f"Delete {found.text}?", yes=yes)
-    gone = ask_all(place, lambda data: delete(data, found.channels))
-    _tell(gone, "deleted", as_json=as_json)
+    found = run_requests(address, lambda data: find(data, names))
+    if dry_run:
+        fields = ("name", "messages", "first", "last", "subscriptions", "online")
+        planned = [{name: one[name] for name in fields} for one in found.channels]
+        _finish_dry_run_with_table(deletion_table(found.channels), found.deletion_effect, planned, as_json=as_json)
+    _confirm_with_table(lambda: deletion_table(found.channels), found.deletion_effect, yes=yes)
+    results = run_requests(address, lambda data: delete(data, found.channels, only_as_shown=not yes))
+    _report_results(results, "deleted", as_json=as_json)
 
 
 @channels_app.command("purge")
-@at_place
+@with_connection_options
 def purge_channels(
-    place: ClusterAddress,
+    address: ClusterAddress,
     names: Names,
     keep: Annotated[int | None, typer.Option(min=0, metavar="N", help="Keep the newest N messages.")] = None,
     before: Annotated[
-        str, typer.Option(metavar="TIME", help="Only messages from before, such as 2026-03-31T08:30 or 48h (ago).")
-    ] = "",
-    to_seq: Annotated[int | None, typer.Option(min=1, metavar="N", help="Only messages up to this sequence.")] = None,
+        str | None,
+        typer.Option(metavar="TIME", help="Remove only messages older than this, such as 2026-03-31T08:30 or 48h."),
+    ] = None,
+    to_seq: Annotated[
+        int | None, typer.Option(min=1, metavar="N", help="Remove only messages up to and including this sequence.")
+    ] = None,
     yes: Yes = False,
+    dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Remove the oldest messages of channels, without options all. Subscriptions go on with what comes then."""
+    """Remove old messages from channels.
+
+    Without --keep, --before or --to-seq, all messages are removed. Subscriptions are kept, and continue with the next
+    remaining message.
+    """
     from server.admin.channel_changes import find, purge, purge_table  # noqa: PLC0415
-    from server.admin.data_requests import ask_all  # noqa: PLC0415
+    from server.admin.data_requests import run_requests  # noqa: PLC0415
+    from server.admin.time_options import past_time_ns  # noqa: PLC0415
 
     given: dict[str, int] = {}
     if keep is not None:
         given["keep"] = keep
+    if before is not None:
+        given["before"] = past_time_ns(address, names[0], "--before", before)
+    if len(given) + (to_seq is not None) > 1:
+        fail("--keep, --before and --to-seq are mutually exclusive: pass only one")
+    found = run_requests(address, lambda data: find(data, names, **given))
     if to_seq is not None:
-        given["to"] = to_seq
-    if before:
-        given["before"] = past_ns("--before", before)
-    if len(given) > 1:
-        fail("--keep, --before and --to-seq exclude one another: say one of them")
-    found = ask_all(place, lambda data: find(data, names, **given))
+        for one in found.channels:
+            check_sequence("--to-seq", to_seq, one["name"], one["first"], one["last"])
+            one["first_kept"] = max(one["first"], min(one["first_kept"], to_seq + 1))
     wanted = [one for one in found.channels if one["first_kept"] > one["first"]]
+    if dry_run:
+        planned = [
+            {
+                "name": one["name"],
+                "messages": one["first_kept"] - one["first"],
+                "first": one["first"],
+                "last": one["first_kept"] - 1,
+            }
+            for one in wanted
+        ]
+        _finish_dry_run_with_table(purge_table(found.channels), found.purge_effect, planned, as_json=as_json)
     if wanted:
-        _ask_with(lambda: purge_table(found.channels), f"Remove these messages of {found.text}?", yes=yes)
-    gone = ask_all(place, lambda data: purge(data, wanted)) if wanted else []
-    _tell(gone, "purged", as_json=as_json)
+        _confirm_with_table(lambda: purge_table(found.channels), found.purge_effect, yes=yes)
+    results = run_requests(address, lambda data: purge(data, wanted)) if wanted else []
+    _report_results(results, "purged", as_json=as_json)
 
 
 @channels_app.command("move")
-@at_place
+@with_connection_options
 def move_channels(
-    place: ClusterAddress,
-    names: Annotated[list[str], typer.Argument(metavar="NAME", help="Channels.")],
-    to: Annotated[str, typer.Option("--to", metavar="GROUP", help="The cluster group that gets them.")],
+    address: ClusterAddress,
+    names: Annotated[list[str], typer.Argument(metavar="NAME", help="Channel names.")],
+    to: Annotated[str, typer.Option("--to", metavar="GROUP", help="Cluster group that receives the channels.")],
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Move channels to another cluster group while they are used. Ctrl-C ends the waiting, not the move."""
+    """Move channels to another cluster group while they are in use.
+
+    The command waits until each move is complete. Ctrl-C stops waiting, but does not cancel a move in progress.
+    """
     from rich.console import Console  # noqa: PLC0415
 
-    from server.admin.channel_moves import move  # noqa: PLC0415
-    from server.admin.data_requests import ask_all  # noqa: PLC0415
+    from server.admin.channel_moves import move, plan  # noqa: PLC0415
+    from server.admin.data_requests import run_requests  # noqa: PLC0415
 
+    if dry_run:
+        effect, planned = run_requests(address, lambda data: plan(data, names, to))
+        run_cluster_request(
+            replace(address, cluster_group=to), lambda cluster: cluster.members()
+        )  # checks that the cluster group exists
+        finish_dry_run(effect, planned, as_json=as_json)
     with Console(stderr=True).status("") as status:
         for name in names:
 
-            def show(found: dict[str, Any], name: str = name) -> None:
+            def report(found: dict[str, Any], name: str = name) -> None:
                 done, total = found.get("copied", 0) + 1 - found["first"], found["last"] + 1 - found["first"]
-                trouble = f": {found['trouble']}" if "trouble" in found else ""
-                status.update(f"{name}: {max(done, 0)} of {total} messages{trouble}")
+                error_suffix = f": {found['trouble']}" if "trouble" in found else ""
+                status.update(f"{name}: {max(done, 0)} of {total} messages{error_suffix}")
 
-            ask_all(place, lambda data, name=name, show=show: move(data, name, to, show))  # type: ignore[misc]  # of this turn
-    say(
+            run_requests(address, lambda data, name=name, report=report: move(data, name, to, report))  # type: ignore[misc]
+    show_result(
         [{"name": name, "group": to} for name in names],
-        f'in group "{to}": {_count(len(names), "channel")}',
+        f'{_count(len(names), "channel")} now in cluster group "{to}"',
         as_json=as_json,
     )
 
 
 @clients_app.command("close")
-@at_place
+@with_connection_options
 def close_client(
-    place: ClusterAddress,
+    address: ClusterAddress,
     client: Annotated[str, typer.Argument(metavar="ID", help="ID of the client.")],
     yes: Yes = False,
+    dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Close a client as if it were gone. Its library is told within seconds; most applications connect again."""
-    from server.admin.data_requests import ask  # noqa: PLC0415
+    """Close a client's connection as if it had missed its heartbeats.
 
-    confirm(f'Close client "{client}"?', yes=yes)
-    found = ask(place, "change.clients.close", client=client)
-    say({"client": client} | found, f'closed: client "{client}"', as_json=as_json)
+    The client library notices within seconds, and most applications then reconnect.
+    """
+    from server.admin.data_requests import run_requests, send_request  # noqa: PLC0415
+
+    if dry_run or not yes:
+        count = run_requests(address, lambda data: _count_subscriptions(data, client))
+        subscriptions = (
+            "its subscriptions (this server cannot look up clients)"
+            if count is None
+            else counted(count, "subscription")
+        )
+        effect = f'Closing client "{client}" ends {subscriptions}; durables keep their positions'
+        if dry_run:
+            finish_dry_run(effect, {"client": client, "subscriptions": count}, as_json=as_json)
+        confirm(f"{effect}. Continue?", yes=yes)
+    found = send_request(address, "change.clients.close", client=client)
+    show_result({"client": client} | found, f'client "{client}" closed', as_json=as_json)
 
 
-def past_ns(option: str, text: str, others: str = "") -> int:
-    """Unix ns of a time in the past. Anything else ends the command, and the error says what `option` may be: `others`, too."""
-    from server.admin.moment import ALLOWED, moment_ns  # noqa: PLC0415
-    from server.clock import now_ns  # noqa: PLC0415
+async def _count_subscriptions(data: "DataLink", client: str) -> int | None:
+    """Return the number of a client's subscriptions, or None if the server (release 0.2.0) lacks the request."""
+    from server.errors import ServerError  # noqa: PLC0415
 
-    now = now_ns()
-    found = moment_ns(text, now)
-    if found is None or not 0 < found <= now:
-        fail(f"{option} cannot be {text!r}, allowed: {others}{ALLOWED}")
-    return found
+    try:
+        return int((await data.request("read.clients", client=client))["subscriptions"])
+    except ServerError as error:
+        if str(error).startswith("unknown request "):
+            return None
+        raise
 
 
-def _ask_with(table: Callable[[], "Columns"], question: str, *, yes: bool) -> None:
-    """Show what would go, and ask. The table belongs to the question: what programs read has only the result."""
+def _finish_dry_run_with_table(
+    table: "Columns", effect: str, planned: list[dict[str, Any]], *, as_json: bool
+) -> NoReturn:
+    if not as_json:
+        show(planned, as_json=False, render=lambda: table)
+    finish_dry_run(effect, planned, as_json=as_json)
+
+
+def _confirm_with_table(table: Callable[[], "Columns"], effect: str, *, yes: bool) -> None:
+    """Show the affected channels and prompt. The table goes to stderr, so that stdout has only the result."""
     if not yes:
         from rich.console import Console  # noqa: PLC0415
 
         Console(stderr=True).print(table())
-    confirm(question, yes=yes)
+    confirm(f"{effect}. Continue?", yes=yes)
 
 
-def _tell(gone: list[dict[str, Any]], verb: str, *, as_json: bool) -> None:
-    """Sums for people, each channel for programs. Those that were not changed end the command with an error."""
-    done = [one for one in gone if "error" not in one]
-    failed = [one for one in gone if "error" in one]
+def _report_results(results: list[dict[str, Any]], verb: str, *, as_json: bool) -> None:
+    """Print totals, or each channel's result as JSON. Exit with an error if any channel could not be changed."""
+    done = [one for one in results if "error" not in one]
+    failed = [one for one in results if "error" in one]
     messages = sum(one["messages"] for one in done)
     if done or not failed or as_json:
-        say(gone, f"{verb}: {_count(len(done), 'channel')}, {_count(messages, 'message')}", as_json=as_json)
+        show_result(results, f"{verb}: {_count(len(done), 'channel')}, {_count(messages, 'message')}", as_json=as_json)
     if failed:
-        fail(f'not {verb}: {_count(len(failed), "channel")}; "{failed[0]["name"]}": {failed[0]["error"]}')
+        negation = "possibly not" if any("outcome" in one for one in failed) else "not"
+        fail(f'{negation} {verb}: {_count(len(failed), "channel")}; "{failed[0]["name"]}": {failed[0]["error"]}')
 
 
-def _count(number: int, what: str) -> str:
-    return f"{number} {what}{'s' * (number != 1)}"
+def _count(number: int, noun: str) -> str:
+    return f"{number} {noun}{'s' * (number != 1)}"

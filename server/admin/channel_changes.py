@@ -1,4 +1,4 @@
-"""Finds channels by names and patterns, and changes them one by one (`stan-admin channels delete`, `purge`)."""
+"""Finds channels by name or pattern, and deletes or purges them (`stan-admin channels delete` and `purge`)."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -6,91 +6,131 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from server.admin.columns import Column, Columns
+from server.admin.confirmation import counted, counted_range
 from server.admin.data_requests import DataLink
-from server.config.channel_limits import REST
+from server.admin.retries import UnknownOutcomeError
+from server.config.channel_limits import TAIL_WILDCARD
 from server.config.units import quote
 from server.errors import ServerError
 
 Entry = dict[str, Any]
+"""A channel as the `read.channels` request describes it, or the result of changing one."""
 
-AT_ONCE: Final = 50
-"""Changes under way: they share log entries."""
+CONCURRENT_CHANGES_MAX: Final = 50
+"""Maximum number of change requests in flight. Concurrent requests can share a log entry."""
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
-    """Channels as `read.channels` tells of them."""
+class MatchedChannels:
+    """The channels that match a command's arguments, as returned by the `read.channels` request."""
 
     channels: Sequence[Entry]
     is_all: bool
-    """Somebody has asked for all."""
+    """Whether the arguments include the pattern `>`, which matches every channel."""
 
     @property
     def text(self) -> str:
-        """How many, for a question."""
+        """The channel's name, or the number of channels if there are several, for use in a prompt."""
         count = len(self.channels)
         one = f'channel "{self.channels[0]["name"]}"'
-        return one if count == 1 else f"{'ALL' if self.is_all else 'these'} {count} channels"
+        return one if count == 1 else f"{'ALL ' if self.is_all else ''}{count:,} channels"
+
+    @property
+    def deletion_effect(self) -> str:
+        """A sentence that states what deleting the channels removes."""
+        subscriptions, online = (sum(one[name] for one in self.channels) for name in ("subscriptions", "online"))
+        messages = _messages([(one["first"], one["last"]) for one in self.channels])
+        return (
+            f"Deleting {self.text} removes {messages}, and {counted(subscriptions, 'subscription')} ({online:,} online)"
+        )
+
+    @property
+    def purge_effect(self) -> str:
+        """A sentence that states what purging the channels removes."""
+        messages = _messages([(one["first"], one["first_kept"] - 1) for one in self.channels])
+        kept = sum(one["last"] + 1 - one["first_kept"] for one in self.channels)
+        return f"Purging {self.text} removes {messages}, and keeps {kept:,}"
 
 
-async def find(data: DataLink, names: Iterable[str], **purge: int) -> Found:
-    """The channels that any of `names` stands for. Raises ServerError when one stands for none."""
+def _messages(ranges: Sequence[tuple[int, int]]) -> str:
+    """Describe the messages in these inclusive sequence ranges, naming the sequences if there is only one range."""
+    if len(ranges) == 1:
+        return counted_range(*ranges[0])
+    return counted(sum(last + 1 - first for first, last in ranges), "message")
+
+
+async def find(data: DataLink, names: Iterable[str], **purge: int) -> MatchedChannels:
+    """Return the channels that match any of the names or patterns. Raises ServerError if one matches nothing.
+
+    To preview a purge, pass its `keep` or `before` field in `purge`. The server then reports the oldest sequence that
+    would remain in each channel, as `first_kept`.
+    """
     found: dict[str, Entry] = {}
     wanted = dict.fromkeys(names)
     for name in wanted:
         after, is_cut, count = 0, True, 0
         while is_cut:
-            answer = await data.ask("read.channels", channel=name, after=after, **purge)
-            found |= {one["name"]: one for one in answer["channels"]}
-            count += len(answer["channels"])
-            is_cut = answer["is_cut"]
-            after = answer["channels"][-1]["id"] if is_cut else 0
+            reply = await data.request("read.channels", channel=name, after=after, **purge)
+            found |= {one["name"]: one for one in reply["channels"]}
+            count += len(reply["channels"])
+            is_cut = reply["is_cut"]
+            after = reply["channels"][-1]["id"] if is_cut else 0
         if not count:
             raise ServerError(f"no channel matches {quote(name)}")
-    return Found(tuple(found.values()), REST in wanted)
+    return MatchedChannels(tuple(found.values()), TAIL_WILDCARD in wanted)
 
 
-async def delete(data: DataLink, channels: Iterable[Entry]) -> list[Entry]:
-    """Delete them; what went with each."""
+async def delete(data: DataLink, channels: Iterable[Entry], *, only_as_shown: bool) -> list[Entry]:
+    """Delete the channels, and return the number of messages and subscriptions that each held.
+
+    With `only_as_shown`, a channel that has received messages since `find` is not deleted.
+    """
 
     async def one(channel: Entry) -> Entry:
-        gone = await data.settle("change.channels.delete", channel=channel["name"], id=channel["id"])
-        figures = ("messages", "subscriptions")
-        return {
-            name: gone[name] or channel[name] for name in figures
-        }  # 0 when a leader that did not answer has done it
+        end = {"last": channel["last"]} if only_as_shown else {}
+        removed = await data.request("change.channels.delete", channel=channel["name"], id=channel["id"], **end)
+        counters = ("messages", "subscriptions")
+        # The counters are 0 if an earlier attempt, whose reply was lost, has already deleted the channel.
+        return {name: removed[name] or channel[name] for name in counters}
 
-    return await _each(channels, one)
+    return await _change_each(channels, one)
 
 
 async def purge(data: DataLink, channels: Iterable[Entry]) -> list[Entry]:
-    """Remove the messages that `find` has announced; how many went of each."""
+    """Purge the channels, and return the number of messages removed from each.
+
+    A channel's `first_kept` field is the sequence of the oldest message to keep.
+    """
 
     async def one(channel: Entry) -> Entry:
         wanted, first = channel["first_kept"], 0
-        while first < wanted:  # a request removes what it has time for
-            answer = await data.settle("change.channels.purge", channel=channel["name"], id=channel["id"], first=wanted)
-            first = answer["first"]
+        while first < wanted:  # each request removes only as much as fits in its time limit
+            reply = await data.request("change.channels.purge", channel=channel["name"], id=channel["id"], first=wanted)
+            if reply.get("is_deleted"):
+                raise ServerError("the channel was deleted in the meantime; a new channel of that name is not purged")
+            first = reply["first"]
         return {"messages": wanted - channel["first"]}
 
-    return await _each(channels, one)
+    return await _change_each(channels, one)
 
 
-async def _each(channels: Iterable[Entry], change: Callable[[Entry], Awaitable[Entry]]) -> list[Entry]:
-    places = asyncio.Semaphore(AT_ONCE)
+async def _change_each(channels: Iterable[Entry], change: Callable[[Entry], Awaitable[Entry]]) -> list[Entry]:
+    """Apply `change` to the channels concurrently. A failure is recorded in that channel's result as `error`."""
+    semaphore = asyncio.Semaphore(CONCURRENT_CHANGES_MAX)
 
     async def one(channel: Entry) -> Entry:
-        async with places:
+        async with semaphore:
             try:
                 return {"name": channel["name"]} | await change(channel)
             except ServerError as error:
-                return {"name": channel["name"], "error": str(error)}
+                outcome = {"outcome": "unknown"} if isinstance(error, UnknownOutcomeError) else {}
+                return {"name": channel["name"], "error": str(error)} | outcome
 
     return await asyncio.gather(*map(one, channels))
 
 
 def deletion_table(channels: Iterable[Entry]) -> Columns:
-    """What would go."""
+    """Return a table of the messages and subscriptions that deleting each channel would remove."""
     columns = (
         Column("CHANNEL"),
         Column("MSGS", is_number=True),
@@ -102,7 +142,7 @@ def deletion_table(channels: Iterable[Entry]) -> Columns:
 
 
 def purge_table(channels: Iterable[Entry]) -> Columns:
-    """What would go, and what stays."""
+    """Return a table of the number of messages that a purge would remove from and keep in each channel."""
     columns = (
         Column("CHANNEL"),
         Column("REMOVE", is_number=True),

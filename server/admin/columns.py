@@ -1,7 +1,8 @@
-"""Lays out tables as plain columns, within the width of the terminal. Lists of 10 000 rows take a fraction of a second.
+"""Lays out tables as plain columns that fit the terminal. A table of 10,000 rows takes a fraction of a second.
 
-Nothing is cut off: what is too long goes on in the next line, so that names can be copied. Only where lines are counted (`is_cut`)
-an ellipsis stands for the rest. When even that is too wide columns are left out, those with the highest `rank` first.
+Long cells wrap onto the next line, so that names can be copied in full. They are truncated with an ellipsis only if the
+number of lines is limited (`truncate`). If the table is still too wide, columns are dropped, starting with the highest
+`rank`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -16,16 +17,23 @@ from rich.style import Style
 from server.admin.output import clean
 
 GAP: Final = "  "
-FOLDED_MIN: Final = 8
-CUT_MIN: Final = 18
-"""A column of texts is made no narrower than this, in cells of the terminal; what is cut off is lost, so columns are left out first."""
+WRAPPED_WIDTH_MIN: Final = 8
+"""Minimum width of a text column whose cells wrap, in terminal cells."""
+TRUNCATED_WIDTH_MIN: Final = 18
+"""Preferred minimum width of a truncated text column, in terminal cells.
+
+Truncation loses information, so other columns are dropped before a column becomes narrower than this.
+"""
 
 HEADING: Final = Style(bold=True)
 
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """Numbers are written to the right and keep their width. Rank 0 always stays."""
+    """A table column. A numeric column is right-aligned and never narrowed.
+
+    If the table is too wide, columns are dropped, highest `rank` first. A column of rank 0 is never dropped.
+    """
 
     heading: str
     is_number: bool = False
@@ -34,26 +42,29 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Columns:
-    """A table. Rows hold what clients chose, as it came; `marks` are styles of whole rows by their number."""
+    """A table that Rich can render. Cells may hold raw client input, which is escaped on output.
+
+    `row_styles` maps a row's index to its style. With `truncate`, each row takes exactly one line.
+    """
 
     columns: Sequence[Column]
     rows: Sequence[Sequence[str]]
-    marks: dict[int, Style] | None = None
-    is_cut: bool = False
+    row_styles: dict[int, Style] | None = None
+    truncate: bool = False
 
     def __rich_console__(self, _console: Console, options: ConsoleOptions) -> RenderResult:
-        """Lines for the width of `options`."""
+        """Yield the lines of the table, fitted to the width in `options`."""
         headings = [column.heading for column in self.columns]
         cells = [headings, *([clean(text) for text in row] for row in self.rows)]
         widest = [max(map(cell_len, texts)) for texts in zip(*cells, strict=True)]
         widths = fit(
             [*zip(self.columns, widest, strict=True)],
             options.max_width,
-            narrowest=CUT_MIN if self.is_cut else FOLDED_MIN,
+            narrowest=TRUNCATED_WIDTH_MIN if self.truncate else WRAPPED_WIDTH_MIN,
         )
-        marks = self.marks or {}
+        row_styles = self.row_styles or {}
         for number, row in enumerate(cells):
-            style = marks.get(number - 1) if number else HEADING
+            style = row_styles.get(number - 1) if number else HEADING
             for line in self._lines(row, widths):
                 yield Segment(line, style)
                 yield Segment.line()
@@ -65,7 +76,7 @@ class Columns:
                 parts.append([text])
             elif width:
                 chopped = chop_cells(text, width)
-                parts.append([f"{chop_cells(text, width - 1)[0]}…"] if self.is_cut and width > 1 else chopped)
+                parts.append([f"{chop_cells(text, width - 1)[0]}…"] if self.truncate and width > 1 else chopped)
             else:
                 parts.append([])
         for number in range(max(map(len, parts))):
@@ -77,10 +88,10 @@ class Columns:
             yield GAP.join(texts).rstrip()
 
 
-def fit(columns: Sequence[tuple[Column, int]], room: int, *, narrowest: int) -> list[int]:
-    """The width of each column, given the longest text in it; 0 = it is left out."""
+def fit(columns: Sequence[tuple[Column, int]], available_width: int, *, narrowest: int) -> list[int]:
+    """Return the width of each column, given the width of its longest cell. A width of 0 drops the column."""
     widths = [width for _, width in columns]
-    while (excess := sum(widths) + len(GAP) * (sum(map(bool, widths)) - 1) - room) > 0:
+    while (excess := sum(widths) + len(GAP) * (sum(map(bool, widths)) - 1) - available_width) > 0:
         texts = [n for n, (column, _) in enumerate(columns) if not column.is_number and widths[n] > narrowest]
         if texts:
             widest = max(texts, key=lambda n: widths[n])
@@ -91,13 +102,13 @@ def fit(columns: Sequence[tuple[Column, int]], room: int, *, narrowest: int) -> 
         if ranked:
             dropped = max(ranked, key=lambda n: columns[n][0].rank)
             widths = [0 if n == dropped or not widths[n] else width for n, (_, width) in enumerate(columns)]
-        elif narrowest > FOLDED_MIN:
-            narrowest = FOLDED_MIN
+        elif narrowest > WRAPPED_WIDTH_MIN:
+            narrowest = WRAPPED_WIDTH_MIN
         else:
             break
     return widths
 
 
 def _padded(text: str, width: int, *, is_number: bool) -> str:
-    blanks = " " * (width - cell_len(text))
-    return blanks + text if is_number else text + blanks
+    padding = " " * (width - cell_len(text))
+    return padding + text if is_number else text + padding

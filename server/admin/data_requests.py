@@ -1,4 +1,4 @@
-"""Asks the leader of a cluster, or a single server, for stored data and changes of it."""
+"""Sends data API requests, which read or change stored data, to a cluster's leader or a standalone server."""
 
 import asyncio
 import getpass
@@ -7,92 +7,115 @@ import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
-from server.admin.cluster_requests import connected
+from server.admin.cluster_requests import connected, request_once
+from server.admin.connection_options import ClusterAddress
 from server.admin.output import fail
-from server.admin.place import ClusterAddress
-from server.changes.subjects import subject
+from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, Retries
 from server.errors import NatsUnavailableError, ServerError
-from server.nats.link import Link, NobodyError
+from server.extensions.data_api.subjects import subject
+from server.nats.link import Link
 from server.protocol import responses
 
 Result = TypeVar("Result")
 
-ANSWER_S: Final = 30.0
-"""How long an answer may take, seconds: what changes much is done in pieces."""
+POLL_TIMEOUT_S: Final = 1.0
+"""Timeout in seconds of a request that the caller repeats in a polling loop."""
 
-ATTEMPT_S: Final = 10.0
-"""The same until a change is asked for again, seconds: its leader may be gone."""
+IDEMPOTENT: Final = frozenset(
+    (
+        "change.channels.delete",
+        "change.channels.purge",
+        "change.dead_letters.replay",
+        "change.durables.remove",
+        "change.durables.reset",
+    )
+)
+"""The data API change requests that are safe to retry.
 
-LOOK_S: Final = 1.0
-"""The same for a question that is asked again and again, seconds."""
+They name their object by a unique ID, or remove the messages that they process, so a repeat has no further effect.
 
-PAUSE_S: Final = 0.2
-"""Before it is asked for again, seconds."""
-
-UNSETTLED: Final = responses.LOST | {responses.CHANNEL_IS_BEING_DELETED}
-"""Answers that do not say what becomes of a change."""
+Other changes are not safe to retry: messages would be copied twice, a closed client may have reconnected, and a
+JetStream consumer may already be in use.
+"""
 
 
 class DataLink:
-    """A cluster while we are connected. What is refused or not answered raises ServerError."""
+    """A client for one cluster's data API. A request that is refused or not answered raises ServerError."""
 
     def __init__(self, link: Link, cluster_id: str) -> None:
         self._link = link
         self._cluster_id = cluster_id
-        self._who = f"{_user()}@{socket.gethostname()}"
+        self._operator = f"{_user()}@{socket.gethostname()}"
+        self._may_probe = True
+        self._retries: dict[object, Retries[object]] = {}
+        """The state for retrying requests after a leader change, by channel.
 
-    async def ask(self, verb: str, **fields: object) -> Any:
-        """The result."""
+        With partitioning, channels may have different leaders.
+        """
+
+    async def request(self, verb: str, **fields: object) -> Any:
+        """Send a request and return its result. If the leader is lost, retry with the next one where that is safe."""
+        effect = Effect.READ if verb.startswith("read.") else Effect.IDEMPOTENT if verb in IDEMPOTENT else Effect.ONCE
+        channel = fields.get("channel")
+        if channel not in self._retries:
+            self._retries[channel] = Retries(
+                lambda: self._probe(channel),
+                f'no server of cluster "{self._cluster_id}" accepts data requests: wrong cluster ID, no leader,'
+                " or servers started without -allow_data_requests",
+            )
+
+        async def send(_leader: object) -> Any:
+            found = await self._exchange(verb, fields)
+            error = found.get("error")
+            if error in responses.LOST or (error == responses.CHANNEL_IS_BEING_DELETED and effect is Effect.IDEMPOTENT):
+                raise AttemptFailedError(error, is_uncertain=error == responses.OUTCOME_UNKNOWN)
+            return _result_of(found)
+
+        return await self._retries[channel].request(send, effect)
+
+    async def poll(self, verb: str, **fields: object) -> Any:
+        """Send a request once and return its result, or None if no leader replies within `POLL_TIMEOUT_S`."""
         try:
-            return _result_of(await self._exchange(verb, fields, ANSWER_S))
-        except NobodyError as error:
-            raise ServerError(
-                f'no server of cluster "{self._cluster_id}" takes such requests: wrong cluster ID, no leader, or servers'
-                " started without -allow_data_requests"
-            ) from error
-        except TimeoutError as error:
-            raise _late() from error
-
-    async def settle(self, verb: str, **fields: object) -> Any:
-        """The result of a change that does no harm twice: it is asked for until a leader has answered."""
-        loop = asyncio.get_running_loop()
-        end_s = loop.time() + ANSWER_S
-        while True:
-            try:
-                found = await self._exchange(verb, fields, ATTEMPT_S)
-                if found.get("error") not in UNSETTLED or loop.time() > end_s:
-                    return _result_of(found)
-            except (TimeoutError, NatsUnavailableError) as error:  # NobodyError, too: none leads at the moment
-                if loop.time() > end_s:
-                    raise _late() from error
-            await asyncio.sleep(PAUSE_S)
-
-    async def look(self, verb: str, **fields: object) -> Any:
-        """The result, or None when nobody answers soon."""
-        try:
-            return _result_of(await self._exchange(verb, fields, LOOK_S))
+            found = await self._exchange(verb, fields, POLL_TIMEOUT_S)
         except (TimeoutError, NatsUnavailableError):
             return None
+        return None if found.get("error") in responses.LOST else _result_of(found)
 
-    async def _exchange(self, verb: str, fields: dict[str, object], timeout_s: float) -> dict[str, Any]:
-        if not self._link.connection.is_connected:
-            raise NatsUnavailableError("no NATS server is connected")
-        request = json.dumps(fields | {"from": f"{self._who} {self._link.connection.client}"}).encode()
-        found: dict[str, Any] = json.loads(await self._link.ask(subject(self._cluster_id, verb), request, timeout_s))
+    async def _probe(self, channel: object) -> object:
+        """Request the identity of the leader that serves `channel`, so that a leader change can be detected.
+
+        Returns None if the server does not report it, as with release 0.2.0, or if this user may not request it.
+        """
+        try:
+            found = await self._exchange("read.leader", {"channel": channel}) if self._may_probe else {}
+        except NatsUnavailableError:
+            raise
+        except ServerError:  # NATS permissions may allow this user the request but not the probe
+            self._may_probe = False
+            return None
+        return found.get("result")
+
+    async def _exchange(
+        self, verb: str, fields: dict[str, object], timeout_s: float = REQUEST_TIMEOUT_S
+    ) -> dict[str, Any]:
+        request = json.dumps(fields | {"from": f"{self._operator} {self._link.connection.client}"}).encode()
+        found: dict[str, Any] = json.loads(
+            await request_once(self._link, subject(self._cluster_id, verb), request, timeout_s)
+        )
         return found
 
 
-def ask(place: ClusterAddress, verb: str, **fields: object) -> Any:
-    """The result. What is refused or not answered ends the command."""
-    return ask_all(place, lambda data: data.ask(verb, **fields))
+def send_request(address: ClusterAddress, verb: str, **fields: object) -> Any:
+    """Connect, send one data API request and return its result. Any ServerError exits the command."""
+    return run_requests(address, lambda data: data.request(verb, **fields))
 
 
-def ask_all(place: ClusterAddress, requests: Callable[[DataLink], Awaitable[Result]]) -> Result:
-    """What several requests lead to, over one connection. An error of theirs ends the command."""
+def run_requests(address: ClusterAddress, requests: Callable[[DataLink], Awaitable[Result]]) -> Result:
+    """Run the coroutine function `requests` on one connection and return its result. A ServerError exits."""
 
     async def run() -> Result:
-        async with connected(place.urls, place.security()) as link:
-            return await requests(DataLink(link, place.cluster_id))
+        async with connected(address.urls, address.security()) as link:
+            return await requests(DataLink(link, address.cluster_id))
 
     try:
         return asyncio.run(run())
@@ -100,18 +123,14 @@ def ask_all(place: ClusterAddress, requests: Callable[[DataLink], Awaitable[Resu
         fail(str(error))
 
 
-def _result_of(answer: dict[str, Any]) -> Any:
-    if "error" in answer:
-        raise ServerError(answer["error"])
-    return answer["result"]
-
-
-def _late() -> ServerError:
-    return ServerError(f"no answer within {ANSWER_S:.0f} s: a change may still be made")
+def _result_of(reply: dict[str, Any]) -> Any:
+    if "error" in reply:
+        raise ServerError(reply["error"])
+    return reply["result"]
 
 
 def _user() -> str:
     try:
         return getpass.getuser()
-    except (ImportError, KeyError, OSError):  # a container may have a number only
+    except (ImportError, KeyError, OSError):  # in a container, the user ID may have no name
         return "unknown"

@@ -1,32 +1,33 @@
-"""Adds the commands that show dead letters, and send them back."""
+"""The `stan-admin dead-letters` commands, which list dead letters and replay them to their original channels."""
 
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from server.admin.application import app
-from server.admin.message_commands import AsHex, Begin, Count, Last, Part, print_list
-from server.admin.output import AsJson, clean, say
-from server.admin.place import ClusterAddress, at_place
+from server.admin.confirmation import DryRun, IgnoredYes, counted_range, finish_dry_run
+from server.admin.connection_options import ClusterAddress, with_connection_options
+from server.admin.message_commands import AsHex, Begin, Count, Last, MessageRange, print_list
+from server.admin.output import AsJson, clean, fail, show_result
 
 if TYPE_CHECKING:
     from server.protocol.stan_pb2 import MsgProto
 
 Channel = Annotated[
     str,
-    typer.Argument(metavar="CHANNEL", help="Where they lie: what the server has in dead_letters, such as dead.orders."),
+    typer.Argument(metavar="CHANNEL", help="Dead-letter channel, as configured in dead_letters, such as dead.orders."),
 ]
 
 dead_letters_app = typer.Typer(
-    help="Shows messages that nobody acknowledged, and sends them back.", no_args_is_help=True, rich_markup_mode=None
+    help="List and replay messages that reached max_deliveries.", no_args_is_help=True, rich_markup_mode=None
 )
 app.add_typer(dead_letters_app, name="dead-letters")
 
 
 @dead_letters_app.command("ls")
-@at_place
+@with_connection_options
 def list_dead_letters(
-    place: ClusterAddress,
+    address: ClusterAddress,
     channel: Channel,
     begin: Begin = "",
     count: Count = None,
@@ -34,7 +35,7 @@ def list_dead_letters(
     as_hex: AsHex = False,
     as_json: AsJson = False,
 ) -> None:
-    """List dead letters, and where they come from."""
+    """List dead letters. Each row shows the original channel, and the subscription that did not acknowledge it."""
     import dataclasses  # noqa: PLC0415  only when it runs
 
     from server.admin.stored_messages import document, line_text  # noqa: PLC0415
@@ -54,25 +55,55 @@ def list_dead_letters(
         return f"{clean(source):<20}  {clean(receiver):<16}  {deliveries:>5}  {data}"
 
     heading = f"{'FROM':<20}  {'NOT ACKED BY':<16}  TIMES  DATA"
-    print_list(place, Part(channel, begin, count, last), as_document if as_json else None, heading, line)
+    print_list(address, MessageRange(channel, begin, count, last), as_document if as_json else None, heading, line)
 
 
 @dead_letters_app.command("replay")
-@at_place
+@with_connection_options
 def replay(
-    place: ClusterAddress,
+    address: ClusterAddress,
     channel: Channel,
     last: Annotated[
-        int | None, typer.Option("--to", min=1, metavar="SEQ", help="Last one; by default the newest of now.")
+        int | None,
+        typer.Option("--to", min=1, metavar="SEQ", help="Last dead letter to replay. Defaults to the current newest."),
     ] = None,
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Send dead letters back to where they were published, from the oldest on."""
-    from server.admin.republishing import republish  # noqa: PLC0415  only when it runs
+    """Republish dead letters to their original channels.
 
-    def so_far(count: int, _behind: int, *, is_certain: bool) -> str:
-        return f"{count} sent back{'' if is_certain else ', perhaps more'}, the others are still here"
+    They are replayed oldest first, and removed from the dead-letter channel.
+    """
+    from server.admin.republishing import republish, stored_range  # noqa: PLC0415  only when it runs
 
-    end = {} if last is None else {"last": last}
-    count, _ = republish(place, "change.dead_letters.replay", so_far, is_repeatable=True, channel=channel, **end)
-    say({"sent_back": count}, f"{count} sent back", as_json=as_json)
+    def describe_progress(count: int, _next_sequence: int, *, is_certain: bool) -> str:
+        return f"{count} sent back{'' if is_certain else ', possibly more'}, the rest remain in the dead-letter channel"
+
+    first, last = stored_range(address, channel, None, last)
+    effect = f'Replaying channel "{channel}" republishes and removes {counted_range(first, last, "dead letter")}'
+    if dry_run:
+        _check_replayable(address, channel, first, last)
+        finish_dry_run(effect, {"sent_back": last + 1 - first, "first": first, "last": last}, as_json=as_json)
+    count = 0
+    if first <= last:
+        count, _ = republish(
+            address, "change.dead_letters.replay", describe_progress, is_repeatable=True, channel=channel, last=last
+        )
+    show_result({"sent_back": count}, f"{count} sent back", as_json=as_json)
+
+
+def _check_replayable(address: ClusterAddress, channel: str, first: int, last: int) -> None:
+    """Exit with an error if dead letters `first` to `last` cannot all be republished to their original channels.
+
+    A corrupted message, or a message that is not a dead letter, would stop the replay part way.
+    """
+    from server.admin.stored_messages import Gap, fetch  # noqa: PLC0415  only when it runs
+    from server.protocol.dead_letter import DeadLetter  # noqa: PLC0415
+
+    for found in fetch(address, channel, count=last + 1 - first, first=first) if first <= last else ():
+        if isinstance(found, Gap):
+            if found.damage:
+                fail(f"the replay would stop early, at a message that cannot be read: {found}")
+        elif found.sequence <= last and DeadLetter.decode(found.reply) is None:
+            fail(f"the replay would stop at message {found.sequence}, which is not a dead letter")

@@ -1,109 +1,152 @@
-"""Adds the commands that change durables which are offline. What they need is imported when one runs."""
+"""The `stan-admin durables` commands, which remove or reposition offline durables.
+
+Their dependencies are imported only when a command runs, so that `--help` is fast.
+"""
 
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from server.admin.application import app
-from server.admin.change_commands import past_ns
-from server.admin.output import AsJson, say
-from server.admin.place import ClusterAddress, at_place
-from server.admin.questions import Yes, confirm
+from server.admin.confirmation import DryRun, Yes, confirm, finish_dry_run
+from server.admin.connection_options import ClusterAddress, with_connection_options
+from server.admin.output import AsJson, fail, show_result
 
 if TYPE_CHECKING:
     from server.admin.data_requests import DataLink
 
+
 Channel = Annotated[str, typer.Argument(metavar="CHANNEL", help="Name of the channel.")]
 Durable = Annotated[str, typer.Argument(metavar="DURABLE", help="Name of the durable.")]
-Client = Annotated[str, typer.Option("--client", metavar="ID", help="Whose it is, if several clients have one.")]
-Group = Annotated[str, typer.Option("--group", metavar="NAME", help="The queue group, if it is one.")]
+Client = Annotated[
+    str, typer.Option("--client", metavar="ID", help="Client that owns the durable, if the name is ambiguous.")
+]
+Group = Annotated[
+    str, typer.Option("--group", metavar="NAME", help="Name of the queue group, for a durable queue group.")
+]
 
-durables_app = typer.Typer(help="Changes durables that are offline.", no_args_is_help=True, rich_markup_mode=None)
+durables_app = typer.Typer(help="Remove or reposition offline durables.", no_args_is_help=True, rich_markup_mode=None)
 app.add_typer(durables_app, name="durables")
 
 
 @durables_app.command("rm")
-@at_place
-def remove_durable(
-    place: ClusterAddress,
-    channel: Channel,
-    durable: Durable,
+@with_connection_options
+def remove_durable(  # noqa: PLR0913, PLR0917  options of a command
+    address: ClusterAddress,
+    channel: Annotated[
+        str, typer.Argument(metavar="CHANNEL", help="Name of the channel, or a quoted pattern such as 'tmp.*' or '>'.")
+    ],
+    durable: Annotated[
+        str,
+        typer.Argument(metavar="DURABLE", help="Name of the durable, or a quoted pattern: * matches any characters."),
+    ],
     client: Client = "",
     group: Group = "",
+    offline_for: Annotated[
+        str | None,
+        typer.Option(metavar="DURATION", help="Remove every match that has been offline this long, such as 30d."),
+    ] = None,
     yes: Yes = False,
+    dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Remove a durable. Whoever subscribes with its name begins anew."""
-    from server.admin.data_requests import ask, ask_all  # noqa: PLC0415
+    """Remove offline durables. A client that later subscribes with the same name creates a new durable."""
+    from server.admin import durable_removal  # noqa: PLC0415
+    from server.admin.data_requests import run_requests, send_request  # noqa: PLC0415
+    from server.admin.times import duration_ns  # noqa: PLC0415
 
-    found = ask_all(place, lambda data: find_durable(data, channel, durable, client, group))
-    confirm(f"Remove {described(found, channel)}?", yes=yes)
-    ask(place, "change.durables.remove", channel=channel, id=found["id"])
-    say(found, f"removed: {_named(found, channel)}", as_json=as_json)
+    age_ns = 0 if offline_for is None else duration_ns(offline_for)
+    if age_ns is None or (offline_for is not None and not age_ns):
+        fail(f"--offline-for cannot be {offline_for!r}, allowed: a duration above 0 with a unit, such as 30d or 12h")
+    criteria = durable_removal.Criteria(channel, durable, client, group, age_ns)
+    selection = run_requests(address, lambda data: durable_removal.select(data, criteria))
+    if selection is not None:
+        durable_removal.remove_all(address, selection, yes=yes, dry_run=dry_run, as_json=as_json)
+        return
+    found = run_requests(address, lambda data: find_durable(data, channel, durable, client, group))
+    if dry_run:
+        finish_dry_run(f"This removes {describe_durable(found, channel)}", found, as_json=as_json)
+    confirm(f"Remove {describe_durable(found, channel)}?", yes=yes)
+    send_request(address, "change.durables.remove", channel=channel, **durable_removal.identity(found))
+    show_result(found, f"removed: {_full_name(found, channel)}", as_json=as_json)
 
 
 @durables_app.command("reset")
-@at_place
-def reset_durable(
-    place: ClusterAddress,
+@with_connection_options
+def reset_durable(  # noqa: PLR0913, PLR0917  options of a command
+    address: ClusterAddress,
     channel: Channel,
     durable: Durable,
     to: Annotated[
         str,
         typer.Option(
             metavar="first|last|new|SEQ|TIME",
-            help="Its next message: the oldest, the last, the next to come, that sequence, or the first one since a time.",
+            help="Next message to deliver: the oldest (first), the newest (last), the next one published (new),"
+            " a sequence, or the first message at or after a time.",
         ),
     ],
     client: Client = "",
     group: Group = "",
     yes: Yes = False,
+    dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Have a durable go on with another message. What it has not acknowledged is forgotten."""
-    from server.admin.data_requests import ask, ask_all  # noqa: PLC0415
+    """Set the message at which an offline durable resumes. Its earlier unacknowledged messages are skipped."""
+    from server.admin.data_requests import run_requests, send_request  # noqa: PLC0415
+    from server.admin.durable_positions import effect_text, parse_position, resolve  # noqa: PLC0415
+    from server.admin.durable_removal import identity  # noqa: PLC0415
 
-    start = _start(to)
-    found = ask_all(place, lambda data: find_durable(data, channel, durable, client, group))
-    confirm(f"Reset {described(found, channel)}?", yes=yes)
-    following = ask(place, "change.durables.reset", channel=channel, id=found["id"], **start)["next"]
-    text = f"reset: {_named(found, channel)} goes on with message {following}"
-    say(found | {"next": following}, text, as_json=as_json)
+    position = parse_position(address, channel, to)
+
+    async def read_durable(data: "DataLink") -> dict[str, Any]:
+        next_sequence = await resolve(data, channel, position)
+        return await find_durable(data, channel, durable, client, group, next=next_sequence) | {"next": next_sequence}
+
+    found = run_requests(address, read_durable)
+    effect = f"Resetting {_full_name(found, channel)} to message {found['next']} {effect_text(found)}"
+    if dry_run:
+        finish_dry_run(effect, found, as_json=as_json)
+    confirm(f"{effect}. Continue?", yes=yes)
+    # Sending the resolved sequence keeps messages that arrive during the prompt from being skipped too.
+    done = send_request(
+        address, "change.durables.reset", channel=channel, **identity(found), to="sequence", value=found["next"]
+    )
+    show_result(found | done, f"reset: {_full_name(found, channel)} resumes at message {done['next']}", as_json=as_json)
 
 
-async def find_durable(data: "DataLink", channel: str, durable: str, client: str, group: str) -> dict[str, Any]:
-    """The only one that is meant. Raises ServerError."""
+async def find_durable(
+    data: "DataLink", channel: str, durable: str, client: str, group: str, **extra_fields: int
+) -> dict[str, Any]:
+    """Return the one durable that the arguments identify.
+
+    Raises ServerError if there is none, if there are several, or if the server would refuse to change it.
+    """
     from server.config.units import quote  # noqa: PLC0415
     from server.errors import ServerError  # noqa: PLC0415
 
-    narrower = {name: value for name, value in (("client", client), ("group", group)) if value}
-    found: list[dict[str, Any]] = await data.ask("read.durables", channel=channel, durable=durable, **narrower)
+    if client and group:
+        raise ServerError("--client and --group are mutually exclusive: a durable queue group belongs to no client")
+    filters = {name: value for name, value in (("client", client), ("group", group)) if value}
+    found: list[dict[str, Any]] = await data.request(
+        "read.durables", channel=channel, durable=durable, **filters, **extra_fields
+    )
     if not found:
-        whose = "".join(f" of {name} {quote(value)}" for name, value in narrower.items())
-        raise ServerError(f"channel {quote(channel)} has no durable {quote(durable)}{whose}")
+        owner = "".join(f" of {name} {quote(value)}" for name, value in filters.items())
+        raise ServerError(f"channel {quote(channel)} has no durable {quote(durable)}{owner}")
     if len(found) > 1:
         options = [f"--group {one['group']}" if one["group"] else f"--client {one['client']}" for one in found]
-        raise ServerError(f"{len(found)} durables are called {quote(durable)}: say {' or '.join(options[:5])}")
+        raise ServerError(f"{len(found)} durables are named {quote(durable)}: pass {' or '.join(options[:5])}")
     refused = found[0].pop("refused")
-    if refused:  # nobody should be asked in vain
+    if refused:  # fail before prompting for a change that the server would refuse
         raise ServerError(refused)
     return found[0]
 
 
-def _named(found: dict[str, Any], channel: str) -> str:
-    whose = f'queue group "{found["group"]}"' if found["group"] else f'client "{found["client"]}"'
-    return f'durable "{found["durable"]}" of {whose} on channel "{channel}"'
+def _full_name(found: dict[str, Any], channel: str) -> str:
+    owner = f'queue group "{found["group"]}"' if found["group"] else f'client "{found["client"]}"'
+    return f'durable "{found["durable"]}" of {owner} on channel "{channel}"'
 
 
-def described(found: dict[str, Any], channel: str) -> str:
-    """What a question says of it."""
-    return f"{_named(found, channel)} (not acknowledged: {found['unacked']}, not sent: {found['unsent']})"
-
-
-def _start(to: str) -> dict[str, object]:
-    """What `--to` means. What cannot be used ends the command."""
-    if to in ("first", "last", "new"):
-        return {"to": to}
-    if to.isascii() and to.isdigit():
-        return {"to": "sequence", "value": int(to)}
-    return {"to": "time", "value": past_ns("--to", to, "first, last, new, a sequence, ")}
+def describe_durable(found: dict[str, Any], channel: str) -> str:
+    """Describe a durable and its backlog for a confirmation prompt."""
+    return f"{_full_name(found, channel)} (not acknowledged: {found['unacked']}, not sent: {found['unsent']})"

@@ -1,4 +1,4 @@
-"""The options of commands that read or write encrypted data."""
+"""The encryption key option of the commands that read or write encrypted data."""
 
 import os
 from typing import Annotated
@@ -13,14 +13,15 @@ KeyOption = Annotated[
     typer.Option(
         "--encryption_key",
         metavar="TEXT",
-        help=f"Key of encrypted data. Others may see it with ps, but not the variable {KEY_VARIABLE}, which wins.",
+        help=f"Encryption key. Other users can see options with ps, so prefer the environment variable {KEY_VARIABLE},"
+        " which takes precedence.",
     ),
 ]
 
 
 def operator_key(key: str, *, encrypt: bool | None = None, cipher: str = "") -> OperatorKey | None:
-    """For the options given, and the environment; None without a key. Raises OptionError."""
+    """Return the key from the options and the environment, or None if there is none. Raises OptionError."""
     fields = {"key": key, "encrypt": encrypt, "cipher": cipher}
-    options = EncryptionOptions.of(fields, os.environ)
+    options = EncryptionOptions.from_fields(fields, os.environ)
     options.check()
     return options.operator_key()

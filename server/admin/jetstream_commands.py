@@ -1,33 +1,39 @@
-"""Adds the commands for channels that are JetStream streams as well."""
+"""The `stan-admin jetstream` commands, which inspect mirrors and sources and move durables to JetStream."""
 
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from server.admin.application import app
-from server.admin.durable_commands import Client, Durable, Group, described, find_durable
-from server.admin.output import AsJson, clean, say, show
-from server.admin.place import ClusterAddress, at_place
-from server.admin.questions import Yes, confirm
+from server.admin.confirmation import DryRun, Yes, confirm, finish_dry_run
+from server.admin.connection_options import ClusterAddress, with_connection_options
+from server.admin.durable_commands import Client, Durable, Group, describe_durable, find_durable
+from server.admin.output import AsJson, clean, fail, show, show_result
 
 if TYPE_CHECKING:
     from server.admin.columns import Columns
 
-jetstream_app = typer.Typer(help="Moves channels to JetStream.", no_args_is_help=True, rich_markup_mode=None)
+jetstream_app = typer.Typer(
+    help="Monitor and complete a migration to JetStream.", no_args_is_help=True, rich_markup_mode=None
+)
 app.add_typer(jetstream_app, name="jetstream")
 
 Channel = Annotated[str, typer.Argument(metavar="CHANNEL", help="Name of the channel.")]
 
 
 @jetstream_app.command()
-@at_place
-def status(place: ClusterAddress, as_json: AsJson = False) -> None:
-    """List channels whose messages go to a stream, or come from one. LAG: messages that the stream does not have yet."""
+@with_connection_options
+def status(address: ClusterAddress, as_json: AsJson = False) -> None:
+    """List the channels that have a mirror or a source.
+
+    A mirror copies a channel to a stream, and a source copies a stream to a channel. LAG is the number of messages that
+    have not reached the stream yet. The exit status is 1 if any row has an error.
+    """
     from server.admin.columns import Column, Columns  # noqa: PLC0415  only when a command runs
-    from server.admin.data_requests import ask  # noqa: PLC0415
+    from server.admin.data_requests import send_request  # noqa: PLC0415
     from server.admin.numbers import short  # noqa: PLC0415
 
-    mirrors = ask(place, "read.jetstream")
+    mirrors = send_request(address, "read.jetstream")
 
     def render() -> "Columns":
         lags = ["-" if one["lag"] is None else short(one["lag"]) for one in mirrors]
@@ -35,7 +41,7 @@ def status(place: ClusterAddress, as_json: AsJson = False) -> None:
             (one["channel"], f"{one['direction']} {one['stream']}", lag, one["trouble"])
             for one, lag in zip(mirrors, lags, strict=True)
         ]
-        return Columns((Column("CHANNEL"), Column("STREAM"), Column("LAG", is_number=True), Column("TROUBLE")), rows)
+        return Columns((Column("CHANNEL"), Column("STREAM"), Column("LAG", is_number=True), Column("ERROR")), rows)
 
     show(mirrors, as_json=as_json, render=render)
     if any(one["trouble"] for one in mirrors):
@@ -43,14 +49,14 @@ def status(place: ClusterAddress, as_json: AsJson = False) -> None:
 
 
 @jetstream_app.command()
-@at_place
-def verify(place: ClusterAddress, channel: Channel, as_json: AsJson = False) -> None:
-    """Compare a channel with its stream, message by message. Ends with status 1 if they differ."""
+@with_connection_options
+def verify(address: ClusterAddress, channel: Channel, as_json: AsJson = False) -> None:
+    """Compare a channel with its stream, message by message. The exit status is 1 if they differ."""
     from rich.text import Text  # noqa: PLC0415  only when a command runs
 
-    from server.admin.comparing import compare  # noqa: PLC0415
+    from server.admin.stream_comparison import compare  # noqa: PLC0415
 
-    found = compare(place, channel)
+    found = compare(address, channel)
     text = f"{found['equal']} messages are equal" + "".join(f"\n{one}" for one in found["differences"])
     show(found, as_json=as_json, render=lambda: Text(clean(text) if not found["differences"] else text))
     if found["differences"]:
@@ -58,23 +64,41 @@ def verify(place: ClusterAddress, channel: Channel, as_json: AsJson = False) -> 
 
 
 @jetstream_app.command("move-durable")
-@at_place
-def move_durable(
-    place: ClusterAddress,
+@with_connection_options
+def move_durable(  # noqa: PLR0913, PLR0917  options of a command
+    address: ClusterAddress,
     channel: Channel,
     durable: Durable,
     client: Client = "",
     group: Group = "",
-    keep: Annotated[bool, typer.Option("--keep", help="Leave the durable here as it is, too.")] = False,
+    keep: Annotated[bool, typer.Option("--keep", help="Keep the durable instead of removing it.")] = False,
     yes: Yes = False,
+    dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Make a consumer of the stream that goes on where a durable is, and end the durable. Stop its application first."""
-    from server.admin.data_requests import ask, ask_all  # noqa: PLC0415  only when a command runs
+    """Replace a durable with a JetStream consumer.
 
-    found = ask_all(place, lambda data: find_durable(data, channel, durable, client, group))
-    if not keep:
-        confirm(f"Move {described(found, channel)}?", yes=yes)
-    moved = ask(place, "change.jetstream.move", channel=channel, id=found["id"], keep=keep)
-    text = f'consumer "{moved["consumer"]}" of stream "{moved["stream"]}" goes on with message {moved["next"]}'
-    say(moved, text, as_json=as_json)
+    The consumer resumes at the durable's position, and the durable is removed unless you pass --keep. Stop the
+    application that uses the durable first.
+    """
+    from server.admin.data_requests import run_requests, send_request  # noqa: PLC0415  only when a command runs
+
+    found = run_requests(address, lambda data: find_durable(data, channel, durable, client, group))
+    if dry_run or not (yes or keep):
+        streams = [
+            one["stream"]
+            for one in send_request(address, "read.jetstream")
+            if one["channel"] == channel and one["direction"] == "to"
+        ]
+        if not streams:
+            fail(f'channel "{channel}" is not mirrored to a stream: see stan-admin jetstream status')
+        effect = (
+            f'Moving {describe_durable(found, channel)} creates a consumer of stream "{streams[0]}",'
+            f" and {'keeps' if keep else 'removes'} the durable"
+        )
+        if dry_run:
+            finish_dry_run(effect, found | {"stream": streams[0], "keep": keep}, as_json=as_json)
+        confirm(f"{effect}. Continue?", yes=yes)
+    moved = send_request(address, "change.jetstream.move", channel=channel, id=found["id"], keep=keep)
+    text = f'consumer "{moved["consumer"]}" of stream "{moved["stream"]}" resumes at message {moved["next"]}'
+    show_result(moved, text, as_json=as_json)

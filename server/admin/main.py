@@ -1,4 +1,4 @@
-"""Runs `stan-admin`. Each group of commands has a module of its own, which adds them to the application."""
+"""The entry point of `stan-admin`. Importing the `*_commands` modules registers their commands."""
 
 import sys
 
@@ -10,14 +10,15 @@ import server.admin.dead_letter_commands
 import server.admin.durable_commands
 import server.admin.jetstream_commands
 import server.admin.message_commands
-import server.admin.view_commands  # noqa: F401  they add to the application
+import server.admin.view_commands  # noqa: F401  these imports register the commands
 from server.admin.application import app
-from server.process.streams import prepare_streams
+from server.runtime.standard_streams import prepare_streams
 
 
 def main() -> None:
-    """Run the command line of this process."""
+    """Run `stan-admin` with the arguments of this process."""
     prepare_streams()
     for stream in (sys.stdout, sys.stderr):
-        stream.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]  # names that the terminal cannot show
+        # Names may contain characters that the terminal's encoding lacks.
+        stream.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]
     app(prog_name="stan-admin")

@@ -1,4 +1,4 @@
-"""Adds the commands that show stored messages, and copy them."""
+"""The `stan-admin messages` commands, which list, show and copy stored messages."""
 
 import sys
 from dataclasses import dataclass
@@ -7,34 +7,41 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from server.admin.application import app
-from server.admin.output import AsJson, clean, fail, say, show, show_each
-from server.admin.place import ClusterAddress, at_place
+from server.admin.confirmation import DryRun, IgnoredYes, counted_range, finish_dry_run
+from server.admin.connection_options import ClusterAddress, with_connection_options
+from server.admin.output import AsJson, clean, fail, show, show_each, show_result
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from server.admin.data_requests import DataLink
     from server.admin.stored_messages import Gap
     from server.protocol.stan_pb2 import MsgProto
 
-LAST: Final = 20
-"""So many messages are listed unless more are asked for."""
+DEFAULT_COUNT: Final = 20
+"""Number of newest messages that are listed if no option selects a range."""
 
-TERMINAL_MAX: Final = 1000
-"""Characters of a message that a list shows on a terminal."""
+TERMINAL_CHARS_MAX: Final = 1000
+"""Maximum number of characters per message in a listing on a terminal."""
 
 Channel = Annotated[str, typer.Argument(metavar="CHANNEL", help="Name of the channel.")]
-Begin = Annotated[str, typer.Option("--from", metavar="SEQ|TIME", help="Begin there: a sequence, a time, or 10m ago.")]
-Count = Annotated[int | None, typer.Option(min=1, metavar="N", help="Show so many at most.")]
-Last = Annotated[int | None, typer.Option(min=1, metavar="N", help="Show the newest ones; without options, 20.")]
-AsHex = Annotated[bool, typer.Option("--hex", help="Show all data as bytes, text too.")]
+Begin = Annotated[
+    str, typer.Option("--from", metavar="SEQ|TIME", help="Start at a sequence, a time, or a duration ago, such as 10m.")
+]
+Count = Annotated[int | None, typer.Option(min=1, metavar="N", help="Show at most N messages.")]
+Last = Annotated[
+    int | None,
+    typer.Option(min=1, metavar="N", help="Show the newest N messages. Defaults to 20 without --from or --count."),
+]
+AsHex = Annotated[bool, typer.Option("--hex", help="Show payloads in hexadecimal, even if they are text.")]
 
-messages_app = typer.Typer(help="Shows stored messages, and copies them.", no_args_is_help=True, rich_markup_mode=None)
+messages_app = typer.Typer(help="Show and copy stored messages.", no_args_is_help=True, rich_markup_mode=None)
 app.add_typer(messages_app, name="messages")
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
-    """Which messages of a channel are listed, as the options have it."""
+class MessageRange:
+    """The messages to list: a channel, and the values of --from, --count and --last."""
 
     channel: str
     begin: str
@@ -43,9 +50,9 @@ class Part:
 
 
 @messages_app.command("ls")
-@at_place
+@with_connection_options
 def list_messages(
-    place: ClusterAddress,
+    address: ClusterAddress,
     channel: Channel,
     begin: Begin = "",
     count: Count = None,
@@ -53,35 +60,41 @@ def list_messages(
     as_hex: AsHex = False,
     as_json: AsJson = False,
 ) -> None:
-    """List messages of a channel, in their order."""
+    """List the messages of a channel in sequence order."""
     from server.admin.stored_messages import document, line_text  # noqa: PLC0415  only when it runs
 
     def line(message: "MsgProto") -> str:
         return f"{len(message.data):>7}  {line_text(message.data, as_hex=as_hex)}"
 
-    print_list(place, Part(channel, begin, count, last), document if as_json else None, f"{'SIZE':>7}  DATA", line)
+    print_list(
+        address, MessageRange(channel, begin, count, last), document if as_json else None, f"{'SIZE':>7}  DATA", line
+    )
 
 
 def print_list(
-    place: ClusterAddress,
-    part: Part,
+    address: ClusterAddress,
+    selection: MessageRange,
     document: "Callable[[MsgProto], object] | None",
     heading: str,
     line: "Callable[[MsgProto], str]",
 ) -> None:
-    """Print each message when it comes: its `document` as JSON, or else sequence, time and `line`."""
+    """Print the selected messages as they are fetched. Exit with status 1 if any is corrupted.
+
+    If `document` is given, it converts each message to JSON. Otherwise each row has the sequence, the time and the text
+    that `line` returns for the message.
+    """
     from server.admin.stored_messages import fetch, time_text  # noqa: PLC0415  as above
 
-    if part.last is not None and (part.begin or part.count is not None):
+    if selection.last is not None and (selection.begin or selection.count is not None):
         fail("--last cannot be used with --from or --count")
-    newest = part.last or (0 if part.begin or part.count else LAST)
-    start = {"last": newest} if newest else _start(part.begin)
+    newest = selection.last or (0 if selection.begin or selection.count else DEFAULT_COUNT)
+    start = {"last": newest} if newest else _start(address, selection.channel, selection.begin)
     damaged: list[Gap] = []
-    messages = _named(fetch(place, part.channel, count=part.count, **start), damaged)
+    messages = _skip_gaps(fetch(address, selection.channel, count=selection.count, **start), damaged)
     if document is not None:
         show_each(map(document, messages))
     else:
-        shown_max = TERMINAL_MAX if sys.stdout.isatty() else sys.maxsize
+        shown_max = TERMINAL_CHARS_MAX if sys.stdout.isatty() else sys.maxsize
         number = 0
         for number, message in enumerate(messages, 1):
             if number == 1:
@@ -96,23 +109,25 @@ def print_list(
 
 
 @messages_app.command("get")
-@at_place
+@with_connection_options
 def get_message(
-    place: ClusterAddress,
+    address: ClusterAddress,
     channel: Channel,
-    sequence: Annotated[int, typer.Argument(metavar="SEQ", min=1, help="Its sequence.")],
-    raw: Annotated[bool, typer.Option("--raw", help="Write the data as it is, for a file or another program.")] = False,
+    sequence: Annotated[int, typer.Argument(metavar="SEQ", min=1, help="Sequence of the message.")],
+    raw: Annotated[
+        bool, typer.Option("--raw", help="Write only the unmodified payload, for a file or a pipe.")
+    ] = False,
     as_hex: AsHex = False,
     as_json: AsJson = False,
 ) -> None:
-    """Show one message."""
+    """Show one message with its metadata and complete payload."""
     from server.admin.stored_messages import Gap, document, fetch, full_text, time_text  # noqa: PLC0415  as above
 
     if raw and (as_hex or as_json):
         fail("--raw cannot be used with --hex or --json")
     if raw and sys.stdout.isatty():
-        fail("the standard output is a terminal: redirect it to a file")
-    (found,) = fetch(place, channel, count=1, first=sequence, to=sequence)
+        fail("standard output is a terminal: redirect it to a file, because --raw may write binary data")
+    (found,) = fetch(address, channel, count=1, first=sequence, to=sequence)
     if isinstance(found, Gap):
         fail(str(found))
     if raw:
@@ -130,51 +145,89 @@ def get_message(
 
 
 @messages_app.command("copy")
-@at_place
+@with_connection_options
 def copy_messages(
-    place: ClusterAddress,
-    source: Annotated[str, typer.Argument(metavar="FROM", help="Channel to copy.")],
-    target: Annotated[
-        str, typer.Argument(metavar="TO", help="Channel that gets the copies: another one, or the same.")
-    ],
+    address: ClusterAddress,
+    source: Annotated[str, typer.Argument(metavar="FROM", help="Channel to copy from.")],
+    target: Annotated[str, typer.Argument(metavar="TO", help="Channel to copy to. It may be the same as FROM.")],
     first: Annotated[
-        int, typer.Option("--from", min=1, metavar="SEQ", help="First message; by default the oldest.")
-    ] = 1,
-    last: Annotated[
-        int | None, typer.Option("--to", min=1, metavar="SEQ", help="Last message; by default the newest of now.")
+        int | None, typer.Option("--from", min=1, metavar="SEQ", help="First message to copy. Defaults to the oldest.")
     ] = None,
+    last: Annotated[
+        int | None,
+        typer.Option("--to", min=1, metavar="SEQ", help="Last message to copy. Defaults to the current newest."),
+    ] = None,
+    yes: IgnoredYes = False,  # noqa: ARG001
+    dry_run: DryRun = False,
     as_json: AsJson = False,
 ) -> None:
-    """Publish stored messages again, in their order, with new sequences and times."""
-    from server.admin.republishing import republish  # noqa: PLC0415  only when it runs
+    """Copy stored messages to a channel. The copies keep their order, but get new sequences and timestamps."""
+    from server.admin.republishing import republish, stored_range  # noqa: PLC0415  only when it runs
 
-    def so_far(count: int, behind: int, *, is_certain: bool) -> str:
+    def describe_progress(count: int, next_sequence: int, *, is_certain: bool) -> str:
         if is_certain:
-            return f"{count} copied, go on with --from {behind}"
-        return f'{count} copied for certain, look at the end of "{target}" for more, then go on with --from {behind} or later'
+            return f"{count} copied, continue with --from {next_sequence}"
+        return (
+            f'at least {count} copied, check the end of "{target}" for more,'
+            f" then continue with --from {next_sequence} or later"
+        )
 
-    end = {} if last is None else {"last": last}
-    count, is_whole = republish(
-        place, "change.messages.copy", so_far, is_repeatable=False, channel=source, target=target, first=first, **end
-    )
-    say({"copied": count}, f"{count} copied", as_json=as_json)
-    if not is_whole:
+    first, last = stored_range(address, source, first, last)
+    _check_target(address, target)
+    effect = f'Copying channel "{source}" to "{target}" publishes {counted_range(first, last)}'
+    if dry_run:
+        finish_dry_run(effect, {"copied": last + 1 - first, "first": first, "last": last}, as_json=as_json)
+    count, is_complete = 0, True
+    if first <= last:
+        count, is_complete = republish(
+            address,
+            "change.messages.copy",
+            describe_progress,
+            is_repeatable=False,
+            channel=source,
+            target=target,
+            first=first,
+            last=last,
+        )
+    show_result({"copied": count}, f"{count} copied", as_json=as_json)
+    if not is_complete:
         raise typer.Exit(1)
 
 
-def _start(begin: str) -> dict[str, int]:
-    """What `read.messages` is asked for; without `begin` all messages."""
-    from server.admin.change_commands import past_ns  # noqa: PLC0415  as above
+def _check_target(address: ClusterAddress, target: str) -> None:
+    """Exit with an error if `target` is an invalid channel name, unless an imported channel already has that name."""
+    from server.admin.data_requests import run_requests  # noqa: PLC0415  only when it runs
+    from server.errors import ServerError  # noqa: PLC0415
+    from server.protocol.names import NAME_MAX_BYTES, is_channel  # noqa: PLC0415
+
+    async def check_exists(data: "DataLink") -> None:
+        try:
+            await data.request("read.messages", channel=target, count=0)
+        except ServerError as error:
+            if not str(error).startswith("there is no channel"):
+                raise
+            raise ServerError(
+                f"{error}; cannot create the target channel: a name has at most {NAME_MAX_BYTES} bytes,"
+                " and no wildcards, slashes, spaces, control characters or empty tokens"
+            ) from error
+
+    if not is_channel(target):
+        run_requests(address, check_exists)
+
+
+def _start(address: ClusterAddress, channel: str, begin: str) -> dict[str, int]:
+    """Convert the value of --from to the start fields of a `read.messages` request. Empty means the oldest message."""
+    from server.admin.time_options import past_time_ns  # noqa: PLC0415  as above
 
     if not begin:
         return {}
     if begin.isascii() and begin.isdigit():
         return {"first": int(begin[:20])}
-    return {"since": past_ns("--from", begin, "a sequence, ")}
+    return {"since": past_time_ns(address, channel, "--from", begin, "a sequence, ")}
 
 
-def _named(found: "Iterator[MsgProto | Gap]", damaged: "list[Gap]") -> "Iterator[MsgProto]":
-    """The messages. What lies between them is named on stderr, and what of it is damaged kept in `damaged`."""
+def _skip_gaps(found: "Iterator[MsgProto | Gap]", damaged: "list[Gap]") -> "Iterator[MsgProto]":
+    """Yield only the messages. Report each gap on stderr, and append gaps caused by corruption to `damaged`."""
     from server.admin.stored_messages import Gap  # noqa: PLC0415  as above
 
     for one in found:

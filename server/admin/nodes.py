@@ -1,29 +1,41 @@
-"""Asks several nodes at once how they are."""
+"""Queries the status of several nodes concurrently, and chooses the node from which to read listings."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from concurrent.futures import as_completed, wait
 from dataclasses import dataclass, replace
-from typing import Final
+from functools import partial
+from typing import Final, TypeVar
 
 from rich.console import Group
 from rich.style import Style
 from rich.text import Text
 
 from server.admin.columns import Column, Columns
-from server.admin.monitor import Entry, Monitor, MonitorError
+from server.admin.monitoring_client import Entry, Monitor, MonitorError, NotFoundError, Sample
 from server.admin.numbers import short, uptime
 from server.admin.output import clean
-from server.process.background import at_once
+from server.runtime.background import map_in_threads, start_in_thread
+from server.version import UNKNOWN_COMMIT
+
+Result = TypeVar("Result")
 
 TERM: Final = "stan_raft_term"
 COMMITTED: Final = "stan_raft_commit_index"
 APPLIED: Final = "stan_raft_applied_index"
 LOAD: Final = "stan_event_loop_busy_ratio"
+BUILD: Final = "stan_build_info"
+IS_MEMBER: Final = "stan_raft_is_member"
+HAS_LEADER: Final = "stan_leader_known"
+PEER_UP: Final = "stan_raft_peer_up"
+
+STRAGGLER_S: Final = 1.0
+"""Seconds to wait for the other nodes once one has responded, so that a hung node does not delay a listing."""
 
 LOAD_MAX: Final = 0.7
-"""A node that serves clients should have some room left; the alert StanEventLoopBusy has the same bound."""
+"""Event loop utilisation above which a serving node gets a warning. The alert StanEventLoopBusy uses it too."""
 
 GROUP: Final = Column("GROUP")
-"""Stands first where clusters share an ID."""
+"""The table column for the name of a node's Raft cluster, shown first if channels are partitioned among clusters."""
 
 COLUMNS: Final = (
     Column("NODE"),
@@ -31,6 +43,7 @@ COLUMNS: Final = (
     Column("TERM", is_number=True, rank=5),
     Column("LAG", is_number=True, rank=1),
     Column("VERSION", rank=7),
+    Column("COMMIT", rank=8),
     Column("UPTIME", is_number=True, rank=6),
     Column("CHANS", is_number=True, rank=3),
     Column("CLIENTS", is_number=True, rank=2),
@@ -42,25 +55,27 @@ BAD: Final = Style(color="red")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeStatus:
-    """One node. What is unknown, as the node cannot be reached or does not tell it, is None."""
+    """The status of one node. A field is None if the node is unreachable or does not report it."""
 
     url: str
     health: str
-    """`ready`, `not ready` or `unreachable`."""
+    """`ready`, `degraded` (low on disk space), `no leader`, `not ready` or `unreachable`."""
     error: str = ""
-    """Why it is not ready, or cannot be reached."""
+    """The reason why `health` is not `ready`."""
     warning: str = ""
-    """What will be wrong soon."""
+    """A problem that does not affect `health` yet, such as high load or an unreachable peer."""
     cluster_id: str | None = None
     cluster_group: str | None = None
-    """Which of the clusters that share the ID; empty = there is only one."""
+    """The name of the node's Raft cluster if channels are partitioned among several clusters, otherwise empty."""
     node_id: str | None = None
     role: str | None = None
-    """`leader`, `follower`, `candidate`, or `standalone`."""
+    """`leader`, `follower`, `candidate`, `non-member`, or `standalone`."""
     term: int | None = None
     lag: int | None = None
-    """Committed log entries that the node has not applied yet, by the newest that any node of its cluster here knows."""
+    """Number of log entries between the node's applied index and the highest commit index seen in its cluster."""
     version: str | None = None
+    commit: str | None = None
+    """Short hash of the commit that the node was built from."""
     uptime: str | None = None
     channels: int | None = None
     clients: int | None = None
@@ -68,22 +83,22 @@ class NodeStatus:
     messages: int | None = None
     bytes: int | None = None
     load: float | None = None
-    """Share of the last minute in which its event loop was busy, 0 to 1."""
+    """Fraction of the last minute during which the node's event loop was busy, from 0 to 1."""
 
     @property
     def cluster(self) -> tuple[str | None, str | None]:
-        """What its log and its leader belong to."""
+        """The identity of the node's Raft cluster: the cluster ID and, with partitioning, the group name."""
         return self.cluster_id, self.cluster_group
 
     @property
     def is_ready(self) -> bool:
-        """Whether nothing is wrong with it."""
+        """Whether the node's health is `ready`."""
         return self.health == "ready"
 
 
 def read_nodes(monitors: Sequence[Monitor]) -> list[NodeStatus]:
-    """All of them, in their order."""
-    found = at_once(_read, monitors)
+    """Return the status of each node, in the order of `monitors`."""
+    found = map_in_threads(_read, monitors)
     newest: dict[tuple[str | None, str | None], int] = {}
     for node, committed, _ in found:
         newest[node.cluster] = max(newest.get(node.cluster, 0), committed)
@@ -93,41 +108,62 @@ def read_nodes(monitors: Sequence[Monitor]) -> list[NodeStatus]:
     ]
 
 
-def best(monitors: Sequence[Monitor]) -> Monitor:
-    """The node to ask for channels: one that leads, or is active in its group, else the first that can be reached.
+def read_from_best(monitors: Sequence[Monitor], read: Callable[[Monitor], Result]) -> Result:
+    """Call `read` with the monitoring client of the leader, or else of a ready node, and return the result.
 
-    Raises MonitorError when there is none, and for nodes of several groups: none of them knows all channels.
+    If that node fails, the call is retried on the best remaining one.
+    """
+    remaining = list(monitors)
+    while True:
+        monitor = best(remaining)
+        try:
+            return read(monitor)
+        except MonitorError as error:
+            remaining.remove(monitor)
+            if not remaining or isinstance(error, NotFoundError):
+                raise
+
+
+def best(monitors: Sequence[Monitor]) -> Monitor:
+    """Choose the node to query for lists of channels and clients.
+
+    The order of preference is a leader or active fault tolerance server, the first ready node, and any reachable node.
+    Raises MonitorError if no node is reachable, or if the channels are partitioned among several of the nodes' Raft
+    clusters, since no single node then has all channels.
     """
     if len(monitors) == 1:
         return monitors[0]
-    pages = at_once(_server_page, monitors)
-    groups = sorted({page["cluster_group"] for page in pages if "cluster_group" in page})
+    futures = [start_in_thread(partial(_read_serverz, monitor)) for monitor in monitors]
+    if any(future.result() for future in as_completed(futures)):
+        wait(futures, STRAGGLER_S)
+    documents = [future.result() if future.done() else {} for future in futures]
+    groups = sorted({serverz["cluster_group"] for serverz in documents if "cluster_group" in serverz})
     if len(groups) > 1:
         raise MonitorError(
-            f"these nodes belong to several groups, {', '.join(groups)}: name those of one with --monitor"
+            f"these nodes belong to several cluster groups, {', '.join(groups)}:"
+            " pass the nodes of only one to --monitor"
         )
-    for wanted in ("Leader", "FT_ACTIVE", ""):
-        for monitor, page in zip(monitors, pages, strict=True):
-            if page and str(page.get("role") or page["state"]).startswith(wanted):
-                return monitor
-    raise MonitorError(f"no node can be reached at {', '.join(monitor.url for monitor in monitors)}")
+    reached = {monitor: serverz for monitor, serverz in zip(monitors, documents, strict=True) if serverz}
+    if not reached:
+        raise MonitorError(f"no node can be reached at {', '.join(monitor.url for monitor in monitors)}")
+    return max(reached, key=lambda one: (_role_name(reached[one]) in ("leader", "ft_active"), reached[one]["is_ready"]))
 
 
-def nodes_table(nodes: Sequence[NodeStatus], *, is_cut: bool = False) -> Columns:
-    """A line for each; those of a group beside each other."""
+def nodes_table(nodes: Sequence[NodeStatus], *, truncate: bool = False) -> Columns:
+    """Return a table with one row per node. If channels are partitioned among Raft clusters, sort it by cluster."""
     has_groups = any(node.cluster_group for node in nodes)
     if has_groups:
         nodes = sorted(nodes, key=lambda node: (node.cluster_group is None, node.cluster_group or ""))
     return Columns(
         (GROUP, *COLUMNS) if has_groups else COLUMNS,
         [(node.cluster_group or "-", *_row(node)) if has_groups else _row(node) for node in nodes],
-        marks={number: BAD for number, node in enumerate(nodes) if not node.is_ready},
-        is_cut=is_cut,
+        row_styles={number: BAD for number, node in enumerate(nodes) if not node.is_ready},
+        truncate=truncate,
     )
 
 
 def nodes_text(nodes: Sequence[NodeStatus]) -> Group:
-    """The table, and below it what is wrong or soon will be."""
+    """Return the table of nodes, followed by their errors and warnings."""
     texts = [
         Text(clean(f"{' '.join(filter(None, (node.cluster_group, node.node_id or node.url)))}: {text}"))
         for node in nodes
@@ -137,57 +173,69 @@ def nodes_text(nodes: Sequence[NodeStatus]) -> Group:
     return Group(nodes_table(nodes), *texts)
 
 
-def _server_page(monitor: Monitor) -> Entry:
-    """Empty if it cannot be had."""
+def _read_serverz(monitor: Monitor) -> Entry:
+    """Return the node's `serverz` document with `is_ready` added, or an empty one if the node is unreachable."""
     try:
-        return monitor.page("/streaming/serverz")
+        return monitor.get_json("/streaming/serverz") | {"is_ready": monitor.health()[0] != "not ready"}
     except MonitorError:
         return {}
 
 
 def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None]:
-    """The node without its lag, the newest log entry that it knows to be committed, and the last one it has applied."""
+    """Return a node's status without `lag`, its commit index, and its applied index if known."""
     try:
-        page = monitor.page("/streaming/serverz")
-        error = monitor.health()
-        figures = monitor.figures((TERM, COMMITTED, APPLIED, LOAD))
+        serverz = monitor.get_json("/streaming/serverz")
+        health, error = monitor.health()
+        samples = monitor.samples((TERM, COMMITTED, APPLIED, LOAD, BUILD, IS_MEMBER, HAS_LEADER))
+        peers = monitor.series(PEER_UP) if _role_name(serverz) == "leader" else []
     except MonitorError as failure:
         return NodeStatus(url=monitor.url, health="unreachable", error=_reason(failure, monitor)), 0, None
-    applied = figures.get(APPLIED)
+    values = {name: sample.value for name, sample in samples.items()}
+    commit = samples[BUILD].labels.get("commit") if BUILD in samples else None
+    if health == "ready" and values.get(HAS_LEADER) == 0:
+        health, error = "no leader", "no leader is known"
+    applied = values.get(APPLIED)
     node = NodeStatus(
         url=monitor.url,
-        health="not ready" if error else "ready",
+        health=health,
         error=error,
-        warning=_warning(page, figures.get(LOAD, 0)),
-        cluster_id=page["cluster_id"],
-        cluster_group=page.get("cluster_group", ""),
-        node_id=page.get("node_id"),
-        role=_role_name(page),
-        term=int(figures[TERM]) if TERM in figures else None,
-        version=page["version"],
-        uptime=page["uptime"],
-        channels=page["channels"],
-        clients=page["clients"],
-        subscriptions=page["subscriptions"],
-        messages=page["total_msgs"],
-        bytes=page["total_bytes"],
-        load=figures.get(LOAD),
+        warning="; ".join(filter(None, (_peers_warning(peers), _load_warning(serverz, values.get(LOAD, 0))))),
+        cluster_id=serverz["cluster_id"],
+        cluster_group=serverz.get("cluster_group", ""),
+        node_id=serverz.get("node_id"),
+        role="non-member" if values.get(IS_MEMBER) == 0 else _role_name(serverz),
+        term=int(values[TERM]) if TERM in values else None,
+        version=serverz["version"],
+        commit=None if commit == UNKNOWN_COMMIT else commit,
+        uptime=serverz["uptime"],
+        channels=serverz["channels"],
+        clients=serverz["clients"],
+        subscriptions=serverz["subscriptions"],
+        messages=serverz["total_msgs"],
+        bytes=serverz["total_bytes"],
+        load=values.get(LOAD),
     )
-    return node, int(figures.get(COMMITTED, 0)), None if applied is None else int(applied)
+    return node, int(values.get(COMMITTED, 0)), None if applied is None else int(applied)
 
 
-def _warning(page: Entry, load: float) -> str:
-    """Other nodes may be busy for a while, with what they have missed."""
-    if load <= LOAD_MAX or _role_name(page) in ("follower", "candidate"):
+def _peers_warning(peers: Sequence[Sample]) -> str:
+    """Return a warning about cluster members that the leader cannot reach, even those not listed in `--monitor`."""
+    down = ", ".join(f'"{peer.labels["peer"]}"' for peer in peers if not peer.value)
+    return f"the leader cannot reach {down}: see `stan-admin cluster peers`" if down else ""
+
+
+def _load_warning(serverz: Entry, load: float) -> str:
+    """Return a warning if the load is high. Followers and candidates are exempt, as they may be catching up."""
+    if load <= LOAD_MAX or _role_name(serverz) in ("follower", "candidate"):
         return ""
     return (
-        f"its event loop was busy for {load:.0%} of the last minute. If that stays so, divide the channels among "
+        f"its event loop was busy for {load:.0%} of the last minute. If this persists, partition the channels across "
         "several servers or clusters: docs/operate/partitioning.md"
     )
 
 
-def _role_name(page: Entry) -> str:
-    return str(page.get("role") or page["state"]).lower()
+def _role_name(serverz: Entry) -> str:
+    return str(serverz.get("role") or serverz["state"]).lower()
 
 
 def _reason(failure: MonitorError, monitor: Monitor) -> str:
@@ -202,6 +250,7 @@ def _row(node: NodeStatus) -> tuple[str, ...]:
         "-" if node.term is None else str(node.term),
         "-" if node.lag is None else short(node.lag),
         node.version or "-",
+        node.commit or "-",
         uptime(node.uptime or "-"),
         *numbers,
         "-" if node.load is None else f"{node.load:.0%}",

@@ -1,14 +1,14 @@
-"""Writes numbers so that people read them at a glance. Pure."""
+"""Formats numbers compactly for tables. Pure."""
 
 from typing import Final
 
 _UNITS: Final = ("", "K", "M", "G", "T", "P", "E")
 EXACT_MAX: Final = 99_999
-"""Larger numbers are shortened."""
+"""The largest number that is printed in full. Larger ones get a unit suffix."""
 
 
 def short(number: float, *, base: int = 1000) -> str:
-    """`number` in at most five characters, such as 99999 or 12.3M."""
+    """Format `number` in at most five characters, such as 99999 or 12.3M."""
     if number <= EXACT_MAX:
         return f"{number:.0f}"
     unit = 0
@@ -19,14 +19,14 @@ def short(number: float, *, base: int = 1000) -> str:
 
 
 def rate(number: float | None) -> str:
-    """Something per second; a dash while it is unknown."""
+    """Format a per-second rate, or return a dash if it is None."""
     if number is None:
         return "-"
     return f"{number:.1f}" if 0 < number < 10 else short(number)
 
 
 def uptime(text: str) -> str:
-    """The two largest units of an uptime as the server writes it: `1y3d`, `2h5m`, `7s`."""
+    """Shorten an uptime in the server's format to its two largest units, such as `1y3d`, `2h5m` or `7s`."""
     kept, units = "", 0
     for character in text:
         if units == 2:

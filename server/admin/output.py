@@ -1,4 +1,7 @@
-"""Shows an answer: as JSON for programs, or in a form for people. Nothing that clients chose reaches the terminal as a command."""
+"""Prints command results as JSON or as human-readable text.
+
+Unprintable characters are escaped, so that names and payloads from clients cannot inject terminal control sequences.
+"""
 
 import dataclasses
 import json
@@ -12,33 +15,33 @@ import typer
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, for programs.")]
-"""The option that every command has."""
+AsJson = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+"""The --json option of every command that prints a result."""
 
 
 def show(value: object, *, as_json: bool, render: Callable[[], "RenderableType"]) -> None:
-    """Print `value`, a dataclass or what JSON knows, or what `render` makes of it."""
+    """Print `value`, a dataclass or JSON value, as JSON if `as_json` is set. Otherwise print the result of `render`."""
     if as_json:
-        text = json.dumps(value, indent=2, ensure_ascii=False, default=_plain)
+        text = json.dumps(value, indent=2, ensure_ascii=False, default=_json_default)
         print("\n".join(_escaped(line, json_escape) for line in text.split("\n")), flush=True)
         return
-    from rich.console import Console  # noqa: PLC0415  only when there is something to show
+    from rich.console import Console  # noqa: PLC0415  JSON output does not need it
 
-    Console(width=None if sys.stdout.isatty() else sys.maxsize).print(render())  # what reads a pipe wants whole names
+    Console(width=None if sys.stdout.isatty() else sys.maxsize).print(render())  # do not wrap names in a pipe
 
 
 def show_each(values: Iterable[object]) -> None:
-    """Print a JSON list, each element when it comes, on a line of its own."""
-    before = "[\n"
+    """Print `values` as a JSON list, one element per line, without waiting for the whole list."""
+    separator = "[\n"
     for value in values:
-        print(before, _escaped(json.dumps(value, ensure_ascii=False), json_escape), sep="", end="")
-        before = ",\n"
-    print("[]" if before == "[\n" else "\n]", flush=True)
+        print(separator, _escaped(json.dumps(value, ensure_ascii=False), json_escape), sep="", end="")
+        separator = ",\n"
+    print("[]" if separator == "[\n" else "\n]", flush=True)
 
 
 @contextmanager
 def progress() -> Iterator[Callable[[int, int], None]]:
-    """Until the end of the block, a bar on the terminal with how much of how much is done."""
+    """Show a progress bar on stderr if it is a terminal. Yields a callback that takes the done and total counts."""
     from rich.console import Console  # noqa: PLC0415  only long commands need it
     from rich.progress import Progress  # noqa: PLC0415  as above
 
@@ -48,26 +51,26 @@ def progress() -> Iterator[Callable[[int, int], None]]:
         yield lambda done, total: bar.update(task, completed=done, total=total)
 
 
-def say(value: object, text: str, *, as_json: bool) -> None:
-    """Print what was done: `value` for programs, a line of `text` for people."""
-    from rich.text import Text  # noqa: PLC0415  without markup
+def show_result(value: object, text: str, *, as_json: bool) -> None:
+    """Print the result of a change: `value` as JSON if `as_json` is set, and otherwise the line `text`."""
+    from rich.text import Text  # noqa: PLC0415  Text, unlike str, is not parsed as markup
 
     show(value, as_json=as_json, render=lambda: Text(clean(text)))
 
 
 def fail(text: str) -> NoReturn:
-    """End the command with status 1 and one line on stderr."""
+    """Print a one-line error on stderr and exit with status 1."""
     print(f"stan-admin: {clean(text)}", file=sys.stderr)
     raise typer.Exit(1)
 
 
 def clean(text: str) -> str:
-    """`text` with escapes for whatever is no visible character: control characters, or marks that turn the direction of writing."""
+    """Escape the unprintable characters in `text`, such as control characters and bidirectional overrides."""
     return _escaped(text, lambda character: character.encode("unicode_escape").decode())
 
 
 def json_escape(character: str) -> str:
-    """The same character within a JSON string, in letters and digits."""
+    """Return the ASCII escape sequence for `character` in a JSON string."""
     return json.dumps(character)[1:-1]
 
 
@@ -77,7 +80,7 @@ def _escaped(text: str, escape: Callable[[str], str]) -> str:
     return "".join(character if character.isprintable() else escape(character) for character in text)
 
 
-def _plain(value: object) -> object:
+def _json_default(value: object) -> object:
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return dataclasses.asdict(value)
     return str(value)

@@ -1,75 +1,103 @@
-"""Has stored messages published again, with as many requests as it takes. Ctrl-C ends it between two of them."""
+"""Republishes stored messages for `messages copy` and `dead-letters replay`, in as many requests as needed.
+
+Ctrl-C stops the command between two requests.
+"""
 
 import signal
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from server.admin.data_requests import DataLink, ask_all
-from server.admin.output import clean, progress
-from server.admin.place import ClusterAddress
+from server.admin.confirmation import check_sequence
+from server.admin.connection_options import ClusterAddress
+from server.admin.data_requests import DataLink, run_requests, send_request
+from server.admin.output import clean, fail, progress
+from server.admin.retries import UnknownOutcomeError
 from server.errors import ServerError
 from server.protocol import responses
 
 
-def republish(
-    place: ClusterAddress, verb: str, so_far: Callable[..., str], *, is_repeatable: bool, **fields: object
-) -> tuple[int, bool]:
-    """How many messages were published, and whether all that was asked for could be read.
+def stored_range(address: ClusterAddress, channel: str, first: int | None, last: int | None) -> tuple[int, int]:
+    """Resolve --from and --to to the first and last stored sequence. The range is empty if the first is greater."""
+    found = send_request(address, "read.messages", channel=channel, count=0)
+    oldest, newest = found["first"], found["end"]
+    check_sequence("--from", first, channel, oldest, newest)
+    check_sequence("--to", last, channel, oldest, newest)
+    if first is not None and last is not None and first > last:
+        fail(f"--from cannot be {first}, allowed: 1 to {last}, the value of --to")
+    begin = oldest if first is None else max(first, oldest)
+    return begin, newest if last is None else max(last, begin - 1)
 
-    What `is_repeatable` does no harm if it is asked for twice: it goes on with the next leader. If it ends early, the error has what
-    `so_far(count, behind, is_certain=…)` makes of it: so many were published, all before the sequence `behind`; if that is not certain,
-    perhaps more.
+
+def republish(
+    address: ClusterAddress, verb: str, describe_progress: Callable[..., str], *, is_repeatable: bool, **fields: object
+) -> tuple[int, bool]:
+    """Repeat the copy or replay request `verb` until the server has republished the whole range of messages.
+
+    Returns the number of messages published, and whether all were readable.
+
+    `is_repeatable` means that sending a request twice is harmless. After a leader change, such a request continues with
+    the new leader, as does any request whose position is certain.
+
+    If the command stops early, its error includes `describe_progress(count, next_sequence, is_certain=...)`: `count`
+    messages before `next_sequence` were published, and possibly more if `is_certain` is false.
     """
-    count, behind, is_whole = 0, 0, True
+    count, next_sequence, is_complete = 0, 0, True
 
     async def run(data: DataLink) -> None:
-        nonlocal count, behind, is_whole
+        nonlocal count, next_sequence, is_complete
         begin = 0
-        if (
-            is_repeatable
-        ):  # settling an impossible request would take long, and an answer that is lost has a number, too
-            begin = (await data.ask("read.messages", channel=fields["channel"], count=0))["first"]
+        if is_repeatable:
+            # The count is derived from sequences, so that it includes messages whose reply was lost.
+            begin = (await data.request("read.messages", channel=fields["channel"], count=0))["first"]
         with _interruptible() as is_interrupted, progress() as report:
             while True:
                 try:
-                    answer = await (data.settle if is_repeatable else data.ask)(verb, **fields)
+                    reply = await data.request(verb, **fields)
                 except ServerError as error:
+                    is_certain = not isinstance(error, UnknownOutcomeError)
                     raise ServerError(
-                        f"{error}; {so_far(count, behind, is_certain=False)}" if behind else str(error)
+                        f"{error}; {describe_progress(count, next_sequence, is_certain=is_certain)}"
+                        if next_sequence
+                        else str(error)
                     ) from error
-                behind, last = answer["next"], answer["last"]
-                count = behind - begin if is_repeatable else count + answer["count"]
-                for first, end, text in answer["damage"]:
-                    print(f"stan-admin: left out: {first} to {end}: {clean(text)}", file=sys.stderr)
-                    is_whole = False
-                reason = answer.get("stopped", "")
-                if is_repeatable and reason in responses.LOST:
+                next_sequence, last = reply["next"], reply["last"]
+                count = next_sequence - begin if is_repeatable else count + reply["count"]
+                for first, end, text in reply["damage"]:
+                    print(f"stan-admin: skipped unreadable messages {first} to {end}: {clean(text)}", file=sys.stderr)
+                    is_complete = False
+                reason = reply.get("stopped", "")
+                if reason in responses.LOST and (is_repeatable or "uncertain" not in reply):
                     reason = ""
-                if not reason and behind > last:
+                if not reason and next_sequence > last:
                     return
                 if reason or is_interrupted():
-                    is_certain = "uncertain" not in answer
-                    raise ServerError(f"{reason or 'interrupted'}; {so_far(count, behind, is_certain=is_certain)}")
-                report(count, count + last - behind + 1)
-                fields.update(first=behind, last=last)
+                    is_certain = "uncertain" not in reply
+                    raise ServerError(
+                        f"{reason or 'interrupted'}; {describe_progress(count, next_sequence, is_certain=is_certain)}"
+                    )
+                report(count, count + last - next_sequence + 1)
+                fields.update(first=next_sequence, last=last)
 
-    ask_all(place, run)
-    return count, is_whole
+    run_requests(address, run)
+    return count, is_complete
 
 
 @contextmanager
 def _interruptible() -> Iterator[Callable[[], bool]]:
-    """Ctrl-C is noted, so that the answer on its way is heard; the second one ends the command at once."""
+    """Defer the first Ctrl-C, so that the reply in flight is still processed. A second one exits immediately.
+
+    Yields a function that returns whether Ctrl-C was pressed.
+    """
     seen: list[int] = []
 
-    def note(number: int, _frame: object) -> None:
+    def on_sigint(number: int, _frame: object) -> None:
         if seen:
             raise KeyboardInterrupt
         seen.append(number)
 
-    before = signal.signal(signal.SIGINT, note)
+    previous_handler = signal.signal(signal.SIGINT, on_sigint)
     try:
         yield lambda: bool(seen)
     finally:
-        signal.signal(signal.SIGINT, before)
+        signal.signal(signal.SIGINT, previous_handler)

@@ -1,4 +1,4 @@
-"""Takes the whole terminal for a view that changes, and gives it back as it was, however the program ends. Not on Windows."""
+"""Shows a live full-screen view, and restores the terminal however the program exits. Not available on Windows."""
 
 import os
 import select
@@ -16,46 +16,46 @@ from rich.console import Console, RenderableType
 from rich.live import Live
 from rich.text import Text
 
-from server.process.background import begin
+from server.runtime.background import start_in_thread
 
 RESIZE_S: Final = 0.25
-"""How soon a new size of the terminal is noticed, seconds."""
+"""Seconds between two checks of the terminal's size."""
 
 QUIT_KEYS: Final = (b"q", b"Q", b"")
-"""The last one is a terminal that is gone."""
+"""The input that quits the view. The empty string is end of file, which means that the terminal was closed."""
 
 
-def show_live(look: Callable[[], RenderableType], *, interval_s: float, count: int) -> None:
-    """Show what `look` returns on the whole screen until q or Ctrl-C, or `count` times."""
+def show_live(read_view: Callable[[], RenderableType], *, interval_s: float, count: int) -> None:
+    """Redraw the screen with the result of `read_view` until q or Ctrl-C, or `count` times if that is not 0."""
     readable, writable = os.pipe()
     shown = 0
     with full_screen() as screen:
-        screen.draw(Text("looking …"))
+        screen.draw(Text("loading …"))
         while not count or shown < count:
-            looking = begin(look)  # keys are obeyed while a node is silent
-            looking.add_done_callback(lambda _: os.write(writable, b"."))
-            if screen.is_quit(wakeup=readable):
+            reading = start_in_thread(read_view)  # in a thread, so that keys work while a node does not respond
+            reading.add_done_callback(lambda _: os.write(writable, b"."))
+            if screen.wait_for_quit(wakeup=readable):
                 return
             os.read(readable, 1)
-            screen.draw(looking.result())
+            screen.draw(reading.result())
             shown += 1
-            if screen.is_quit(timeout_s=interval_s):
+            if screen.wait_for_quit(timeout_s=interval_s):
                 return
 
 
 class Screen:
-    """The terminal while `full_screen` is open."""
+    """The terminal in full-screen mode, as yielded by `full_screen`."""
 
     def __init__(self, live: Live) -> None:
         self._live = live
         self._size = live.console.size
 
     def draw(self, view: RenderableType) -> None:
-        """Show this until the next one."""
+        """Replace the contents of the screen with `view`."""
         self._live.update(view, refresh=True)
 
-    def is_quit(self, *, wakeup: int | None = None, timeout_s: float = float("inf")) -> bool:
-        """Wait until the descriptor `wakeup` can be read, or so long; True at once when the user wants to end."""
+    def wait_for_quit(self, *, wakeup: int | None = None, timeout_s: float = float("inf")) -> bool:
+        """Wait for a quit key, a readable `wakeup` descriptor, or the timeout. Return True for a quit key."""
         keys = sys.stdin.fileno()
         end_s = time.monotonic() + timeout_s
         while (left_s := end_s - time.monotonic()) > 0:
@@ -73,24 +73,31 @@ class Screen:
 
 @contextmanager
 def full_screen() -> Iterator[Screen]:
-    """Needs a terminal at stdin and stdout. Ctrl-C ends the block, and signals that end the program end it first."""
+    """Switch the terminal to full-screen mode for the duration of the block. stdin and stdout must be terminals.
+
+    Ctrl-C leaves the block normally. SIGTERM and SIGHUP restore the terminal and then exit the program.
+    """
     terminal = sys.stdin.fileno()
-    before = termios.tcgetattr(terminal)
-    # Who started us may ignore Ctrl-C, as a script does for what it runs in the background.
-    ends = {signal.SIGINT: signal.default_int_handler, signal.SIGTERM: _end, signal.SIGHUP: _end}
-    handlers = {number: signal.signal(number, end) for number, end in ends.items()}
+    saved_attributes = termios.tcgetattr(terminal)
+    # SIGINT may be inherited as ignored, as it is for a command that a script runs in the background.
+    new_handlers = {
+        signal.SIGINT: signal.default_int_handler,
+        signal.SIGTERM: _exit_on_signal,
+        signal.SIGHUP: _exit_on_signal,
+    }
+    handlers = {number: signal.signal(number, handler) for number, handler in new_handlers.items()}
     try:
         tty.setcbreak(terminal)
         attributes = termios.tcgetattr(terminal)
-        attributes[6][termios.VSUSP] = b"\0"  # a shell would find the screen as we left it
+        attributes[6][termios.VSUSP] = b"\0"  # disable Ctrl-Z, which would leave the shell in full-screen mode
         termios.tcsetattr(terminal, termios.TCSANOW, attributes)
         with Live(console=Console(), screen=True, auto_refresh=False) as live, suppress(KeyboardInterrupt):
             yield Screen(live)
     finally:
-        termios.tcsetattr(terminal, termios.TCSADRAIN, before)
+        termios.tcsetattr(terminal, termios.TCSADRAIN, saved_attributes)
         for number, handler in handlers.items():
             signal.signal(number, handler)
 
 
-def _end(number: int, _frame: FrameType | None) -> NoReturn:
+def _exit_on_signal(number: int, _frame: FrameType | None) -> NoReturn:
     sys.exit(128 + number)

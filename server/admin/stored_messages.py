@@ -1,4 +1,4 @@
-"""Fetches stored messages, with as many requests as it takes, and writes them as text or for JSON."""
+"""Fetches stored messages in as many requests as needed, and formats them as text or JSON."""
 
 import re
 from base64 import b64decode, b64encode
@@ -7,66 +7,68 @@ from dataclasses import dataclass
 from datetime import UTC
 from typing import Any, Final
 
-from server.admin.data_requests import ask
+from server.admin.connection_options import ClusterAddress
+from server.admin.data_requests import send_request
 from server.admin.output import clean, fail
-from server.admin.place import ClusterAddress
-from server.monitoring.json_times import rfc3339
+from server.monitoring.endpoints.json_times import rfc3339
 from server.protocol.stan_pb2 import MsgProto
 
 HEX_LINE_BYTES: Final = 16
 
 _BINARY: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f\x7f-\x9f]")
-"""What text does not have. Colours of log lines begin with \\x1b."""
+"""Control characters that mark a payload as binary. ESC is not among them, because coloured log lines contain it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Gap:
-    """Messages that are not there, or are damaged."""
+    """A range of unavailable messages. `damage` describes their corruption, or is empty if they were removed."""
 
     first: int
     last: int
     damage: str
 
     def __str__(self) -> str:
-        """For people."""
         which = f"message {self.first} is" if self.first == self.last else f"messages {self.first} to {self.last} are"
-        return f"{which} {f'unreadable: {self.damage}' if self.damage else 'not there any more'}"
+        return f"{which} {f'unreadable: {self.damage}' if self.damage else 'no longer stored'}"
 
 
-def fetch(place: ClusterAddress, channel: str, *, count: int | None, **start: int) -> Iterator[MsgProto | Gap]:
-    """At most `count` messages up to where the channel ends now. `start`: `first`, `since` or `last` of `read.messages`."""
+def fetch(address: ClusterAddress, channel: str, *, count: int | None, **start: int) -> Iterator[MsgProto | Gap]:
+    """Yield at most `count` messages, and the gaps between them, up to the current end of the channel.
+
+    `start` holds the `first`, `since` or `last` field of the `read.messages` request.
+    """
     expected = start.get("first", 0)
     while True:
         limit = {} if count is None else {"count": count}
-        answer = ask(place, "read.messages", channel=channel, **start, **limit)
-        first, behind = answer["first"], answer["next"]
+        reply = send_request(address, "read.messages", channel=channel, **start, **limit)
+        first, next_sequence = reply["first"], reply["next"]
         if 0 < expected < first:
             yield Gap(expected, first - 1, "")
-        if "damage" in answer:
-            yield Gap(first, behind - 1, answer["damage"])
-        for message in _whole(place, channel, answer):
+        if "damage" in reply:
+            yield Gap(first, next_sequence - 1, reply["damage"])
+        for message in _complete_messages(address, channel, reply):
             yield MsgProto.FromString(message)
         if count is not None:
-            count -= len(answer["messages"])
-        if behind > answer["end"] or count == 0:
+            count -= len(reply["messages"])
+        if next_sequence > reply["end"] or count == 0:
             return
-        expected, start = behind, {"first": behind, "to": answer["end"]}
+        expected, start = next_sequence, {"first": next_sequence, "to": reply["end"]}
 
 
-def _whole(place: ClusterAddress, channel: str, answer: dict[str, Any]) -> list[bytes]:
-    """The messages of an answer; if it has only a part of one, the others are fetched."""
-    messages = [b64decode(one) for one in answer["messages"]]
-    while messages and len(messages[0]) < answer.get("size", 0):
-        sequence = answer["first"]
-        more = ask(place, "read.messages", channel=channel, first=sequence, count=1, offset=len(messages[0]))
+def _complete_messages(address: ClusterAddress, channel: str, reply: dict[str, Any]) -> list[bytes]:
+    """Return the serialised messages in a reply. If it holds only part of a large message, fetch the remainder."""
+    messages = [b64decode(one) for one in reply["messages"]]
+    while messages and len(messages[0]) < reply.get("size", 0):
+        sequence = reply["first"]
+        more = send_request(address, "read.messages", channel=channel, first=sequence, count=1, offset=len(messages[0]))
         if more["first"] != sequence or not more["messages"]:
-            fail(f"message {sequence} was removed while it was read")
+            fail(f"message {sequence} was removed from the channel while it was being read")
         messages[0] += b64decode(more["messages"][0])
     return messages
 
 
 def document(message: MsgProto) -> dict[str, object]:
-    """For JSON. `encoding` says what `data` is."""
+    """Convert a message to a JSON object, whose `encoding` field tells whether `data` is text or base64."""
     try:
         data, encoding = message.data.decode(), "text"
     except UnicodeDecodeError:
@@ -82,18 +84,18 @@ def document(message: MsgProto) -> dict[str, object]:
 
 
 def time_text(message: MsgProto) -> str:
-    """When it was stored."""
+    """Return the message's timestamp in RFC 3339 format, in UTC."""
     return rfc3339(message.timestamp, UTC)
 
 
 def line_text(data: bytes, *, as_hex: bool) -> str:
-    """`data` on one line."""
+    """Format a payload on one line: as escaped text, or in hexadecimal if it is binary or `as_hex` is set."""
     text = None if as_hex else _readable(data)
     return data.hex(" ") if text is None else clean(text)
 
 
 def full_text(data: bytes, *, as_hex: bool) -> str:
-    """`data` with its lines; what is no text with 16 bytes on each, and what of them is."""
+    """Format a payload on several lines: as escaped text, or as a hex dump if it is binary or `as_hex` is set."""
     text = None if as_hex else _readable(data)
     if text is not None:
         return "\n".join(map(clean, text.split("\n")))
@@ -106,6 +108,7 @@ def full_text(data: bytes, *, as_hex: bool) -> str:
 
 
 def _readable(data: bytes) -> str | None:
+    """Return the payload as text, or None if it is binary."""
     try:
         text = data.decode()
     except UnicodeDecodeError:

@@ -1,4 +1,4 @@
-"""Watches nodes, the busiest channels and subscriptions that lag behind: again and again, on the screen or as text."""
+"""Implements `stan-admin top`, a periodically refreshed view of nodes, busy channels and lagging subscriptions."""
 
 import time
 from collections.abc import Sequence
@@ -9,15 +9,15 @@ from rich.console import Console, ConsoleOptions, Group, RenderResult
 from rich.text import Text
 
 from server.admin.columns import Column, Columns
-from server.admin.monitor import Entry, Monitor, MonitorError
-from server.admin.nodes import NodeStatus, best, nodes_table, read_nodes
+from server.admin.listings import pending_of, read_channels, subscriptions_of, subscriptions_table
+from server.admin.monitoring_client import Entry, Monitor, MonitorError
+from server.admin.nodes import NodeStatus, nodes_table, read_from_best, read_nodes
 from server.admin.numbers import rate, short
 from server.admin.output import clean, show
-from server.admin.streams import pending_of, read_channels, subscriptions_of, subscriptions_table
-from server.process.background import begin
+from server.runtime.background import start_in_thread
 
 ROWS_MAX: Final = 20
-"""Channels, and subscriptions, that are shown at most."""
+"""Maximum number of rows in the channel table, and in the subscription table."""
 
 COLUMNS: Final = (
     Column("CHANNEL"),
@@ -29,12 +29,12 @@ COLUMNS: Final = (
 )
 
 Sent = dict[tuple[str, ...], int]
-"""The last message that each subscription or queue group of a channel was sent."""
+"""The last sequence sent to each queue group of a channel, and to each subscription outside a queue group."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChannelRate:
-    """A channel, with messages per second that were published, and sent for the first time. None: not known yet."""
+    """A channel's totals, and its publish and first-delivery rates per second. The rates are None at first."""
 
     name: str
     in_per_s: float | None
@@ -46,7 +46,7 @@ class ChannelRate:
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """One look at everything. `error` says why there are no channels."""
+    """One refresh of `top`. If the channels could not be read, `error` holds the reason."""
 
     nodes: Sequence[NodeStatus]
     channels: Sequence[ChannelRate] = ()
@@ -54,11 +54,13 @@ class View:
     error: str = ""
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
-        """As many lines as the screen has; on paper `ROWS_MAX` of each list."""
-        room = (options.height or console.height) - len(self.nodes) - 5 if console.is_terminal else 2 * ROWS_MAX
-        behind = self.subscriptions[: min(len(self.subscriptions), max(room // 2, 1), ROWS_MAX)]
-        busy = self.channels[: min(max(room - len(behind), 1), ROWS_MAX)]
-        yield nodes_table(self.nodes, is_cut=True)
+        """Yield the tables, shortened to fit a terminal's height. Other output gets `ROWS_MAX` rows of each."""
+        available_rows = (
+            (options.height or console.height) - len(self.nodes) - 5 if console.is_terminal else 2 * ROWS_MAX
+        )
+        lagging = self.subscriptions[: min(len(self.subscriptions), max(available_rows // 2, 1), ROWS_MAX)]
+        busy = self.channels[: min(max(available_rows - len(lagging), 1), ROWS_MAX)]
+        yield nodes_table(self.nodes, truncate=True)
         yield Text()
         if self.error:
             yield Text(clean(self.error))
@@ -76,28 +78,28 @@ class View:
                 )
                 for one in busy
             ],
-            is_cut=True,
+            truncate=True,
         )
-        if behind:
+        if lagging:
             yield Text()
-            yield subscriptions_table(behind, is_cut=True)
+            yield subscriptions_table(lagging, truncate=True)
 
 
 @dataclass(slots=True)
-class RateWatch:
-    """Compares each look with the one before."""
+class RateSampler:
+    """Samples the nodes, and calculates message rates from the difference to the previous sample."""
 
     monitors: Sequence[Monitor]
-    _looked_s: float = 0.0
+    _sampled_s: float = 0.0
     _sent: dict[str, tuple[int, Sent]] = field(default_factory=dict)
-    """Of each channel: its last message, and who was sent what."""
+    """The last sequence and the delivery positions of each channel in the previous sample."""
 
-    def look(self) -> View:
-        """How everything is now."""
-        nodes = begin(lambda: read_nodes(self.monitors))
+    def sample(self) -> View:
+        """Query the nodes and return the current view."""
+        nodes = start_in_thread(lambda: read_nodes(self.monitors))
         try:
             now_s = time.monotonic()
-            channels = list(read_channels(best(self.monitors)))
+            channels = read_from_best(self.monitors, lambda monitor: list(read_channels(monitor)))
         except MonitorError as error:
             return View(nodes.result(), error=str(error))
         rates = self._rates(channels, now_s)
@@ -105,34 +107,37 @@ class RateWatch:
         return View(nodes.result(), rates[:ROWS_MAX], pending_of(channels)[:ROWS_MAX])
 
     def _rates(self, channels: Sequence[Entry], now_s: float) -> list[ChannelRate]:
-        passed_s, before = now_s - self._looked_s, self._sent
-        self._looked_s, self._sent = now_s, {one["name"]: (one["last_seq"], _sent(one)) for one in channels}
+        elapsed_s, before = now_s - self._sampled_s, self._sent
+        self._sampled_s, self._sent = now_s, {one["name"]: (one["last_seq"], _sent(one)) for one in channels}
         found = []
         for one in channels:
             published = delivered = None
             if one["name"] in before:
                 last_before, sent_before = before[one["name"]]
                 last, sent = self._sent[one["name"]]
-                published = max(last - last_before, 0) / passed_s
-                delivered = sum(max(seq - sent_before.get(key, seq), 0) for key, seq in sent.items()) / passed_s
+                published = max(last - last_before, 0) / elapsed_s
+                delivered = sum(max(seq - sent_before.get(key, seq), 0) for key, seq in sent.items()) / elapsed_s
             found.append(ChannelRate(one["name"], published, delivered, one["msgs"], one["bytes"], one["subs_count"]))
         return found
 
 
-def print_views(watch: RateWatch, *, interval_s: float, count: int, as_json: bool) -> None:
-    """Print it, with rates from the first time on, until interrupted or `count` times."""
+def print_views(sampler: RateSampler, *, interval_s: float, count: int, as_json: bool) -> None:
+    """Print a view after each interval until interrupted, or `count` times if that is not 0.
+
+    An initial sample is discarded, so that even the first view has rates.
+    """
     shown = 0
-    watch.look()
+    sampler.sample()
     while not count or shown < count:
         time.sleep(interval_s)
-        view = watch.look()
+        view = sampler.sample()
         show(view, as_json=as_json, render=lambda view=view: Group(view, ""))  # type: ignore[misc]
         shown += 1
 
 
 def _sent(channel: Entry) -> Sent:
-    """Members of a queue group share what was sent."""
+    """Return the last sequence sent to each subscription of a channel, counting a queue group only once."""
     return {
-        (one["queue_name"],) if "queue_name" in one else (one["client_id"], one["inbox"]): one["last_sent"]
+        (one["queue_name"],) if "queue_name" in one else (one["client_id"], one["ack_inbox"]): one["last_sent"]
         for one in subscriptions_of(channel)
     }

@@ -1,22 +1,24 @@
-"""Adds the commands that look at nodes, channels, subscriptions and clients. They read monitoring pages and change nothing.
+"""The read-only commands that show nodes, channels, subscriptions and clients from the monitoring endpoints.
 
-What they need is imported when a command runs: help comes at once.
+Their dependencies are imported only when a command runs, so that `--help` is fast.
 """
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import islice
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
 from server.admin.application import app
+from server.admin.connection_options import addresses
 from server.admin.output import AsJson, fail, show
-from server.admin.place import addresses
 
 if TYPE_CHECKING:
-    from server.admin.monitor import Monitor
+    from server.admin.monitoring_client import Entry, Monitor
+
+Result = TypeVar("Result")
 
 Urls = Annotated[
     list[str],
@@ -25,17 +27,19 @@ Urls = Annotated[
         "-m",
         metavar="URL[,URL]",
         envvar="STAN_MONITOR",
-        help="Monitoring ports of the nodes, separated by commas or blanks.",
+        help="Monitoring URLs of the nodes, separated by commas or spaces.",
     ),
 ]
-Offset = Annotated[int, typer.Option(min=0, help="Entries to skip.")]
-Limit = Annotated[int, typer.Option(min=0, help="Most entries to show; 0 = all.")]
+Offset = Annotated[int, typer.Option(min=0, help="Number of rows to skip.")]
+Limit = Annotated[int, typer.Option(min=0, help="Maximum number of rows to show, or 0 for all.")]
 
 DEFAULT_URLS = ["http://127.0.0.1:8222"]
 
-channels_app = typer.Typer(help="Looks at channels, changes them.", no_args_is_help=True, rich_markup_mode=None)
-subs_app = typer.Typer(help="Looks at subscriptions.", no_args_is_help=True, rich_markup_mode=None)
-clients_app = typer.Typer(help="Looks at clients, closes them.", no_args_is_help=True, rich_markup_mode=None)
+channels_app = typer.Typer(
+    help="Inspect, purge, delete and move channels.", no_args_is_help=True, rich_markup_mode=None
+)
+subs_app = typer.Typer(help="List subscriptions.", no_args_is_help=True, rich_markup_mode=None)
+clients_app = typer.Typer(help="List and close clients.", no_args_is_help=True, rich_markup_mode=None)
 app.add_typer(channels_app, name="channels")
 app.add_typer(subs_app, name="subs")
 app.add_typer(clients_app, name="clients")
@@ -43,7 +47,10 @@ app.add_typer(clients_app, name="clients")
 
 @app.command()
 def status(urls: Urls = DEFAULT_URLS, as_json: AsJson = False) -> None:
-    """Show roles, health and sums of nodes. Ends with status 1 if a node cannot be reached or is not ready."""
+    """Show the role, health and totals of each node.
+
+    The exit status is 1 if any node is unreachable, not ready, without a leader or low on disk space.
+    """
     from server.admin.nodes import nodes_text, read_nodes  # noqa: PLC0415
 
     with _monitors(urls) as monitors:
@@ -55,11 +62,10 @@ def status(urls: Urls = DEFAULT_URLS, as_json: AsJson = False) -> None:
 
 @channels_app.command("ls")
 def list_channels(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False) -> None:
-    """List channels by name."""
-    from server.admin.streams import channels_table, read_channels  # noqa: PLC0415
+    """List channels, sorted by name."""
+    from server.admin.listings import channels_table, read_channels  # noqa: PLC0415
 
-    with _best(urls) as monitor:
-        channels = list(read_channels(monitor, offset=offset, limit=limit))
+    channels = _read(urls, lambda monitor: list(read_channels(monitor, offset=offset, limit=limit)))
     for channel in channels:
         channel.pop("subscriptions", None)
     show(channels, as_json=as_json, render=lambda: channels_table(channels))
@@ -74,15 +80,9 @@ def show_channel(
     """Show one channel with its subscriptions."""
     from rich.console import Group  # noqa: PLC0415
 
-    from server.admin.streams import (  # noqa: PLC0415
-        channels_table,
-        read_channel,
-        subscriptions_of,
-        subscriptions_table,
-    )
+    from server.admin.listings import channels_table, read_channel, subscriptions_of, subscriptions_table  # noqa: PLC0415
 
-    with _best(urls) as monitor:
-        channel = read_channel(monitor, name)
+    channel = _read(urls, lambda monitor: read_channel(monitor, name))
     subscriptions = subscriptions_of(channel)
 
     def render() -> Group:
@@ -97,73 +97,71 @@ def show_channel(
 @subs_app.command("ls")
 def list_subscriptions(
     urls: Urls = DEFAULT_URLS,
-    channel: Annotated[str, typer.Option(help="Only those of this channel.")] = "",
+    channel: Annotated[str, typer.Option(help="List only the subscriptions of this channel.")] = "",
     offset: Offset = 0,
     limit: Limit = 0,
     as_json: AsJson = False,
 ) -> None:
-    """List subscriptions by channel, members of queue groups one by one."""
-    from server.admin.streams import (  # noqa: PLC0415
-        read_channel,
-        read_channels,
-        subscriptions_of,
-        subscriptions_table,
-    )
+    """List subscriptions, sorted by channel. Each queue member has its own row."""
+    from server.admin.listings import read_channel, read_channels, subscriptions_of, subscriptions_table  # noqa: PLC0415
 
-    with _best(urls) as monitor:
+    def read(monitor: "Monitor") -> list["Entry"]:
         channels = [read_channel(monitor, channel)] if channel else read_channels(monitor)
         every = (one for found in channels for one in subscriptions_of(found))
-        subscriptions = list(islice(every, offset, offset + limit if limit else None))
+        return list(islice(every, offset, offset + limit if limit else None))
+
+    subscriptions = _read(urls, read)
     show(subscriptions, as_json=as_json, render=lambda: subscriptions_table(subscriptions))
 
 
 @clients_app.command("ls")
 def list_clients(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False) -> None:
-    """List connected clients by ID."""
-    from server.admin.streams import CLIENTS_PAGE, clients_table  # noqa: PLC0415
+    """List connected clients, sorted by ID."""
+    from server.admin.listings import CLIENTS_PATH, clients_table  # noqa: PLC0415
 
-    with _best(urls) as monitor:
-        clients = list(monitor.entries(CLIENTS_PAGE, "clients", has_subs=False, offset=offset, limit=limit))
+    clients = _read(
+        urls, lambda monitor: list(monitor.entries(CLIENTS_PATH, "clients", has_subs=False, offset=offset, limit=limit))
+    )
     show(clients, as_json=as_json, render=lambda: clients_table(clients))
 
 
 @app.command()
 def pending(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False) -> None:
-    """List who does not keep up, worst first.
+    """List the subscriptions that are falling behind, worst first.
 
-    These are subscriptions with unacknowledged messages, with stored ones that they were not sent yet, or that have lost some to limits.
+    A subscription is listed if it has unacknowledged messages, has stored messages still to be sent, or has lost
+    messages to the channel's limits.
     """
-    from server.admin.streams import pending_of, read_channels, subscriptions_table  # noqa: PLC0415
+    from server.admin.listings import pending_of, read_channels, subscriptions_table  # noqa: PLC0415
 
-    with _best(urls) as monitor:
-        found = pending_of(read_channels(monitor))[offset:][: limit or None]
+    found = _read(urls, lambda monitor: pending_of(read_channels(monitor)))[offset:][: limit or None]
     show(found, as_json=as_json, render=lambda: subscriptions_table(found))
 
 
 @app.command()
 def top(
     urls: Urls = DEFAULT_URLS,
-    interval: Annotated[float, typer.Option(min=0.1, help="Seconds between two looks.")] = 2.0,
-    count: Annotated[int, typer.Option(min=0, help="End after so many; 0 = go on until q or Ctrl-C.")] = 0,
+    interval: Annotated[float, typer.Option(min=0.1, help="Seconds between refreshes.")] = 2.0,
+    count: Annotated[int, typer.Option(min=0, help="Exit after this many refreshes. 0 runs until q or Ctrl-C.")] = 0,
     as_json: AsJson = False,
 ) -> None:
-    """Watch nodes, busy channels and who lags behind."""
-    from server.admin.top import RateWatch, print_views  # noqa: PLC0415
+    """Watch nodes, busy channels and lagging subscriptions."""
+    from server.admin.top import RateSampler, print_views  # noqa: PLC0415
 
     with _monitors(urls) as monitors:
-        watch = RateWatch(monitors)
+        sampler = RateSampler(monitors)
         if sys.platform != "win32" and sys.stdin.isatty() and sys.stdout.isatty() and not as_json:
             from server.admin.screen import show_live  # noqa: PLC0415
 
-            show_live(watch.look, interval_s=interval, count=count)
+            show_live(sampler.sample, interval_s=interval, count=count)
         else:
-            print_views(watch, interval_s=interval, count=count, as_json=as_json)
+            print_views(sampler, interval_s=interval, count=count, as_json=as_json)
 
 
 @contextmanager
 def _monitors(urls: list[str]) -> Iterator[list["Monitor"]]:
-    """The nodes. What goes wrong with them ends the command."""
-    from server.admin.monitor import Monitor, MonitorError  # noqa: PLC0415
+    """Yield a client for each monitoring URL. A MonitorError within the block exits the command."""
+    from server.admin.monitoring_client import Monitor, MonitorError  # noqa: PLC0415
 
     try:
         yield [Monitor(url) for text in urls for url in addresses(text)]
@@ -171,10 +169,9 @@ def _monitors(urls: list[str]) -> Iterator[list["Monitor"]]:
         fail(str(error))
 
 
-@contextmanager
-def _best(urls: list[str]) -> Iterator["Monitor"]:
-    """The node that is asked for what all nodes know."""
-    from server.admin.nodes import best  # noqa: PLC0415
+def _read(urls: list[str], read: Callable[["Monitor"], Result]) -> Result:
+    """Call `read` on one of the nodes, preferably the leader, and return its result."""
+    from server.admin.nodes import read_from_best  # noqa: PLC0415
 
     with _monitors(urls) as monitors:
-        yield best(monitors)
+        return read_from_best(monitors, read)

@@ -1,1 +1,1 @@
-"""The command line: its grammar, its texts and the entry point of the console command."""
+"""The `nats-streaming-server` command: its entry point, option parsing, help texts and subcommands."""

@@ -1,14 +1,14 @@
-"""Tells whether the server beside it is alive: `python -m server.cli.alive_command [<pid>]`, the image's health check.
+"""The health check of the container image: `python -m server.cli.alive_command [<pid>]`.
 
-Where to ask stands in the server's own command line, and in the files that it names: monitoring's `/healthz?kind=live`;
-without monitoring the NATS port, which greets everybody. When there is neither, or only a random port, a server that
-runs counts as alive. Exit status 0 or 1, and one line that says why: `docker inspect` shows it.
+The command reads the running server's command line and configuration files to find its ports. It requests
+`/healthz?kind=live` if monitoring is enabled, and otherwise expects the INFO greeting on the NATS port. If neither port
+is available, or the port is random, a running process counts as alive. The command exits with status 0 or 1 and prints
+the reason on one line, which `docker inspect` shows.
 """
 
 import http.client
 import os
 import socket
-import ssl
 import sys
 from collections.abc import Sequence
 from contextlib import closing
@@ -20,6 +20,7 @@ from server.config.model import Options
 from server.config.nats_urls import PORT_RANDOM
 from server.errors import ConfigError
 from server.nats.tls import own_server
+from store.tls import client_context
 
 from .evaluate import evaluate
 from .flag_table import FLAGS
@@ -28,24 +29,29 @@ from .signal_command import PROC, program_of, read_pid, running_servers
 
 ALIVE: Final = 0
 NOT_ALIVE: Final = 1
-"""Exit statuses. Source: HEALTHCHECK of Dockerfiles."""
+"""Exit status for an unhealthy server, as defined by the Dockerfile HEALTHCHECK instruction."""
 
 TIMEOUT_S: Final = 5.0
-"""Bound of each wait for the server, seconds; below the time-out of the image's health check."""
+"""Timeout of each socket operation, in seconds. Must be shorter than the timeout of the image's health check."""
 
 PATH: Final = "/healthz?kind=live"
-"""Tells whether the process should be restarted. Source: O304."""
+"""The liveness endpoint, which reports whether the process should be restarted (O304)."""
 
 GREETING: Final = b"INFO "
-"""Begin of what a NATS server says first."""
+"""The first bytes that a NATS server sends on a new connection."""
 
 _REASON_MAX_BYTES: Final = 512
-_LOCAL: Final = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  what listens everywhere is asked here
+_LOOPBACK_HOSTS: Final = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  not a listener
+"""The loopback address to connect to for each wildcard listen address."""
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
-    """Where to ask. `scheme` is http, https, or nats for a port that greets; tls for one that waits for a handshake."""
+class CheckTarget:
+    """The address that the health check connects to.
+
+    `scheme` is `http` or `https` for the monitoring port, `nats` for a NATS port that sends INFO first, and `tls` for a
+    NATS port that waits for the TLS handshake first.
+    """
 
     scheme: str
     host: str
@@ -56,85 +62,89 @@ class Question:
         return f"{self.scheme}://{host}:{self.port}{PATH if self.scheme.startswith('http') else ''}"
 
 
-def question_for(options: Options) -> Question | None:
-    """Where a server with these options can be asked; None = nowhere."""
+def check_target_for(options: Options) -> CheckTarget | None:
+    """Return the address at which a server with these options can be checked, or None if there is none."""
     for scheme, port in (("http", options.http_port), ("https", options.https_port)):
         if port not in (0, PORT_RANDOM):
-            return Question(scheme, _reachable(options.http_host or options.host), port)
+            return CheckTarget(scheme, _connectable_host(options.http_host or options.host), port)
     if options.nats_urls or options.port == PORT_RANDOM:
         return None
     server = own_server(options.nats_settings)
-    return Question(
-        "tls" if server is not None and server.awaits_tls else "nats", _reachable(options.host), options.port
+    return CheckTarget(
+        "tls" if server is not None and server.awaits_tls else "nats", _connectable_host(options.host), options.port
     )
 
 
-def ask(question: Question) -> str:
-    """Why the server is not alive; empty = it is. Raises OSError, HTTPException when there is no answer."""
-    if question.scheme.startswith("http"):
-        return _ask_monitoring(question)
-    with socket.create_connection((question.host, question.port), TIMEOUT_S) as connection:
-        if question.scheme == "tls":
+def check_alive(target: CheckTarget) -> str:
+    """Connect to `target` and return the reason why the server is unhealthy, or an empty string if it is alive.
+
+    Raises OSError or HTTPException if the server does not respond.
+    """
+    if target.scheme.startswith("http"):
+        return _check_monitoring(target)
+    with socket.create_connection((target.host, target.port), TIMEOUT_S) as connection:
+        if target.scheme == "tls":
             return ""
         greeting = connection.recv(len(GREETING), socket.MSG_WAITALL)
-    return "" if greeting == GREETING else f"the greeting is {greeting!r}, expected {GREETING!r}"
+    return "" if greeting == GREETING else f"unexpected greeting {greeting!r}, expected {GREETING!r}"
 
 
 def options_of(pid: int, proc: Path = PROC) -> Options:
-    """The options of the server with this process id, read as it read them itself.
+    """Return the options of the server process `pid`, evaluated from its command line and environment.
 
-    The working directory becomes the server's: names of files may be relative. Raises ConfigError, FlagError, OSError.
+    Changes the working directory to that of the server, because file names may be relative. Raises ConfigError,
+    FlagError or OSError.
     """
-    words = [os.fsdecode(word) for word in (proc / str(pid) / "cmdline").read_bytes().split(b"\0")[:-1]]
+    argv = [os.fsdecode(word) for word in (proc / str(pid) / "cmdline").read_bytes().split(b"\0")[:-1]]
     pairs = (entry.partition(b"=") for entry in (proc / str(pid) / "environ").read_bytes().split(b"\0"))
     environ = {os.fsdecode(name): os.fsdecode(value) for name, _, value in pairs if name}
     os.chdir(proc / str(pid) / "cwd")
-    return evaluate(parse(program_of(words)[1], FLAGS).given, environ).options
+    return evaluate(parse(program_of(argv)[1], FLAGS).given, environ).options
 
 
 def main(argv: Sequence[str]) -> int:
-    """Asks the server whose process id is given, else the one that runs here; prints what came of it."""
-    question = None
+    """Check the server whose PID is in `argv`, or else the only running server, and return the exit status."""
+    target = None
     try:
         pids = [read_pid(argv[0])] if argv else running_servers()
         if len(pids) != 1:
-            return _say(f"{len(pids)} streaming servers run here, expected 1")
-        question = question_for(options_of(pids[0]))
-        reason = "" if question is None else ask(question)
+            return _report_failure(f"{len(pids)} streaming servers are running, expected 1")
+        target = check_target_for(options_of(pids[0]))
+        reason = "" if target is None else check_alive(target)
     except (ConfigError, FlagError) as error:
-        return _say(f"the server's options cannot be read any more: {error}")
+        return _report_failure(f"cannot read the running server's options: {error}")
     except (OSError, http.client.HTTPException) as error:
-        return _say(f"{question or 'the server'} does not answer: {error or type(error).__name__}")
+        return _report_failure(f"{target or 'the server'} does not respond: {error or type(error).__name__}")
     if reason:
-        return _say(f"{question}: {reason}")
-    print(f"alive: {question or 'the process runs, and has no port to ask'}")
+        return _report_failure(f"{target}: {reason}")
+    print(f"alive: {target or 'the process is running and has no port to check'}")
     return ALIVE
 
 
-def _ask_monitoring(question: Question) -> str:
+def _check_monitoring(target: CheckTarget) -> str:
     connection = (
-        http.client.HTTPConnection(question.host, question.port, timeout=TIMEOUT_S)
-        if question.scheme == "http"
-        # We ask ourselves: the certificate is for the names by which others know us.
+        http.client.HTTPConnection(target.host, target.port, timeout=TIMEOUT_S)
+        if target.scheme == "http"
+        # The certificate is not verified, because it is issued for the server's public names, not for loopback.
         else http.client.HTTPSConnection(
-            question.host,
-            question.port,
+            target.host,
+            target.port,
             timeout=TIMEOUT_S,
-            context=ssl._create_unverified_context(),  # noqa: S323, SLF001
+            context=client_context(verifies=False),
         )
     )
     with closing(connection):
         connection.request("GET", PATH)
-        answer = connection.getresponse()
-        text = answer.read(_REASON_MAX_BYTES).decode(errors="replace").strip()
-    return "" if answer.status == http.client.OK else f"status {answer.status}: {text}"
+        response = connection.getresponse()
+        text = response.read(_REASON_MAX_BYTES).decode(errors="replace").strip()
+    return "" if response.status == http.client.OK else f"status {response.status}: {text}"
 
 
-def _reachable(host: str) -> str:
-    return _LOCAL.get(host, host)
+def _connectable_host(host: str) -> str:
+    return _LOOPBACK_HOSTS.get(host, host)
 
 
-def _say(text: str) -> int:
+def _report_failure(text: str) -> int:
     print(text)
     return NOT_ALIVE
 

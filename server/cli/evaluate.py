@@ -1,7 +1,8 @@
-"""Turns a parsed command line and the files it names into checked options (O14-O17, O109, O115).
+"""Builds validated options from the parsed command line and the configuration files (O14-O17, O109, O115).
 
-Order: files, options of the command line on top, then `Options` checks the whole. Without `--clustered` the other options of
-clustering are ignored (O40), and named in a warning. Errors are one line for the operator (O10); what stands in a file is named with its place.
+The files are read first, command line options override them, and `Options` then validates the result. Without
+`--clustered`, the other clustering options are ignored (O40) and listed in a warning. An error is a single line (O10).
+If the invalid value came from a file, the error begins with its position.
 """
 
 from collections.abc import Mapping
@@ -21,13 +22,15 @@ from server.config.option_error import OptionError
 from server.config.secret_file import read_secret
 from server.config.sql import SqlOptions
 from server.config.units import SIZE_ALLOWED, parse_size, quote
-from server.natsd import binary
+from server.nats.embedded import binary
 
-from . import typed_values, unused
+from . import dead_letter_warnings, typed_values
+from . import unused_options as unused
 from .flag_table import (
     BY_NAME,
     CHILD_PREFIX,
     CONFIG_TARGET,
+    DEAD_LETTERS_TARGET,
     FLAGS,
     JSON_TARGET,
     NATS_DEBUG_AND_TRACE_TARGET,
@@ -38,22 +41,22 @@ from .flag_table import (
     STAN_DEBUG_AND_TRACE_TARGET,
     TEST_TARGET,
     TLS_TARGET,
-    is_asked,
+    is_enabled,
 )
 from .flags import Flag, FlagKind, FlagValue
 from .nats_settings import settings_of
 
-_LOGIN: Final = ("user", "password", "token")
+_CREDENTIAL_FIELDS: Final = ("user", "password", "token")
 
-_SEVERAL: Final[Mapping[str, tuple[str, ...]]] = {
+_COMBINED_FLAGS: Final[Mapping[str, tuple[str, ...]]] = {
     STAN_DEBUG_AND_TRACE_TARGET: ("stan_debug", "stan_trace"),
     NATS_DEBUG_AND_TRACE_TARGET: ("nats_debug", "nats_trace"),
     NATS_TRACE_VERBOSE_TARGET: ("nats_trace", "nats_trace_verbose"),
     NATS_DEBUG_AND_TRACE_VERBOSE_TARGET: ("nats_debug", "nats_trace", "nats_trace_verbose"),
 }
-"""Options that set several fields and win over the single ones, wherever they stand (O79, O93)."""
+"""Flags that set several fields at once. They override the individual flags regardless of order (O79, O93)."""
 
-_OWN_NATS_ONLY: Final = (
+_EMBEDDED_NATS_ONLY: Final = (
     "host",
     "port",
     "nats_debug",
@@ -67,14 +70,17 @@ _OWN_NATS_ONLY: Final = (
 
 @dataclass(slots=True)
 class _Values:
-    """Values by target, of files and command line together, and where each comes from."""
+    """The merged values of the configuration files and the command line, keyed by target (see `flag_table`).
+
+    A target is the name of the setting that a flag or key sets, such as `port` or `cluster.node_id`.
+    """
 
     by_target: dict[str, object] = field(default_factory=dict)
     positions: dict[str, Position] = field(default_factory=dict)
-    """Of those that a file decided."""
+    """The file position of each value that came from a configuration file, keyed by the name of its setting."""
 
     def group(self, name: str) -> dict[str, object]:
-        """Fields of a group of options."""
+        """Return the settings whose names begin with `name.`, such as `cluster.`, keyed by the rest of the name."""
         prefix = f"{name}."
         return {
             target.removeprefix(prefix): value for target, value in self.by_target.items() if target.startswith(prefix)
@@ -82,15 +88,19 @@ class _Values:
 
 
 def evaluate(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Evaluation:
-    """Options for the values `given` by name as typed, and for the files they name. Raises ConfigError."""
+    """Return the validated options and the warnings for a command line and the configuration files that it names.
+
+    `given` maps each flag name, as typed, to its value. Raises ConfigError.
+    """
     flags = _flag_values(given)
-    typed = typed_values.check(flags)
+    value_warnings = typed_values.check(flags)
+    _check_dead_letters(flags.get(DEAD_LETTERS_TARGET))
     files = read_files(str(flags.get(CONFIG_TARGET, "")), str(flags.get(STAN_CONFIG_TARGET, "")), environ)
     values = _merged(files, flags)
     try:
-        typed += typed_values.check({target: values.by_target[target] for target in values.positions})
-        found = _evaluated(values, files, flags, given, environ)
-        return replace(found, warnings=(*typed, *found.warnings))
+        value_warnings += typed_values.check({target: values.by_target[target] for target in values.positions})
+        found = _build_options(values, files, flags, given, environ)
+        return replace(found, warnings=(*value_warnings, *found.warnings))
     except OptionError as error:
         position = _position_of(error.option, values.positions)
         if position is None:
@@ -98,7 +108,7 @@ def evaluate(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Eval
         raise OptionError(f"{position}: {error}", option=error.option) from error
 
 
-def _evaluated(
+def _build_options(
     values: _Values,
     files: FileSettings,
     flags: Mapping[str, FlagValue],
@@ -106,7 +116,7 @@ def _evaluated(
     environ: Mapping[str, str],
 ) -> Evaluation:
     is_clustered = bool(values.by_target.get(CLUSTERED_TARGET))
-    encryption = EncryptionOptions.of(values.group("encryption"), environ)
+    encryption = EncryptionOptions.from_fields(values.group("encryption"), environ)
     encryption.check()
     file_fields = values.group("file")
     file_options = FileOptions.model_validate(file_fields)
@@ -120,7 +130,7 @@ def _evaluated(
     options = Options.model_validate(
         {
             **fields,
-            **_login(values, flags, has_users=files.nats.has_users),
+            **_credentials(values, flags, has_users=files.nats.has_users),
             "limits": StoreLimits.model_validate(values.group("limits")),
             "cluster": cluster,
             "file": file_options,
@@ -141,6 +151,7 @@ def _evaluated(
         *_warnings(given, options),
         *_ineffective(given, files),
         *unused.warnings(values.by_target, options),
+        *dead_letter_warnings.warnings(options.limits, is_partitioned=options.partitioning),
         *(file_options.warnings(file_fields, is_clustered=is_clustered) if options.store == "FILE" else ()),
         *(options.sql.warnings() if options.store == "SQL" else ()),
         *client_tls.warnings(),
@@ -151,26 +162,42 @@ def _evaluated(
 
 
 def _flag_values(given: Mapping[str, FlagValue]) -> dict[str, FlagValue]:
-    """Value by target; the last one given wins, sizes read."""
+    """Return the flag values keyed by the setting that each flag sets, with sizes parsed.
+
+    If a setting is given twice, the last value wins.
+    """
     values: dict[str, FlagValue] = {}
     for name, value in given.items():
         flag = BY_NAME[name]
         if flag.kind is FlagKind.SIZE:
-            # Of two names of a size the first in the table wins, whatever the order (O7).
+            # If a size is given under both of its names, the first name in the table wins regardless of order (O7).
             size = _size(name, str(value))
             if name != flag.names[0] and flag.names[0] in given:
                 continue
             values[flag.target] = size
         else:
             values[flag.target] = value
-    for target, fields in _SEVERAL.items():
+    for target, fields in _COMBINED_FLAGS.items():
         if target in values:
             values |= dict.fromkeys(fields, values.pop(target))
     return values
 
 
+def _check_dead_letters(value: FlagValue | None) -> None:
+    """Reject a `--dead_letters` value that is empty or looks like an option (O684).
+
+    An unset shell variable produces both cases, and an empty value would silently drop messages.
+    """
+    if isinstance(value, str) and (not value or value.startswith("-")):
+        raise OptionError(
+            f'option --dead_letters needs a channel name such as "dead.{{channel}}", '
+            f"got {quote(value.partition('=')[0])}",
+            option="--dead_letters",
+        )
+
+
 def _merged(files: FileSettings, flags: Mapping[str, FlagValue]) -> _Values:
-    """What files say, and the command line on top (O15)."""
+    """Merge the values from the configuration files with the command line, which takes precedence (O15)."""
     values = _Values()
     for settings in (files.nats.own, files.streaming):
         values.by_target |= settings.values
@@ -185,7 +212,7 @@ def _merged(files: FileSettings, flags: Mapping[str, FlagValue]) -> _Values:
 
 
 def _cluster(values: _Values) -> tuple[ClusterOptions, tuple[str, ...]]:
-    """Options of a clustered server, and what the operator should be warned about the secret's file."""
+    """Return the cluster options, with the secret read from its file, and any warnings about that file."""
     fields = values.group("cluster")
     warnings: tuple[str, ...] = ()
     secret_file = fields.pop(SECRET_FILE_TARGET.partition(".")[2], None)
@@ -194,13 +221,20 @@ def _cluster(values: _Values) -> tuple[ClusterOptions, tuple[str, ...]]:
     return ClusterOptions.model_validate(fields), warnings
 
 
-def _login(values: _Values, flags: Mapping[str, FlagValue], *, has_users: bool) -> dict[str, object]:
-    """Who we are, and whether everybody must be that: command line, else `streaming`, else NATS's own single user (O245)."""
-    by_flag = {name: flags[f"login.{name}"] for name in _LOGIN if f"login.{name}" in flags}
+def _credentials(values: _Values, flags: Mapping[str, FlagValue], *, has_users: bool) -> dict[str, object]:
+    """Return the `Options` fields for this server's NATS credentials (O245).
+
+    The credentials come from the command line, else from the `streaming` section, else from the single user or token in
+    the NATS `authorization` section. `demands_login` is true if the embedded NATS server must be configured to require
+    the same credentials from every client.
+    """
+    by_flag = {name: flags[f"login.{name}"] for name in _CREDENTIAL_FIELDS if f"login.{name}" in flags}
     if by_flag:
         return {**by_flag, "demands_login": not has_users}
     for prefix in ("login.", "nats_login."):
-        found = {name: values.by_target[prefix + name] for name in _LOGIN if prefix + name in values.by_target}
+        found = {
+            name: values.by_target[prefix + name] for name in _CREDENTIAL_FIELDS if prefix + name in values.by_target
+        }
         if found:
             return {**found, "demands_login": False}
     return {}
@@ -216,7 +250,7 @@ def _size(name: str, text: str) -> int:
 
 
 def _position_of(option: str, positions: Mapping[str, Position]) -> Position | None:
-    """Where in a file the value stands that an error names by its option or key."""
+    """Return the file position of the value of `option`, a flag or key name, or None if no file set it."""
     name = option.lstrip("-").rpartition(".")[2]
     targets = [flag.target for flag in FLAGS if name in flag.names]
     targets += [target for target in positions if target.rpartition(".")[2].removesuffix("_ns") == name]
@@ -227,21 +261,21 @@ def _warnings(given: Mapping[str, FlagValue], options: Options) -> tuple[str, ..
     warnings: list[str] = []
     if "." in options.cluster_id:
         warnings.append(
-            f"Cluster ID {quote(options.cluster_id)} contains dots: a cluster whose ID is its first part hears its "
-            "publishes and answers them with errors"
+            f"Cluster ID {quote(options.cluster_id)} contains dots: a cluster whose ID is the part before a dot would "
+            "receive this cluster's publishes and reject them"
         )
     if options.cluster is not None:
         warnings += options.cluster.warnings()
     if options.ft_group and not (options.nats_urls or "cluster" in options.nats_settings):
         warnings.append(
-            "Fault tolerance group without routes (--cluster, --routes): the others do not hear this server, and clients "
-            "must find the active one themselves"
+            "Fault tolerance group without routes (--cluster, --routes): the other servers cannot receive this "
+            "server's heartbeats, and clients must find the active server themselves"
         )
     used = _used_by_monitoring(options)
     unused = [
         BY_NAME[name].dashed(name)
         for name in given
-        if _acts_on_own_nats(BY_NAME[name]) and BY_NAME[name].target not in used
+        if _affects_embedded_nats(BY_NAME[name]) and BY_NAME[name].target not in used
     ]
     if options.nats_urls and unused:
         warnings.append(f"Options without effect together with --nats_server: {' '.join(unused)}")
@@ -249,16 +283,16 @@ def _warnings(given: Mapping[str, FlagValue], options: Options) -> tuple[str, ..
 
 
 def _ineffective(given: Mapping[str, FlagValue], files: FileSettings) -> tuple[str, ...]:
-    """What was given and has no effect whatever the rest is."""
+    """Return a warning that lists the given flags and keys that have no effect in any mode, if there are any."""
     names = [BY_NAME[name].dashed(name) for name in given if BY_NAME[name].target == NO_TARGET]
-    if is_asked(given, JSON_TARGET) and not is_asked(given, TEST_TARGET):
+    if is_enabled(given, JSON_TARGET) and not is_enabled(given, TEST_TARGET):
         names.append("--json")
     names += files.streaming.ineffective
     return (f"Options without effect: {' '.join(names)}",) if names else ()
 
 
 def _used_by_monitoring(options: Options) -> set[str]:
-    """Targets that are the NATS server's, and our monitoring's, too (O82, O99, O100)."""
+    """Return the names of the embedded NATS server's settings that the monitoring port also uses (O82, O99, O100)."""
     used = set()
     if (options.http_port or options.https_port) and not options.http_host:
         used.add("host")
@@ -267,6 +301,9 @@ def _used_by_monitoring(options: Options) -> set[str]:
     return used
 
 
-def _acts_on_own_nats(flag: Flag) -> bool:
-    """True for what an external NATS server makes useless (O82, O83, O92, O93, O102, O103, O107)."""
-    return flag.target in _OWN_NATS_ONLY or flag.target.startswith(CHILD_PREFIX) or flag.target == TLS_TARGET
+def _affects_embedded_nats(flag: Flag) -> bool:
+    """Return whether `flag` configures the embedded NATS server (O82, O83, O92, O93, O102, O103, O107).
+
+    Such flags have no effect with an external NATS server.
+    """
+    return flag.target in _EMBEDDED_NATS_ONLY or flag.target.startswith(CHILD_PREFIX) or flag.target == TLS_TARGET

@@ -1,46 +1,57 @@
-"""Reads a command line by the grammar of Go's `flag` package (O1-O8). Pure.
+"""Parses a command line with the syntax of Go's `flag` package (O1-O8). Pure.
 
-One or two dashes, value behind `=` or in the next word, booleans alone or with `=`; parsing stops at the first word
-that is no option or behind `--`; the last occurrence wins. Texts of errors are Go's (O9): scripts know them. Behind them stands
-what is allowed.
+A flag has one or two dashes. Its value follows `=` or is the next argument, except that a boolean takes a value only
+after `=`. Parsing stops at the first argument that is not a flag, or after `--`. The last occurrence of a flag wins.
+Error messages begin with Go's wording, which scripts match (O9), and may continue with a hint.
 """
 
 import re
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import assert_never
 
-from server.config.pasted_text import named
+from server.config.pasted_text import describe_character
+from server.config.spelling import nearest
 from server.config.units import DURATION_ALLOWED, OUT_OF_RANGE, parse_duration, parse_integer, quote
 
-FlagValue = bool | int | str | tuple[str, ...]
-"""Parsed value: durations are nanoseconds, sizes still the text as typed (see `Kind.SIZE`)."""
+FlagValue = bool | int | str | tuple[str, ...] | tuple[int, ...]
+"""The parsed value of a flag. Durations are in nanoseconds, and sizes are unparsed strings (see `FlagKind.SIZE`)."""
 
 _TRUE = frozenset(("1", "t", "T", "true", "TRUE", "True"))
 _FALSE = frozenset(("0", "f", "F", "false", "FALSE", "False"))
-_UNTYPED = re.compile(r"[^!-~]")
-"""What no keyboard puts into a name or a number."""
+_UNEXPECTED_CHARACTER = re.compile(r"[^!-~]")
+"""Matches a space or any character outside printable ASCII, none of which is valid in a flag name or a number."""
+_MISSING_COMMA = re.compile(r"[^\W\d] +[0-9]")
+"""Matches `1m 10m`, which would otherwise be read as one duration of 11 minutes."""
+
+DURATIONS_ALLOWED = "expected comma-separated durations such as 30s,5m,1h"
 
 
 class FlagKind(StrEnum):
-    """What a flag takes."""
+    """The type of a flag's value."""
 
     BOOL = "bool"
     INTEGER = "int"
     STRING = "string"
     DURATION = "duration"
     SIZE = "size"
-    """Taken as text here: in the original a bad size is an error of evaluation, not of syntax (O5, O10)."""
+    """A size in bytes, which the parser leaves as a string.
+
+    The original Go server reports an invalid size only when it evaluates the options, after parsing (O5, O10).
+    """
     LIST = "list"
+    DURATIONS = "list of durations"
 
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """One option of the command line: the names it goes by, what it takes and where the value goes.
+    """The definition of one command line option: its names, value type, target and help text.
 
-    `target` is the place of the value among the options, empty when it has no effect. `default` is the default as the
-    help text prints it, empty when nothing is set.
+    `target` identifies where the value is stored (see `flag_table`), and is empty if the option has no effect.
+    `meaning` is the description in the help text. `default` is the default value as shown there, or empty if there is
+    none.
     """
 
     names: tuple[str, ...]
@@ -52,7 +63,7 @@ class Flag:
     default: str = ""
 
     def dashed(self, name: str) -> str:
-        """One of `names` as the help text writes it: `-cid` but `--cluster_id`, `-SDV` but `--dir`."""
+        """Return `name` with the one or two dashes that the help text uses: `-cid`, `--cluster_id`, `-SDV`, `--dir`."""
         is_short = len(name) == 1 or (
             len(name) <= 3 and name == self.names[0] and (len(self.names) > 1 or name.isupper())
         )
@@ -61,18 +72,22 @@ class Flag:
 
 @dataclass(frozen=True, slots=True)
 class ParsedLine:
-    """`given` maps the name as typed to its last value, in the order of these last occurrences; `words` is the rest."""
+    """A parsed command line.
+
+    `given` maps each flag name, as typed, to its last value, and is ordered by last occurrence. `words` holds the
+    arguments that follow the flags.
+    """
 
     given: dict[str, FlagValue]
     words: tuple[str, ...]
 
 
 class FlagError(Exception):
-    """The command line is malformed. The text is Go's, to be followed by the usage text (O9)."""
+    """A syntax error in the command line. The message uses Go's wording, and callers print the usage after it (O9)."""
 
 
 def parse(argv: Sequence[str], flags: Iterable[Flag]) -> ParsedLine:
-    """Split `argv`, without the program's name, into options and stray words. Raises FlagError."""
+    """Split `argv`, which excludes the program name, into flags and remaining arguments. Raises FlagError."""
     by_name = {name: flag for flag in flags for name in flag.names}
     given: dict[str, FlagValue] = {}
     position = 0
@@ -89,9 +104,15 @@ def parse(argv: Sequence[str], flags: Iterable[Flag]) -> ParsedLine:
         name, equals, text = body.partition("=")
         flag = by_name.get(name)
         if flag is None:
-            untyped = _UNTYPED.search(name)  # what follows may be a secret
-            shown = name if untyped is None else f"{name[: untyped.start()]} with {named(untyped[0])} behind it"
-            raise FlagError(f"flag provided but not defined: -{shown}")
+            unexpected = _UNEXPECTED_CHARACTER.search(name)  # the rest is not shown, as it may be a secret
+            shown = (
+                name
+                if unexpected is None
+                else f"{name[: unexpected.start()]} with {describe_character(unexpected[0])} after it"
+            )
+            suggested = nearest(name, by_name)[1] if unexpected is None else ""
+            hint = f": did you mean {by_name[suggested].dashed(suggested)}?" if suggested else ""
+            raise FlagError(f"flag provided but not defined: -{shown}{hint}")
         if flag.kind is FlagKind.BOOL:
             value: FlagValue = _boolean(name, text) if equals else True
         else:
@@ -111,7 +132,7 @@ def _boolean(name: str, text: str) -> bool:
         return True
     if text in _FALSE:
         return False
-    raise FlagError(f"invalid boolean value {quote(text)} for -{name}: parse error: write true or false")
+    raise FlagError(f"invalid boolean value {quote(text)} for -{name}: parse error: expected true or false")
 
 
 def _value(kind: FlagKind, name: str, text: str) -> FlagValue:
@@ -120,29 +141,42 @@ def _value(kind: FlagKind, name: str, text: str) -> FlagValue:
             return text
         case FlagKind.LIST:
             items = tuple(item.strip() for item in text.split(",") if item.strip())
-            if text and not items:  # "$A,$B" with both unset must not pass for an option that was not given
+            if text and not items:  # "$A,$B" with both variables unset must not be treated as an omitted option
                 raise FlagError(f"invalid value {quote(text)} for flag -{name}: parse error")
             return items
         case FlagKind.INTEGER:
             try:
                 return parse_integer(text)
             except ValueError as error:
-                allowed = "" if error.args == (OUT_OF_RANGE,) else _allowed("an integer is written like 10000", text)
+                allowed = (
+                    "" if error.args == (OUT_OF_RANGE,) else _format_hint("expected an integer such as 10000", text)
+                )
                 raise FlagError(f"invalid value {quote(text)} for flag -{name}: {error}{allowed}") from error
         case FlagKind.DURATION:
             try:
                 return parse_duration(text)
             except ValueError as error:
-                # Go's flag package hides the reason of a duration.
-                allowed = _allowed(DURATION_ALLOWED, text)
+                # Go's flag package does not report why a duration is invalid.
+                allowed = _format_hint(DURATION_ALLOWED, text)
                 raise FlagError(f"invalid value {quote(text)} for flag -{name}: parse error{allowed}") from error
+        case FlagKind.DURATIONS:
+            return _durations(name, text)
         case FlagKind.BOOL:
-            raise AssertionError(f"boolean -{name} takes no next word")
+            raise AssertionError(f"boolean -{name} does not take a separate value")
         case _:
             assert_never(kind)
 
 
-def _allowed(form: str, text: str) -> str:
-    """What may stand in the place of `text`, and what in it only looks right."""
-    untyped = _UNTYPED.search(text)
-    return f": {form}" if untyped is None else f": {form}, without {named(untyped[0])}"
+def _durations(name: str, text: str) -> tuple[int, ...]:
+    """Parse a comma-separated list of durations into nanoseconds. Raises FlagError, including for an empty item."""
+    if not _MISSING_COMMA.search(text):
+        with suppress(ValueError):
+            return tuple(parse_duration(item.strip(" ")) for item in text.split(","))
+    allowed = _format_hint(DURATIONS_ALLOWED, text.replace(" ", ""))
+    raise FlagError(f"invalid value {quote(text)} for flag -{name}: parse error{allowed}")
+
+
+def _format_hint(form: str, text: str) -> str:
+    """Return the error suffix that describes the valid `form` and names any unexpected character in `text`."""
+    unexpected = _UNEXPECTED_CHARACTER.search(text)
+    return f": {form}" if unexpected is None else f": {form}, without {describe_character(unexpected[0])}"

@@ -1,4 +1,4 @@
-"""`nats-streaming-server import`: takes over what the original server has stored."""
+"""Implements `nats-streaming-server import`, which imports the data of the original Go server."""
 
 import os
 import sys
@@ -12,26 +12,26 @@ from pydantic import SecretStr
 
 from raft.errors import RaftError
 from server.admin.output import AsJson, clean, show
-from server.cli.printing import fail, say
+from server.cli.printing import fail, print_output
 from server.config.encryption import KEY_VARIABLE
 from server.config.option_error import OptionError
 from server.config.secret_file import read_secret
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
 from server.config.typed_text import check_path
-from server.data.new_folder import Clustered
 from server.errors import ServerError
-from server.migrate.importing import examine, import_data
-from server.migrate.report import ImportReport, LogReport
-from server.migrate.source import OriginalData, ReadOptions
+from server.storage.migrate.importing import examine, import_data
+from server.storage.migrate.report import ImportReport, LogReport
+from server.storage.migrate.source import OriginalData, ReadOptions
+from server.storage.new_directory import Clustered
 from store.errors import CorruptionError, EncryptedSourceError, StoreError
 from store.migrate.checksum import IEEE
 
 REFRESH_BYTES: Final = 4 * 1024 * 1024
-"""What is read between two looks at the progress bar."""
+"""Number of bytes to read between two updates of the progress bar."""
 
 app = typer.Typer(
     name="nats-streaming-server import",
-    help="Takes over the data of the original server, which is stopped. Nothing of it is changed.",
+    help="Import the data of a stopped NATS Streaming Server (the original). The source data is not modified.",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     add_completion=False,
@@ -41,30 +41,40 @@ app = typer.Typer(
 
 @app.callback()
 def _group() -> None:
-    """Takes over the data of the original server, which is stopped. Nothing of it is changed."""
+    """Import the data of a stopped NATS Streaming Server (the original). The source data is not modified."""
 
 
-Directory = Annotated[Path | None, typer.Option("--dir", help="Data folder to make for this server; absent or empty.")]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Read everything, say what is there, make nothing.")]
+Directory = Annotated[
+    Path | None, typer.Option("--dir", help="Data directory to create for this server. It must be empty or not exist.")
+]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Read all data and print the report without writing anything.")]
 DropDamaged = Annotated[
-    bool, typer.Option("--drop-damaged", help="Go on without what cannot be read. Every loss is listed.")
+    bool, typer.Option("--drop-damaged", help="Skip data that cannot be read. The report lists every loss.")
 ]
 KeyFile = Annotated[
-    Path | None, typer.Option(help=f"File with the key if messages are encrypted. {KEY_VARIABLE} holds it otherwise.")
+    Path | None,
+    typer.Option(help=f"File with the key of encrypted messages. By default, the key is read from {KEY_VARIABLE}."),
 ]
 NotEncrypted = Annotated[
-    bool, typer.Option("--not-encrypted", help="Nothing is encrypted, whatever messages look like.")
+    bool, typer.Option("--not-encrypted", help="Treat all messages as unencrypted, even if they look encrypted.")
 ]
-SourceLogPath = Annotated[Path | None, typer.Option(help="Of a clustered original: its -cluster_log_path.")]
+SourceLogPath = Annotated[
+    Path | None, typer.Option(help="The original nats-streaming-server's -cluster_log_path, if it was clustered.")
+]
 SourceLogPaths = Annotated[
     list[Path] | None,
-    typer.Option(help="Of a clustered original: its -cluster_log_path; once for each folder, in the same order."),
+    typer.Option(
+        help="The original nats-streaming-server's -cluster_log_path, if it was clustered. "
+        "Repeat for each directory, in the same order."
+    ),
 ]
 IsClustered = Annotated[
-    bool, typer.Option("--clustered", help="For the first node of a new cluster, which others join.")
+    bool, typer.Option("--clustered", help="Create the first node of a new cluster, which other nodes can join.")
 ]
-NodeId = Annotated[str, typer.Option(help="Its id; by default that of the node the data is of.")]
-LogPath = Annotated[str, typer.Option(help="What its -cluster_log_path will be; the default is the server's.")]
+NodeId = Annotated[str, typer.Option(help="ID of the new node. Defaults to the ID of the source node.")]
+LogPath = Annotated[
+    str, typer.Option(help="The new node's -cluster_log_path. The default is the one that the server uses.")
+]
 
 
 @app.command("stan-file")
@@ -72,8 +82,9 @@ def stan_file(  # noqa: PLR0913, PLR0917  options of a command
     sources: Annotated[
         list[Path],
         typer.Argument(
-            metavar="FOLDER...",
-            help="What the original was given with -dir. Of a cluster name those of all nodes: the one that has everything is taken.",
+            metavar="DIRECTORY",
+            help="The original nats-streaming-server's -dir. For a cluster, list the directories of all nodes, "
+            "and the most up-to-date one is imported.",
         ),
     ],
     directory: Directory = None,
@@ -82,36 +93,40 @@ def stan_file(  # noqa: PLR0913, PLR0917  options of a command
     key_file: KeyFile = None,
     not_encrypted: NotEncrypted = False,
     source_log_path: SourceLogPaths = None,
-    file_crc_poly: Annotated[int, typer.Option(help="The original's -file_crc_poly.")] = IEEE,
+    file_crc_poly: Annotated[int, typer.Option(help="The original nats-streaming-server's -file_crc_poly.")] = IEEE,
     clustered: IsClustered = False,
     node_id: NodeId = "",
     log_path: LogPath = "",
     as_json: AsJson = False,
 ) -> None:
-    """Take over a file store."""
-    from server.migrate.nodes import opened_latest  # noqa: PLC0415  each command has its own
-    from server.migrate.source import opened  # noqa: PLC0415  as above
+    """Import a file store."""
+    from server.storage.migrate.nodes import opened_latest  # noqa: PLC0415  only this command needs it
+    from server.storage.migrate.source import opened  # noqa: PLC0415  as above
 
-    node = _node(directory, clustered, node_id, log_path, dry_run=dry_run)
+    node = _cluster_settings(directory, clustered, node_id, log_path, dry_run=dry_run)
     log_paths: Sequence[Path | None] = source_log_path or [None] * (len(sources) == 1)
     if len(log_paths) != len(sources):
-        _refuse("give each folder its --source-log-path, in the same order")
-    with _explained(is_clustered=source_log_path is not None):
+        _abort("pass one --source-log-path for each directory, in the same order")
+    with _exit_on_error(is_clustered=source_log_path is not None):
         nodes = [
-            (source, _reading(drop_damaged, key_file, not_encrypted, path, file_crc_poly))
+            (source, _read_options(drop_damaged, key_file, not_encrypted, path, file_crc_poly))
             for source, path in zip(sources, log_paths, strict=True)
         ]
         found = opened(*nodes[0]) if len(nodes) == 1 else opened_latest(nodes)
-        _take_over(found, directory, node, as_json=as_json)
+        _run_import(found, directory, node, as_json=as_json)
 
 
 @app.command("stan-sql")
 def stan_sql(  # noqa: PLR0913, PLR0917  options of a command
-    sql_driver: Annotated[str, typer.Option(help="The original's -sql_driver: postgres or mysql.")],
+    sql_driver: Annotated[
+        str, typer.Option(help="The original nats-streaming-server's -sql_driver: postgres or mysql.")
+    ],
     sql_source: Annotated[
         str,
         typer.Option(
-            envvar=SOURCE_VARIABLE, help="The original's -sql_source. It holds a password: prefer the variable."
+            envvar=SOURCE_VARIABLE,
+            help=f"The original nats-streaming-server's -sql_source. If it contains a password, set {SOURCE_VARIABLE} "
+            "instead.",
         ),
     ],
     directory: Directory = None,
@@ -125,31 +140,33 @@ def stan_sql(  # noqa: PLR0913, PLR0917  options of a command
     log_path: LogPath = "",
     as_json: AsJson = False,
 ) -> None:
-    """Move a SQL store into files. The SQL store of this server uses such a database as it is."""
-    from server.migrate.database import opened  # noqa: PLC0415  each command has its own
+    """Import a SQL store into a file store. A standalone server can also use the database without an import."""
+    from server.storage.migrate.database import opened  # noqa: PLC0415  only this command needs it
 
-    node = _node(directory, clustered, node_id, log_path, dry_run=dry_run)
-    with _explained(is_clustered=source_log_path is not None):
-        reading = _reading(drop_damaged, key_file, not_encrypted, source_log_path, IEEE)
+    node = _cluster_settings(directory, clustered, node_id, log_path, dry_run=dry_run)
+    with _exit_on_error(is_clustered=source_log_path is not None):
+        read_options = _read_options(drop_damaged, key_file, not_encrypted, source_log_path, IEEE)
         options = SqlOptions(driver=sql_driver, source=SecretStr(sql_source))
-        _take_over(opened(options, reading), directory, node, as_json=as_json)
+        _run_import(opened(options, read_options), directory, node, as_json=as_json)
 
 
-def _node(directory: Path | None, clustered: bool, node_id: str, log_path: str, *, dry_run: bool) -> Clustered | None:
-    """What a clustered node is to be; ends the command when its options do not fit together."""
+def _cluster_settings(
+    directory: Path | None, clustered: bool, node_id: str, log_path: str, *, dry_run: bool
+) -> Clustered | None:
+    """Return the settings of the new cluster node, or None if standalone. Exit if the options are inconsistent."""
     if (directory is None) != dry_run:
-        _refuse("give either --dir, the folder to make, or --dry-run")
+        _abort("pass either --dir with the directory to create, or --dry-run")
     if not clustered and (node_id or log_path):
-        _refuse("--node-id and --log-path are for a clustered node: give --clustered, too")
+        _abort("--node-id and --log-path require --clustered")
     try:
         for name, path in (("--dir", directory or ""), ("--log-path", log_path)):
             check_path(str(path), name)
     except OptionError as error:
-        _refuse(str(error))
+        _abort(str(error))
     return Clustered(node_id=node_id, log_path=log_path) if clustered else None
 
 
-def _reading(
+def _read_options(
     drop_damaged: bool, key_file: Path | None, not_encrypted: bool, log_path: Path | None, polynomial: int
 ) -> ReadOptions:
     return ReadOptions(
@@ -161,22 +178,22 @@ def _reading(
     )
 
 
-def _take_over(
+def _run_import(
     found: AbstractContextManager[OriginalData], directory: Path | None, node: Clustered | None, *, as_json: bool
 ) -> None:
-    """Import, or only look when there is no `directory`, and report."""
+    """Import the data into `directory`, or only examine it if `directory` is None, and print the report."""
     with _progress() as progress:
         report = examine(found, progress) if directory is None else import_data(found, directory, node, progress)
     if as_json:
         show(report, as_json=True, render=str)
     else:
-        _tell(report)
+        _print_report(report)
 
 
 def main(argv: Sequence[str]) -> int:
-    """Run `import` with `argv`, what follows that word; the exit status."""
+    """Run the subcommand with `argv`, the arguments after `import`, and return the exit status."""
     for stream in (sys.stdout, sys.stderr):
-        stream.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]  # names that the terminal cannot show
+        stream.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]  # for unencodable names
     try:
         app(args=list(argv), prog_name="nats-streaming-server import")
     except SystemExit as end:
@@ -184,44 +201,48 @@ def main(argv: Sequence[str]) -> int:
     return 0
 
 
-def _refuse(text: str) -> NoReturn:
+def _abort(text: str) -> NoReturn:
     raise typer.Exit(fail(f"nats-streaming-server import: {clean(text)}"))
 
 
 def _key(file: Path | None) -> bytes:
-    """The text of the original's key; empty if there is none."""
+    """Return the key that the original Go server encrypted with, from `file` or the environment, or else b""."""
     if file is not None:
-        secret, _ = read_secret(str(file))
+        secret, _ = read_secret(str(file), "key file", "--key-file")
         return secret.get_secret_value().encode()
     return os.environ.get(KEY_VARIABLE, "").encode()
 
 
 @contextmanager
-def _explained(*, is_clustered: bool) -> Iterator[None]:
-    """Whatever goes wrong ends the command with one line, which says what may be done about it."""
+def _exit_on_error(*, is_clustered: bool) -> Iterator[None]:
+    """Turn an expected exception into a one-line error, with advice where there is any, and exit with status 1."""
     try:
         yield
     except CorruptionError as error:
         if is_clustered:
-            _refuse(
-                f"{error}; take over another node: this one was getting a copy of it when it was stopped, or is damaged"
-            )
-        _refuse(f"{error}; with --drop-damaged the import goes on without what cannot be read")
+            _abort(f"{error}; import another node: this one is damaged, or was stopped while receiving a snapshot")
+        _abort(f"{error}; pass --drop-damaged to skip the data that cannot be read")
     except EncryptedSourceError as error:
-        other = "" if error.has_key else ", or say --not-encrypted"
-        _refuse(f"{error}: give it with --key-file or in {KEY_VARIABLE}{other}")
+        other = "" if error.has_key else ", or pass --not-encrypted"
+        _abort(f"{error}: supply the key with --key-file or in {KEY_VARIABLE}{other}")
     except (ServerError, StoreError, RaftError, OptionError, OSError) as error:
-        _refuse(str(error))
+        _abort(str(error))
 
 
 @contextmanager
 def _progress() -> Iterator[Callable[[int, int], None]]:
-    """A bar with what is read of how much, on a terminal; it is gone afterwards."""
+    """Yield a callback that takes the bytes read and the total, and shows a temporary progress bar on a terminal."""
     if not sys.stderr.isatty():
         yield lambda _done, _total: None
         return
     from rich.console import Console  # noqa: PLC0415  only a terminal needs it
-    from rich.progress import BarColumn, DownloadColumn, Progress, TimeRemainingColumn, TransferSpeedColumn  # noqa: PLC0415
+    from rich.progress import (  # noqa: PLC0415
+        BarColumn,
+        DownloadColumn,
+        Progress,
+        TimeRemainingColumn,
+        TransferSpeedColumn,
+    )
 
     columns = (BarColumn(bar_width=None), DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
     with Progress(*columns, console=Console(stderr=True), transient=True, expand=True) as bar:
@@ -240,13 +261,16 @@ def _progress() -> Iterator[Callable[[int, int], None]]:
 def _log_line(log: LogReport) -> str:
     end = f"the log of node {log.node_id} ends with entry {log.index} of term {log.term}"
     if log.is_latest:
-        return f"{end}: it has everything that was acknowledged"
+        return f"{end}: it has all acknowledged data"
     others = ", ".join(log.not_compared) or "the other nodes"
-    return f"{end}; compare {others}: the one with the highest term, then the highest entry, has everything that was acknowledged"
+    return (
+        f"{end}; compare {others}: the node with the highest term, and then the highest entry, "
+        "has all acknowledged data"
+    )
 
 
-def _tell(report: ImportReport) -> None:
-    """Print the report for people: what is there, then what is not as it was, then what to do next."""
+def _print_report(report: ImportReport) -> None:
+    """Print the report as text: the channels, then losses, changes and warnings, then how to start the server."""
     from rich.console import Console  # noqa: PLC0415  only when there is something to show
     from rich.table import Table  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415
@@ -256,8 +280,8 @@ def _tell(report: ImportReport) -> None:
         table.add_column(column, justify="right")
     for one in report.channels:
         sequences = (one.first_seq, one.last_seq, one.messages, one.message_bytes)
-        figures = (*sequences, one.subscriptions, one.waiting, one.pending)
-        table.add_row(Text(clean(one.name)), *(f"{figure:,}" for figure in figures))
+        numbers = (*sequences, one.subscriptions, one.waiting, one.pending)
+        table.add_row(Text(clean(one.name)), *(f"{number:,}" for number in numbers))
     Console().print(table)
     counts = f"{len(report.channels):,} channels, {report.messages:,} messages, {report.clients:,} clients"
     lines = [
@@ -268,9 +292,11 @@ def _tell(report: ImportReport) -> None:
         *(f"warning: {text}" for text in report.warnings),
     ]
     if report.may_be_in_use:
-        lines.append(f"make sure that no server uses {report.source}: not every one would have been noticed")
+        lines.append(f"make sure that no server is using {report.source}: the import cannot always detect one")
     if report.path is not None:
         cluster = f" -clustered -cluster_log_path {report.log_path}" if report.log_path is not None else ""
         options = "".join(f" {one}" for one in report.start_options)
-        lines.append(f"start it with: -cid {report.cluster_id} -store FILE -dir {report.path}{cluster}{options}")
-    say("".join(f"{clean(line)}\n" for line in lines))
+        lines.append(
+            f"start the server with: -cid {report.cluster_id} -store FILE -dir {report.path}{cluster}{options}"
+        )
+    print_output("".join(f"{clean(line)}\n" for line in lines))

@@ -1,11 +1,12 @@
-"""Runs the console command: reads the command line and does what it asks for.
+"""The entry point of `nats-streaming-server`: parses the command line and runs the requested action.
 
-Order (O14): syntax, version, help, TLS help, stray word, signal, files and option values; then log, pid file, server. Exit status (O233):
-0 after help, version and SIGINT, 143 after SIGTERM, 1 after everything that failed. The original exits with 0 after a
-malformed option; a supervisor must be able to tell, so 1 it is (O9).
+The order of processing is: syntax, version, help, TLS help, stray arguments, signal, configuration files and option
+values, and then the log, the PID file and the server (O14). The exit status is 0 after help, version and SIGINT, 143
+after SIGTERM, and 1 after any failure (O233). The original Go server exits with 0 after a malformed option. This server
+exits with 1, so that a supervisor can detect the failure (O9).
 
-Only what reads the command line is imported at once. The rest takes most of a second, which neither help nor version
-waits for, and in which Ctrl-C is an orderly end already.
+Only the command line parser is imported up front. The other imports take about half a second, which must not delay
+help, version or opening the client port (see `head_start`). Ctrl-C during those imports exits cleanly.
 """
 
 import os
@@ -13,10 +14,10 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-from server.config.pasted_text import DASHES, named
+from server.config.pasted_text import DASHES, describe_character
 from server.config.units import quote
 from server.errors import ChildError
-from server.process.streams import prepare_streams
+from server.runtime.standard_streams import prepare_streams
 
 from .flag_table import (
     BY_NAME,
@@ -26,98 +27,109 @@ from .flag_table import (
     SECRET_TARGETS,
     SIGNAL_TARGET,
     VERSION_TARGET,
-    is_asked,
+    is_enabled,
 )
-from .flags import FlagError, FlagKind, ParsedLine, parse
-from .printing import EXIT_DONE, EXIT_FAILED, fail, say
+from .flags import DURATIONS_ALLOWED, FlagError, FlagKind, ParsedLine, parse
+from .printing import EXIT_DONE, EXIT_FAILED, fail, print_output
 from .usage import usage_text, version_line
 
 IMPORT_WORD: Final = "import"
-"""A command of its own: its options are not the server's."""
+"""The first argument that selects the `import` subcommand, which has its own options."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command with `argv`, without the program's name, and return its exit status."""
+    """Run the command with `argv`, which excludes the program name, and return the exit status."""
     prepare_streams()
     try:
         return _run(sys.argv[1:] if argv is None else argv)
     except KeyboardInterrupt:
-        # SIGINT before the server installed its own handlers: nothing was opened that an orderly stop would close.
+        # SIGINT arrived before the server installed its handlers, so nothing needs a graceful shutdown yet.
         return EXIT_DONE
 
 
 def _run(argv: Sequence[str]) -> int:
     if argv and argv[0] == IMPORT_WORD:
-        from server.cli import import_command  # noqa: PLC0415  only this word needs it
+        from server.cli import import_command  # noqa: PLC0415  only this subcommand needs it
 
         return import_command.main(argv[1:])
     try:
         line = parse(argv, FLAGS)
     except FlagError as error:
         fail(str(error))
-        say(usage_text())
+        print_output(usage_text())
         return EXIT_FAILED
-    information = _information(line)
+    information = _informational_output(line)
     if information is not None:
-        say(information)
+        print_output(information)
         return EXIT_DONE
     if line.words:
-        return fail(f"unrecognized command{_word_shown(line)}")
+        return fail(f"unrecognized command{_describe_stray_argument(line)}")
     signals = [value for name, value in line.given.items() if BY_NAME[name].target == SIGNAL_TARGET]
     if signals:
         from . import signal_command  # noqa: PLC0415  only this option needs it
 
         return signal_command.run(str(signals[-1]))
-    from server.process.signals import held  # noqa: PLC0415  only what serves needs it
+    from server.runtime.signals import held  # noqa: PLC0415  only needed to run the server
 
     with held():
-        from . import serve_command  # noqa: PLC0415  imports the whole server
+        from . import head_start  # noqa: PLC0415  imports asyncio
 
-        return serve_command.run(line)
+        with head_start.begin(line.given, os.environ) as head:
+            from . import serve_command  # noqa: PLC0415  imports pydantic
+
+            return serve_command.run(line, head)
 
 
-def _word_shown(line: ParsedLine) -> str:
-    """The first stray word, unless it may be the rest of a secret, and what was probably meant."""
+def _describe_stray_argument(line: ParsedLine) -> str:
+    """Return the error suffix that shows the first stray argument and its likely cause.
+
+    The argument is not shown if it may be the remainder of a secret that contains a space.
+    """
     last, word = next(reversed(line.given), ""), line.words[0]
     if last and BY_NAME[last].target in SECRET_TARGETS:
-        return f" behind {BY_NAME[last].dashed(last)}: a value with blanks needs quotes"
+        return f" after {BY_NAME[last].dashed(last)}: a value with spaces needs quotes"
     if word[:1] in DASHES:
-        return f": {quote(word.partition('=')[0])}: options begin with -, not with {named(word[0])}"
+        return f": {quote(word.partition('=')[0])}: options begin with -, not with {describe_character(word[0])}"
     shown = f": {quote(word)}"
     if not last:
         return shown
+    if BY_NAME[last].kind is FlagKind.DURATIONS:
+        return f"{shown}: {DURATIONS_ALLOWED}"
     if BY_NAME[last].kind is not FlagKind.BOOL:
-        return f"{shown}: a value with blanks needs quotes"
+        return f"{shown}: a value with spaces needs quotes"
     return f"{shown}: write {BY_NAME[last].dashed(last)}={word.lower()}" if word.lower() in ("true", "false") else shown
 
 
-def _information(line: ParsedLine) -> str | None:
-    """What the command line asks to print instead of serving: version, help, TLS help; options go before words (O14)."""
+def _informational_output(line: ParsedLine) -> str | None:
+    """Return the version, help or TLS help text if the command line requests one, otherwise None.
+
+    Flags take precedence over the bare arguments `version` and `help` (O14).
+    """
     word = line.words[0].lower() if line.words else ""
-    asks_version = is_asked(line.given, VERSION_TARGET)
-    asks_help = is_asked(line.given, HELP_TARGET)
-    if asks_version or (word == "version" and not asks_help):
+    wants_version = is_enabled(line.given, VERSION_TARGET)
+    wants_help = is_enabled(line.given, HELP_TARGET)
+    if wants_version or (word == "version" and not wants_help):
         return _version_text()
-    if asks_help or (word == "help" and not is_asked(line.given, HELP_TLS_TARGET)):
+    if wants_help or (word == "help" and not is_enabled(line.given, HELP_TLS_TARGET)):
         return usage_text()
-    return _tls_text() if is_asked(line.given, HELP_TLS_TARGET) else None
+    return _tls_text() if is_enabled(line.given, HELP_TLS_TARGET) else None
 
 
 def _tls_text() -> str:
-    """Our keys of TLS, and what the nats-server program has to say about its own (O13)."""
-    from server.natsd import binary  # noqa: PLC0415  only this text needs it
+    """Return the output of `--help_tls`, which includes the TLS help of the nats-server executable (O13)."""
+    from server.nats.embedded import binary  # noqa: PLC0415  only this option needs it
 
-    from .usage import tls_text  # noqa: PLC0415  only this text needs it
+    from .usage import tls_text  # noqa: PLC0415  only this option needs it
 
     try:
         return tls_text(binary.help_tls(binary.find(os.environ.get(binary.VARIABLE))))
     except ChildError as error:
-        return tls_text(f"No nats-server program was found that could tell more: {error}\n")
+        return tls_text(f"Not available, because no usable nats-server executable was found: {error}\n")
 
 
 def _version_text() -> str:
-    """Our version and that of the nats-server program that would be started, `none` without a usable one (O12)."""
-    from server.natsd import binary  # noqa: PLC0415  only this text needs it
+    """Return the version line of this server and of nats-server, whose version is `none` if it is unusable (O12)."""
+    from server.nats.embedded import binary  # noqa: PLC0415  only this option needs it
 
     try:
         nats_version = f"v{binary.version(binary.find(os.environ.get(binary.VARIABLE)))}"

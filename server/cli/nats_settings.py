@@ -1,14 +1,14 @@
-"""Puts the command line on top of what the file says of our own NATS server, as its configuration has it. Pure.
+"""Applies command line flags to the embedded NATS server's settings from the configuration file. Pure.
 
-Switched off are `tls` by `--tls=false`, though a certificate on the command line turns it on again, `cluster` by an empty
-`--cluster`, and the routes of the file by an empty `--routes` (O97, O102, O103).
+Flags can also remove settings (O97, O102, O103). `--tls=false` removes `tls`, although a certificate on the command
+line enables it again. An empty `--cluster` removes `cluster`, and an empty `--routes` removes the file's routes.
 """
 
 from collections.abc import Mapping
 from typing import Final
 
 from server.config.grammar import PlainValue
-from server.config.nats_section import LOGIN_KEYS, without
+from server.config.nats_section import CREDENTIAL_KEYS, without
 from server.config.option_error import OptionError
 from server.config.route_urls import ROUTES_OPTION, complete_routes, parse_listen
 
@@ -19,7 +19,10 @@ _ADDRESS_KEYS: Final = ("listen", "host", "net", "port")
 
 
 def settings_of(file: Mapping[str, PlainValue], flags: Mapping[str, FlagValue]) -> dict[str, PlainValue]:
-    """The settings of `file`, changed by `flags`, which are by target. Raises OptionError."""
+    """Return the embedded NATS server's settings from `file`, overridden by the command line. Raises OptionError.
+
+    `flags` holds the command line values, keyed by the name of the setting.
+    """
     settings = dict(file)
     if flags.get(TLS_TARGET) is False:
         settings.pop("tls", None)
@@ -28,23 +31,23 @@ def settings_of(file: Mapping[str, PlainValue], flags: Mapping[str, FlagValue]) 
     for target, value in flags.items():
         if target == ROUTES_TARGET:
             assert isinstance(value, tuple)
-            _route(settings, value)
+            _route(settings, tuple(map(str, value)))
         elif target.startswith(CHILD_PREFIX) and target != LISTEN_TARGET:
             _put(settings, target.removeprefix(CHILD_PREFIX), value)
-    asks_tls = [target for target in flags if target.startswith(f"{CHILD_PREFIX}tls.") or target == TLS_TARGET]
-    if asks_tls and flags.get(TLS_TARGET) is not False:
+    tls_flags = [target for target in flags if target.startswith(f"{CHILD_PREFIX}tls.") or target == TLS_TARGET]
+    if tls_flags and flags.get(TLS_TARGET) is not False:
         _check_tls(_section(settings, "tls"))
     return settings
 
 
 def _section(settings: Mapping[str, PlainValue], name: str) -> dict[str, PlainValue]:
-    """A copy of a map of the settings, for they belong to the file."""
+    """Return a copy of the section `name`, matched case-insensitively, so that the parsed file is not modified."""
     found = next((value for key, value in settings.items() if key.lower() == name), None)
     return dict(found) if isinstance(found, dict) else {}
 
 
-def _put(settings: dict[str, PlainValue], path: str, value: "PlainValue | tuple[str, ...]") -> None:
-    """Set the value at `path`, names with dots between them, in the place of the file's."""
+def _put(settings: dict[str, PlainValue], path: str, value: "PlainValue | FlagValue") -> None:
+    """Set `value` at the dot-separated `path`, replacing any existing key that differs only in case."""
     name, _, rest = path.partition(".")
     if rest:
         inner = _section(settings, name)
@@ -55,24 +58,25 @@ def _put(settings: dict[str, PlainValue], path: str, value: "PlainValue | tuple[
 
 
 def _listen(settings: dict[str, PlainValue], url: str) -> None:
-    """Take routes there and nowhere else, from whoever has the login of `url`, or else that of the file; without a URL from nobody.
+    """Apply `--cluster`: listen for routes only at `url`, or remove the `cluster` section if `url` is empty.
 
-    The original forgets the file's login, and lets anybody in.
+    Incoming routes must present the credentials in `url`, or those in the file if `url` has none. The original Go
+    server discards the file's credentials in that case and accepts any route.
     """
     cluster = _section(settings, "cluster")
     settings.pop("cluster", None)
     if url:
-        address, login = parse_listen(url)
+        address, credentials = parse_listen(url)
         authorization = _section(cluster, "authorization")
-        if login:
-            authorization = without(authorization, LOGIN_KEYS) | login
+        if credentials:
+            authorization = without(authorization, CREDENTIAL_KEYS) | credentials
         settings["cluster"] = without(cluster, (*_ADDRESS_KEYS, "authorization")) | {"listen": address}
         if authorization:
             _put(settings, "cluster.authorization", authorization)
 
 
 def _route(settings: dict[str, PlainValue], urls: tuple[str, ...]) -> None:
-    """Connect to these NATS servers and no others. One that takes no routes makes none."""
+    """Apply `--routes`: replace the file's routes with `urls`. Raises OptionError if no route port is configured."""
     if "cluster" in settings or urls:
         _put(settings, "cluster.routes", complete_routes(urls))
     if urls and not any(key.lower() in _ADDRESS_KEYS for key in _section(settings, "cluster")):
@@ -80,7 +84,7 @@ def _route(settings: dict[str, PlainValue], urls: tuple[str, ...]) -> None:
 
 
 def _check_tls(tls: Mapping[str, PlainValue]) -> None:
-    """Options of TLS need a certificate and its key (O97-O101). Raises OptionError."""
+    """Raise OptionError unless the `tls` section has both a certificate and a key (O97-O101)."""
     for key, option, text in (
         ("cert_file", "--tlscert", "TLS Server certificate must be present and valid"),
         ("key_file", "--tlskey", "TLS Server private key must be present and valid"),

@@ -1,4 +1,4 @@
-"""Prints for the operator, on stdout what was asked for and on stderr what is wrong, whatever became of these streams."""
+"""Writes command output to stdout and errors to stderr, tolerating closed pipes and limited terminal encodings."""
 
 import os
 import sys
@@ -8,31 +8,32 @@ PROGRAM: Final = "nats-streaming-server"
 """Name of the console command."""
 
 EXIT_DONE: Final = 0
-"""Exit status after what was asked for, and after SIGINT. Source: O225, O233."""
+"""Exit status after success and after SIGINT (O225, O233)."""
 
 EXIT_FAILED: Final = 1
-"""Exit status of every failed start and every fatal error. Source: O233."""
+"""Exit status after a failed start or a fatal error (O233)."""
 
 
-def say(text: str) -> None:
-    """Print `text`, as it is, on stdout."""
+def print_output(text: str) -> None:
+    """Write `text` to stdout without adding a newline."""
     _write(text, sys.stdout)
 
 
 def fail(text: str) -> int:
-    """Print one line on stderr, before any log line (O10), and return the exit status."""
+    """Print an error line on stderr, bypassing the log (O10), and return `EXIT_FAILED`."""
     _write(f"{text}\n", sys.stderr)
     return EXIT_FAILED
 
 
 def _write(text: str, stream: TextIO) -> None:
-    """What the terminal has no letters for is escaped."""
+    """Write and flush `text`, escaping characters that the stream cannot encode and ignoring write errors."""
     try:
         encoding = stream.encoding or "utf-8"
         stream.write(text.encode(encoding, "backslashreplace").decode(encoding))
         stream.flush()
     except OSError:
-        # Nobody reads to the end (`--help | head -1`), or a disk is full. The rest must not be tried again at exit.
-        nowhere = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(nowhere, stream.fileno())
-        os.close(nowhere)
+        # The reader closed the pipe (`--help | head -1`), or the disk is full. Redirect to /dev/null so that the flush
+        # at exit does not fail again.
+        devnull = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(devnull, stream.fileno())
+        os.close(devnull)

@@ -1,9 +1,8 @@
-"""Serves as the command line and its files say, with signals held: prepares the process and hands over to the server.
+"""Evaluates the options, sets up the log and the PID file, and runs the server.
 
-It needs the whole program; help, version and mistakes of syntax do without (`main`).
+The caller has blocked signals. `main` does not import this module for help, version or a syntax error.
 """
 
-import asyncio
 import logging
 import os
 import sys
@@ -12,20 +11,20 @@ from typing import Final
 
 import raft.errors
 import store.errors
-from server.assembly.part_options import log_options
 from server.config.encryption import take_keys
 from server.config.model import Evaluation, Options
-from server.data.advice import with_advice
 from server.errors import ConfigError, ServerError
-from server.logs import output
-from server.process import descriptors
-from server.process.loop_turn import LoopTurn
-from server.process.pid_file import PidFile
+from server.node.component_options import log_options
+from server.runtime import descriptors
+from server.runtime.logs import output
+from server.runtime.logs.syslog import LogTargetError
+from server.runtime.pid_file import PidFile
+from server.storage.damage_advice import with_advice
 
-from . import check_command
 from .evaluate import evaluate
-from .flag_table import JSON_TARGET, TEST_TARGET, is_asked
+from .flag_table import JSON_TARGET, TEST_TARGET, is_enabled
 from .flags import ParsedLine
+from .head_start import HeadStart
 from .printing import EXIT_FAILED, fail
 
 logger = logging.getLogger(__name__)
@@ -34,25 +33,27 @@ _EXPECTED: Final = (ServerError, raft.errors.RaftError, store.errors.StoreError,
 _BUGS: Final = (raft.errors.InvariantError, store.errors.InvariantError)
 
 
-def run(line: ParsedLine) -> int:
-    """Test the configuration, or serve. Returns the exit status."""
+def run(line: ParsedLine, head: HeadStart) -> int:
+    """Run the server, or only test the configuration if `-t` is given. Return the exit status."""
     try:
         evaluation = evaluate(line.given, os.environ)
     except ConfigError as error:
         return fail(str(error))
-    forgotten = take_keys(os.environ)
-    if is_asked(line.given, TEST_TARGET):
-        return check_command.run(evaluation, as_json=is_asked(line.given, JSON_TARGET))
+    key_placeholders = take_keys(os.environ)
+    if is_enabled(line.given, TEST_TARGET):
+        from . import check_command  # noqa: PLC0415  imports rich and typer, which a server does not need
+
+        return check_command.run(evaluation, as_json=is_enabled(line.given, JSON_TARGET))
     if sys.flags.optimize:
         return fail("refusing to run under python -O: the server relies on its assertions")
-    return _serve(evaluation, lambda: evaluate(line.given, os.environ | forgotten))
+    return _serve(evaluation, lambda: evaluate(line.given, os.environ | key_placeholders), head)
 
 
-def _serve(evaluation: Evaluation, read_again: Callable[[], Evaluation]) -> int:
+def _serve(evaluation: Evaluation, read_again: Callable[[], Evaluation], head: HeadStart) -> int:
     options = evaluation.options
     try:
         output.set_up(log_options(options))
-    except output.LogTargetError as error:
+    except LogTargetError as error:
         return fail(str(error))
     except OSError as error:
         return fail(f"error opening file: {_os_text('open', options.log_file, error)}")
@@ -64,21 +65,19 @@ def _serve(evaluation: Evaluation, read_again: Callable[[], Evaluation]) -> int:
     for warning in evaluation.warnings:
         logger.warning("%s", warning)
     with pid_file:
-        return _run(options, read_again, pid_file)
+        return _run(options, read_again, pid_file, head)
 
 
-def _run(options: Options, read_again: Callable[[], Evaluation], pid_file: PidFile) -> int:
-    """Run the server to its end and return its status.
+def _run(options: Options, read_again: Callable[[], Evaluation], pid_file: PidFile, head: HeadStart) -> int:
+    """Run the server until it stops, and return its exit status.
 
-    An expected error that leaves the server is its failed start (O255): what ends a running server it logs itself and
-    returns a status. Anything else is a bug and shows its traceback.
+    An expected exception that reaches this function is a startup failure (O255), because a running server logs its own
+    fatal errors and returns a status. Any other exception is a bug and is logged with its traceback.
     """
     try:
-        from server import app  # noqa: PLC0415  a mistake in a file must not wait for the whole server to be imported
+        from server.node import launch  # noqa: PLC0415  not needed to report a mistake in the options
 
-        turn = LoopTurn()
-        with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(turn)) as runner:
-            return runner.run(app.run(options, read_again, turn, pid_file.take_over))
+        return head.runner.run(launch.run(options, read_again, head.loop_timing, pid_file.take_over, head.listeners))
     except Exception as error:
         pid_file.remove()
         cause = _first_cause(error)
@@ -91,13 +90,13 @@ def _run(options: Options, read_again: Callable[[], Evaluation], pid_file: PidFi
 
 
 def _first_cause(error: Exception) -> Exception:
-    """The first error inside the groups that task groups raise."""
+    """Unwrap nested exception groups, as raised by task groups, and return the first exception."""
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
     return error
 
 
 def _os_text(operation: str, path: str, error: OSError) -> str:
-    """An error of the operating system in the form Go prints it: `open /a/b: no such file or directory`."""
+    """Format an operating system error as Go does: `open /a/b: no such file or directory`."""
     reason = error.strerror or str(error)
     return f"{operation} {path}: {reason[:1].lower()}{reason[1:]}"

@@ -1,7 +1,8 @@
-"""Sends a signal to a running server: `--signal <signal>[=<pid or pid file>]` (O35, O229-O232).
+"""Implements `--signal <signal>[=<pid or pid file>]`, which sends a signal to a running server (O35, O229-O232).
 
-Without a pid, the one server of this machine is meant. It is recognised by its command line, not by the name of its
-process: that is the interpreter's. Our nats-server child and the processes around it are no servers.
+Without a PID, the signal goes to the only server on this machine. Servers are identified by their command line, because
+the process name is that of the Python interpreter. The embedded nats-server and other helper processes do not count as
+servers.
 """
 
 import os
@@ -32,13 +33,13 @@ if sys.platform != "win32":
         "term": signal.SIGTERM,
         "ldm": signal.SIGUSR2,
     }
-"""Signals by their names. Source: O229. Windows has none."""
+"""The signals that `--signal` accepts, by name (O229). Empty on Windows."""
 
 MODULE: Final = "-m server"
-"""How the server runs from a checkout."""
+"""The interpreter arguments that run the server from a checkout, in the form that `program_of` returns."""
 
 PID_FILE_MAX_BYTES: Final = 64
-"""Read of a pid file; a number is shorter."""
+"""Maximum number of bytes to read from a PID file. Any valid PID is shorter."""
 
 PID_MAX: Final = (1 << 31) - 1
 
@@ -47,15 +48,17 @@ PROC: Final = Path("/proc")
 _PS: Final = ("ps", "-A", "-ww", "-o", "pid=", "-o", "ppid=", "-o", "args=")
 _INTERPRETERS: Final = ("python", "pypy")
 _VALUED_OPTIONS: Final = ("c", "m", "W", "X", "--check-hash-based-pycs")
-"""Options of an interpreter that take a value."""
-_BRIEF_TARGETS: Final = frozenset((HELP_TARGET, HELP_TLS_TARGET, SIGNAL_TARGET, TEST_TARGET, VERSION_TARGET))
-_BRIEF_NAMES: Final = frozenset(name for flag in FLAGS if flag.target in _BRIEF_TARGETS for name in flag.names)
-"""Options with which the command ends by itself instead of serving."""
+"""The options of the Python interpreter that take a value."""
+_NON_SERVING_TARGETS: Final = frozenset((HELP_TARGET, HELP_TLS_TARGET, SIGNAL_TARGET, TEST_TARGET, VERSION_TARGET))
+_NON_SERVING_NAMES: Final = frozenset(
+    name for flag in FLAGS if flag.target in _NON_SERVING_TARGETS for name in flag.names
+)
+"""Names of the flags that make the command exit instead of running a server."""
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What the operator asked for. `target` is a pid or the path of a file with one, as typed; None = the one server."""
+    """The parsed value of `--signal`. `target` is a PID or the path of a PID file, or None for the only server."""
 
     number: signal.Signals
     target: str | None
@@ -63,7 +66,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """A process of this machine."""
+    """An entry of the process list: its PID, its parent's PID and its command line."""
 
     pid: int
     parent: int
@@ -71,9 +74,10 @@ class Process:
 
 
 def run(argument: str, *, proc: Path = PROC) -> int:
-    """Send the signal that `argument`, the value of the option, asks for. Returns the exit status.
+    """Send the signal specified by `argument`, the value of `--signal`, and return the exit status.
 
-    Silent when it was sent; else the reason is on stderr. Without a pid, `proc` is where processes are looked for.
+    Prints nothing on success, and the reason on stderr on failure. If no PID is given, the server is looked up in
+    `proc`, the procfs mount point.
     """
     try:
         request = parse(argument)
@@ -81,7 +85,7 @@ def run(argument: str, *, proc: Path = PROC) -> int:
     except OptionError as error:
         return fail(str(error))
     except (OSError, subprocess.SubprocessError) as error:
-        return fail(f"processes cannot be listed ({error}): give the pid or the pid file, as in {argument}=<pid>")
+        return fail(f"cannot list processes ({error}): pass the PID or the PID file, as in {argument}=<pid>")
     if not pids:
         return fail(f"no {PROGRAM} processes running")
     if len(pids) > 1:
@@ -95,23 +99,26 @@ def run(argument: str, *, proc: Path = PROC) -> int:
 
 
 def parse(argument: str) -> Request:
-    """Split the value of the option. Raises OptionError for an unknown signal (O229) and for more than one target (O230)."""
+    """Parse the value of `--signal`. Raises OptionError for an unknown signal (O229) or multiple targets (O230)."""
     if not SIGNALS:
-        raise _refusal("Windows has no signals: stop with Ctrl-C, restart for the rest")
+        raise _option_error(
+            "Windows has no signals: use Ctrl-C to stop the server, and restart it instead of reloading"
+        )
     name, *targets = argument.split("=")
     if len(targets) > 1:
-        raise _refusal(f"invalid signal parameters: [{' '.join(targets[1:])}]")
+        raise _option_error(f"invalid signal parameters: [{' '.join(targets[1:])}]")
     number = SIGNALS.get(name)
     if number is None:
-        raise _refusal(f"unknown signal {quote(name)}")
+        raise _option_error(f"unknown signal {quote(name)}")
     return Request(number, targets[0] if targets else None)
 
 
 def read_pid(target: str) -> int:
-    """The process id that `target` is, or that the file of this name holds. Raises OptionError (O230).
+    """Return the PID in `target`, which is either a number or the path of a PID file. Raises OptionError (O230).
 
-    An empty target is refused and does not stand for the one server: it comes from scripts that found no pid. So are 0
-    and negative numbers, which for the operating system mean groups of processes, or all.
+    An empty target is rejected instead of selecting the only server, because it typically comes from a script that
+    found no PID. Zero and negative numbers are rejected because kill(2) interprets them as process groups or as all
+    processes.
     """
     shown = target
     if not re.fullmatch(r"[+-]?[0-9]+", target):
@@ -119,17 +126,17 @@ def read_pid(target: str) -> int:
             with open(target, "rb") as file:  # noqa: PTH123  a Path would make "" the working directory
                 shown = file.read(PID_FILE_MAX_BYTES).decode(errors="replace").strip()
         except (OSError, ValueError):
-            pass  # no file either: what was typed is the culprit
+            pass  # not a readable file either, so report the argument itself
         else:
             shown = shown or f"file {target} is empty"
     found = re.fullmatch(r"0*([0-9]{1,10})", shown)
     if found and 0 < int(found[1]) <= PID_MAX:
         return int(found[1])
-    raise _refusal(f"invalid pid: {shown if shown.isprintable() else quote(shown)}")
+    raise _option_error(f"invalid pid: {shown if shown.isprintable() else quote(shown)}")
 
 
-def recognise(argv: Sequence[str]) -> bool:
-    """Whether a process with this command line is a server of ours that serves, or is about to (O232)."""
+def is_server_command(argv: Sequence[str]) -> bool:
+    """Return whether `argv` starts this server, as opposed to another program or a command such as help (O232)."""
     program, arguments = program_of(argv)
     is_module = program == MODULE
     if not is_module and os.path.basename(program) != PROGRAM:  # noqa: PTH119  a Path drops a slash at the end
@@ -137,34 +144,35 @@ def recognise(argv: Sequence[str]) -> bool:
     try:
         line = parse_line(arguments, FLAGS)
     except FlagError:
-        return not is_module  # a module `server` of somebody else has options of its own
-    return not line.words and _BRIEF_NAMES.isdisjoint(line.given)
+        return not is_module  # an unrelated module named `server` has different options
+    return not line.words and _NON_SERVING_NAMES.isdisjoint(line.given)
 
 
 def servers_among(processes: Iterable[Process]) -> list[int]:
-    """Process ids of the servers, ascending.
+    """Return the PIDs of the servers among `processes`, in ascending order.
 
-    A server's child that looks like its parent is no server: it was forked, and is about to become another program.
+    A child process with the same command line as a server is excluded. It has been forked and has not yet called exec.
     """
-    found = {process.pid: process.parent for process in processes if recognise(process.argv)}
+    found = {process.pid: process.parent for process in processes if is_server_command(process.argv)}
     return sorted(pid for pid, parent in found.items() if parent not in found)
 
 
 def running_servers(proc: Path = PROC) -> list[int]:
-    """Process ids of the servers of this machine, ascending, this process excepted.
+    """Return the PIDs of the servers on this machine in ascending order, excluding the current process.
 
-    Raises OSError, SubprocessError when processes cannot be listed.
+    Raises OSError or SubprocessError if the processes cannot be listed.
     """
     if (proc / "self").exists():
         processes = [process for process in read_proc(proc) if not _is_foreign_module(proc, process)]
     else:
-        listing = subprocess.run(_PS, capture_output=True, check=True, text=True, errors="replace")  # noqa: S603  constant
+        # The command is a constant.
+        listing = subprocess.run(_PS, capture_output=True, check=True, text=True, errors="replace")  # noqa: S603
         processes = parse_ps(listing.stdout)
     return servers_among(process for process in processes if process.pid != os.getpid())
 
 
 def read_proc(proc: Path) -> list[Process]:
-    """The processes that the file system `proc` shows, less those that end meanwhile."""
+    """Return the processes listed in the procfs at `proc`, skipping any that exit during the scan."""
     processes = []
     for name in os.listdir(proc):  # noqa: PTH208  names are wanted
         if not name.isdecimal():
@@ -174,7 +182,7 @@ def read_proc(proc: Path) -> list[Process]:
             status = (proc / name / "stat").read_bytes()
         except OSError:
             continue
-        # "<pid> (<name>) <state> <parent> ...": the name may hold blanks and parentheses.
+        # "<pid> (<name>) <state> <parent> ...": the name may contain spaces and parentheses.
         parent = int(status.rpartition(b")")[2].split()[1])
         argv = tuple(os.fsdecode(command_line).removesuffix("\0").split("\0"))
         processes.append(Process(int(name), parent, argv))
@@ -182,13 +190,19 @@ def read_proc(proc: Path) -> list[Process]:
 
 
 def parse_ps(text: str) -> list[Process]:
-    """The processes that ps shows: pid, parent and command line. Words with blanks come apart: ps does not mark them."""
+    """Parse `ps` output with the columns PID, parent PID and command line.
+
+    An argument that contains spaces is split into several, because `ps` does not quote it.
+    """
     found = (re.fullmatch(r"\s*([0-9]+)\s+([0-9]+)\s+(.*)", line) for line in text.splitlines())
     return [Process(int(line[1]), int(line[2]), tuple(line[3].split())) for line in found if line]
 
 
 def program_of(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
-    """What runs, and its arguments: of an interpreter its script or `-m <module>`, empty when there is neither."""
+    """Split a command line into the program and its arguments.
+
+    For a Python interpreter, the program is the script or `-m <module>`, or an empty string if there is neither.
+    """
     if not argv:
         return "", ()
     if not os.path.basename(argv[0]).lower().startswith(_INTERPRETERS):  # noqa: PTH119  may be empty
@@ -208,9 +222,11 @@ def program_of(argv: Sequence[str]) -> tuple[str, Sequence[str]]:
 
 
 def _interpreter_option(word: str) -> tuple[str, str]:
-    """The option in `word` that matters, and its value, empty when it is the next word.
+    """Extract `-c`, `-m`, `-W` or `-X` from the Python interpreter argument `word`, as a letter and any attached value.
 
-    Options of one letter may be joined, the last one with its value: `-Im server`, `-umserver`.
+    A long option or `-` is returned unchanged, and any other option gives two empty strings.
+
+    One-letter options may be combined, and the last may have its value attached: `-Im server`, `-umserver`.
     """
     if word == "-" or word.startswith("--"):
         return word, ""
@@ -219,9 +235,9 @@ def _interpreter_option(word: str) -> tuple[str, str]:
 
 
 def _is_foreign_module(proc: Path, process: Process) -> bool:
-    """Whether `python -m server` runs a package of that name that is not ours.
+    """Return whether `process` is `python -m server` for an unrelated package that is also named `server`.
 
-    The one in the working directory is taken, unless the interpreter was told not to look there.
+    Python imports the package from the working directory, unless `-I` or `-P` is given.
     """
     program, arguments = program_of(process.argv)
     if program != MODULE:
@@ -229,13 +245,13 @@ def _is_foreign_module(proc: Path, process: Process) -> bool:
     options = process.argv[1 : len(process.argv) - len(arguments)]
     if any(re.match(r"-[^cmWX-]*[IP]", option) for option in options):
         return False
-    folder = proc / str(process.pid) / "cwd"
+    cwd = proc / str(process.pid) / "cwd"
     try:
-        is_other = (folder / "server").exists() or (folder / "server.py").exists()
-        return is_other and not (folder / "server" / "natsd" / "launcher.py").exists()
+        is_other = (cwd / "server").exists() or (cwd / "server.py").exists()
+        return is_other and not (cwd / "server" / "cli" / "alive_command.py").exists()  # every release has this file
     except OSError:
-        return False  # another user's: the signal will be refused
+        return False  # another user's process, so sending the signal will fail
 
 
-def _refusal(text: str) -> OptionError:
+def _option_error(text: str) -> OptionError:
     return OptionError(text, option="--signal")

@@ -1,4 +1,4 @@
-"""Builds what help and version print (O11, O12). Pure."""
+"""Builds the output of `--help`, `--help_tls` and `--version` (O11, O12). Pure."""
 
 from typing import Final
 
@@ -10,34 +10,34 @@ from .flags import Flag, FlagKind
 from .printing import PROGRAM
 
 _SHORT_WIDTH: Final = 6
-"""Columns of a short name with its comma, so that long names stand in one column."""
+"""Width of the column for the short option name and its comma, in characters. It aligns the long names."""
 
 _OPTION_WIDTH_MIN: Final = 36
-"""Columns of the names and the type, so that descriptions stand in one column; more below a heading with long names."""
+"""Minimum width of the column for option names and types, in characters. A section with long names uses more."""
 
 
 def usage_text() -> str:
-    """The help text, ending in a newline."""
+    """Return the help text, ending in a newline."""
     lines = ["", f"Usage: {PROGRAM} [options]"]
     for section in SECTIONS:
         lines += ["", f"{section}:", *_section_lines([flag for flag in FLAGS if flag.section == section])]
-    lines += ["", f"Data of NATS Streaming Server is taken over by: {PROGRAM} import --help"]
+    lines += ["", f"To import data from NATS Streaming Server, see: {PROGRAM} import --help"]
     return "\n".join(lines) + "\n"
 
 
 def version_line(nats_version: str) -> str:
-    """The one line of `--version`; `nats_version` is the binary's, or `none`."""
+    """Return the output of `--version`. `nats_version` is the version of the nats-server executable, or `none`."""
     return f"{PROGRAM} version {VERSION}, nats-server: {nats_version}"
 
 
-def tls_text(of_nats_server: str) -> str:
-    """The text of `--help_tls`, ending in a newline: our keys, then what the NATS server's program says of its own (O13)."""
+def tls_text(nats_help: str) -> str:
+    """Return the output of `--help_tls` (O13): this server's TLS keys, followed by `nats_help` from nats-server."""
     rows = [(" ".join(key.names), key.meaning) for key in TLS.keys]
     width = 2 + max(len(names) for names, _ in rows)
     return "\n".join(
         (
             "",
-            f"{TLS.meaning}: section tls inside of streaming, in a configuration file",
+            f"{TLS.meaning}: the tls section inside streaming in a configuration file",
             "",
             *(f"    {names:<{width}}{meaning}" for names, meaning in rows),
             "",
@@ -49,16 +49,16 @@ def tls_text(of_nats_server: str) -> str:
             "      }",
             "    }",
             "",
-            "TLS of the NATS server: section tls outside of streaming, and the options --tls, --tlscert, --tlskey, --tlsverify,",
-            "--tlscacert. What follows is its own explanation.",
+            "TLS of the embedded NATS server: the tls section outside streaming, and the options --tls, --tlscert,",
+            "--tlskey, --tlsverify and --tlscacert. The NATS server's TLS help follows.",
             "",
-            of_nats_server,
+            nats_help,
         )
     )
 
 
 def names_and_type(flag: Flag) -> str:
-    """`-cid, --cluster_id <string>`."""
+    """Format the names and value type of `flag`, as in `-cid, --cluster_id <string>`."""
     return ", ".join(flag.dashed(name) for name in flag.names) + _type(flag)
 
 
@@ -81,7 +81,7 @@ def _names_column(flag: Flag) -> str:
 
 
 def _type(flag: Flag) -> str:
-    """What follows the names. A boolean takes its value only behind `=` (O2)."""
+    """Return the placeholder shown after a flag in the help, such as ` <int>`. A boolean's follows `=` (O2)."""
     if not flag.placeholder:
         return ""
     return f"=<{flag.placeholder}>" if flag.kind is FlagKind.BOOL else f" <{flag.placeholder}>"

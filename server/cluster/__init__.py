@@ -1,1 +1,1 @@
-"""What a server has only in a cluster: the connection to other nodes, how it joins, requests about members, step-down."""
+"""Coordination between servers: the Raft connection, bootstrap, membership, step-down, FT groups and partitioning."""

@@ -1,4 +1,4 @@
-"""Gets a node that was never part of a cluster into one: with peers, alone, or by asking a leader (O402, O403)."""
+"""Brings a new node into a cluster: it forms one with its peers or alone, or asks a leader to join (O402, O403)."""
 
 import asyncio
 import logging
@@ -8,143 +8,178 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
+from raft.consensus.admission import REMOVED
 from raft.membership import GENESIS_BYTES, Configuration
 from raft.node import RaftNode
-from raft.peers.formation import Decision, Form, Join, Mixed, Wait, decide, peers_digest
+from raft.peers.formation import Decision, Form, Join, PeerListMismatch, Wait, decide, peers_digest
+from server.cluster.bootstrap_survey import may_have_members
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.cluster.connection import RaftConnection
 from server.cluster.members import JOIN_VERSION
 from server.errors import JoinError
-from server.nats.link import NobodyError
+from server.nats.link import NoRespondersError
 
 logger = logging.getLogger(__name__)
 
 JOIN_TRIES: Final = 5
 JOIN_INTERVAL_S: Final = 1.0
-"""How often, and how many seconds apart, a leader is asked. Source: O403."""
+"""Duration in seconds of each of the `JOIN_TRIES` attempts to join a cluster (O403)."""
 
 ACCEPTED_WAIT_S: Final = 5.0
-"""A leader that has accepted us, and has not made us a member yet, is asked again after this time, seconds: it may lead
-no more. Asking again changes nothing for one that still does."""
+"""Time after which a node that was accepted but is not yet a member repeats its join request, in seconds.
 
-PATIENCE_S: Final = 3.0
-"""How long peers or a leader may be missing, or a peer not have told its list, before the log says so, seconds: nodes that
-start together need no line."""
+The leader may have changed. If it has not, the repeated request has no effect.
+"""
+
+REPORT_DELAY_S: Final = 3.0
+"""Delay before logging that a peer, a peer's list of peers or a leader is missing, in seconds.
+
+Nodes that start at the same time therefore log nothing.
+"""
 
 
 class Bootstrap:
-    """One node's way into its cluster. `changed` is to be called when another node came, went or said something new."""
+    """Makes one node a member of its cluster.
+
+    Call `changed` when another node connects, disconnects or changes state.
+    """
 
     def __init__(self, node: RaftNode, connection: RaftConnection) -> None:
         self._node = node
         self._connection = connection
         self._changed = asyncio.Event()
         self._loop = asyncio.get_running_loop()
-        self._is_heard = False
-        """The last time this node asked, somebody listened, whether that one has answered or not."""
+        self._has_no_subscribers = False
+        """Whether NATS answered every request of the last join attempt with "no responders" (status 503)."""
+        self._was_removed = False
+        """Whether an operator removed this node while it was joining.
+
+        The node then stops sending join requests, because the next leader would not know of the removal (O432).
+        """
 
     def changed(self) -> None:
-        """Look again."""
+        """Wake up `run`, so that it re-evaluates the state of the other nodes."""
         self._changed.set()
 
     async def run(self, *, peers: Sequence[str], bootstrap: bool, has_joined: bool = True) -> None:
-        """Return when this node is a member, or never will be by itself, since it was one and was removed.
+        """Form or join the cluster. Return when this node is a member, or at once if it was removed from the cluster.
 
-        `has_joined`: it was a member once. One that was killed while it caught up was none: it asks again.
+        `has_joined` is true if the node has ever been a member. A node that was killed while catching up has not, so it
+        sends a join request again.
 
         Raises:
-            JoinError: nobody has accepted it, and it has no other way (O403).
+            JoinError: No leader accepted the node, and it has neither peers nor the bootstrap option (O403).
 
         """
         node = self._node
         if node.is_new and peers:
-            await self._found(peers)
+            await self._form_with_peers(peers)
         elif node.is_new and bootstrap:
-            # Members listen though they do not lead: while one is silent a cluster exists, which elects a leader perhaps.
-            while (leader_id := await self._ask()) is None and self._is_heard and node.is_new:
-                logger.info(
-                    "a cluster exists and has no leader yet: this node waits for one in spite of --cluster_bootstrap"
-                )
-            if leader_id is None and node.is_new:
-                self._form(Configuration.of(_genesis(), [node.member]))
-            else:
-                logger.warning("a cluster exists already: this node joins it in spite of --cluster_bootstrap")
+            await self._form_alone()
         elif node.is_new:
             await self._join()
         elif has_joined and node.configuration is not None and not self.is_member:
             logger.warning(
-                "this node is no member of its cluster, which has %s: add it with a request, or start it with empty"
-                " directories to have it join",
+                "this node is not a member of its cluster (members: %s): add it with `stan-admin cluster add`, or"
+                " restart it with empty directories so that it joins",
                 ", ".join(node.configuration.node_ids),
             )
             return
-        # Whoever asks learns that there is a cluster; only a leader answers.
+        # Only a leader answers, but this subscription shows a bootstrapping node that the cluster exists.
         self._connection.listen(self._connection.subjects.join, lambda _payload, _reply: None)
-        while not self.is_member:  # accepted: entries or a snapshot are on their way
+        while not self.is_member:  # accepted, and waiting for entries or a snapshot
             await self._wait(ACCEPTED_WAIT_S)
-            if not self.is_member:
-                await self._ask()
-        node.listen_to(())
+            if not self.is_member and not self._was_removed:
+                await self._request_join()
+        node.set_hello_targets(())
 
     @property
     def is_member(self) -> bool:
-        """Whether this node belongs to the cluster, as far as it knows."""
+        """Whether this node is a member according to its own copy of the cluster configuration."""
         configuration = self._node.configuration
         return configuration is not None and self._node.member in configuration.members
 
-    async def _found(self, peers: Sequence[str]) -> None:
+    async def _form_with_peers(self, peers: Sequence[str]) -> None:
         node = self._node
-        node.listen_to(peers, peers_digest(node.member.node_id, peers))
-        found: Decision | None = None
-        told: Decision | None = None
+        node.set_hello_targets(peers, peers_digest(node.member.node_id, peers))
+        previous: Decision | None = None
+        reported: Decision | None = None
         while node.is_new:
             self._changed.clear()
-            decision = decide(node.member, peers, node.infos())
-            if decision != found:
-                found, patient_until = decision, self._loop.time() + PATIENCE_S
+            decision = decide(node.member, peers, node.peer_infos())
+            if decision != previous:
+                previous, report_at = decision, self._loop.time() + REPORT_DELAY_S
             if isinstance(decision, Form):
                 self._form(Configuration.of(_genesis(), decision.members))
                 return
-            if isinstance(decision, Join) and (await self._ask() is not None or not node.is_new):
+            if isinstance(decision, Join) and (await self._request_join() is not None or not node.is_new):
                 return
-            if decision != told and self._loop.time() >= patient_until:
-                told = decision
+            if decision != reported and self._loop.time() >= report_at:
+                reported = decision
                 _report(decision)
             await self._wait(JOIN_INTERVAL_S)
 
+    async def _form_alone(self) -> None:
+        """Form a single-node cluster. If a cluster already exists, wait until its leader accepts this node (O620)."""
+        node = self._node
+        while await self._request_join() is None and node.is_new:
+            is_alone = self._has_no_subscribers or not await may_have_members(self._connection, node.member)
+            if is_alone and node.is_new:
+                self._form(Configuration.of(_genesis(), [node.member]))
+                return
+            logger.info("a cluster exists and has no leader yet: ignoring --cluster_bootstrap and waiting for a leader")
+        logger.warning("a cluster already exists: ignoring --cluster_bootstrap and joining it")
+
     def _form(self, configuration: Configuration) -> None:
-        logger.info("a new cluster is formed of %s", ", ".join(configuration.node_ids))
+        logger.info("forming a new cluster with members %s", ", ".join(configuration.node_ids))
         self._node.form(configuration)
 
     async def _join(self) -> None:
-        """Ask until a leader has accepted us. Raises JoinError when none does."""
+        """Send join requests until a leader accepts this node. Raises JoinError after `JOIN_TRIES` attempts."""
         for _ in range(JOIN_TRIES):
-            if await self._ask() is not None:
+            if await self._request_join() is not None:
                 return
         raise JoinError(self._connection.subjects.cluster_id)
 
-    async def _ask(self) -> str | None:
-        """Ask once, for JOIN_INTERVAL_S; the id of the leader that has accepted us."""
+    async def _request_join(self) -> str | None:
+        """Try to join for up to `JOIN_INTERVAL_S`. Return the ID of the leader that accepted this node, or None."""
         member = self._node.member
         request = JoinRequest(version=JOIN_VERSION, node_id=member.node_id, incarnation=member.incarnation)
         loop = self._loop
         until = loop.time() + JOIN_INTERVAL_S
         leader_id = None
-        self._is_heard = False
+        self._has_no_subscribers = True
         while leader_id is None and (left := until - loop.time()) > 0:
-            answer, is_nobody = None, False
+            answer, is_no_responders = None, False
             try:
-                answer = await self._connection.ask(self._connection.subjects.join, request.SerializeToString(), left)
+                answer = await self._connection.request_or_raise(
+                    self._connection.subjects.join, request.SerializeToString(), left
+                )
             except TimeoutError as error:
-                is_nobody = isinstance(error, NobodyError)
-            self._is_heard |= not is_nobody
-            leader_id = _accepted(answer)
+                is_no_responders = isinstance(error, NoRespondersError)
+            self._has_no_subscribers &= is_no_responders
+            leader_id = self._accepting_leader(answer)
             if leader_id is None:
                 pause_s = JOIN_INTERVAL_S if answer is not None else JOIN_INTERVAL_S / 4
                 await asyncio.sleep(max(0.0, min(pause_s, until - loop.time())))
         if leader_id is not None:
-            self._node.listen_to((leader_id,))
+            self._node.set_hello_targets((leader_id,))
         return leader_id
+
+    def _accepting_leader(self, answer: bytes | None) -> str | None:
+        """Return the leader's ID from a join response, or None if the response is missing, invalid or a refusal."""
+        if answer is None:
+            return None
+        try:
+            response = JoinResponse.FromString(answer)
+        except DecodeError:
+            logger.warning("ignoring a malformed reply to the join request: size=%d", len(answer))
+            return None
+        if response.error:
+            self._was_removed |= response.error == REMOVED
+            logger.warning("the cluster refused this node's join request: %s", response.error)
+            return None
+        return response.leader_id or None  # an empty reply from an unrelated subscriber also decodes
 
     async def _wait(self, timeout_s: float) -> None:
         self._changed.clear()
@@ -156,34 +191,17 @@ class Bootstrap:
 
 
 def _report(decision: Decision) -> None:
-    """Tell the operator why there is no cluster yet."""
+    """Log why this node has not formed or joined a cluster yet."""
     match decision:
         case Join():
-            logger.info('node "%s" belongs to a cluster: this node waits for its leader to accept it', decision.witness)
-        case Mixed():
+            logger.info('node "%s" belongs to a cluster: waiting for its leader to accept this node', decision.witness)
+        case PeerListMismatch():
             logger.error(
-                'node "%s" was started with other --cluster_peers than this node: no cluster is formed',
+                'node "%s" was started with different --cluster_peers than this node: cannot form a cluster',
                 decision.node_id,
             )
         case Wait() if decision.missing:
-            logger.info(
-                "a new cluster is formed when all peers were seen once; missing: %s", ", ".join(decision.missing)
-            )
-
-
-def _accepted(answer: bytes | None) -> str | None:
-    """The leader's id in its answer; None when there is none, or it has refused."""
-    if answer is None:
-        return None
-    try:
-        response = JoinResponse.FromString(answer)
-    except DecodeError:
-        logger.warning("an answer to the request to join is not one of ours: size=%d", len(answer))
-        return None
-    if response.error:
-        logger.warning("the cluster does not accept this node: %s", response.error)
-        return None
-    return response.leader_id
+            logger.info("waiting for all peers before forming a new cluster; missing: %s", ", ".join(decision.missing))
 
 
 def _genesis() -> bytes:

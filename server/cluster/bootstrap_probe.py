@@ -1,4 +1,4 @@
-"""Finds out whether another node was started with --cluster_bootstrap, which would be a second cluster (O408)."""
+"""Detects another node that was also started with --cluster_bootstrap and would form a second cluster (O408)."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,13 +8,13 @@ from server.cluster.connection import RaftConnection
 from server.errors import AnotherBootstrapError
 
 INTERVAL_S: Final = 1.0
-"""Between two signs, seconds. Source: O408."""
+"""Interval between bootstrap announcements, in seconds (O408)."""
 
 SERVER_ID_MAX_BYTES: Final = 64
 
 
 class BootstrapProbe:
-    """Tells of this server every second, and ends it when another does the same; that one ends by our sign."""
+    """Announces every second that this server is bootstrapping. If another server does the same, both exit."""
 
     def __init__(
         self,
@@ -30,20 +30,20 @@ class BootstrapProbe:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Begin."""
-        self._connection.listen(self._connection.subjects.bootstrap, self._heard)
-        self._tell()
+        """Subscribe to the announcements of other servers, and start sending this server's."""
+        self._connection.listen(self._connection.subjects.bootstrap, self._on_announcement)
+        self._announce()
 
     def stop(self) -> None:
-        """Tell no more."""
+        """Stop sending announcements."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _tell(self) -> None:
+    def _announce(self) -> None:
         self._connection.publish(self._connection.subjects.bootstrap, self._server_id.encode())
-        self._timer = self._loop.call_later(INTERVAL_S, self._tell)
+        self._timer = self._loop.call_later(INTERVAL_S, self._announce)
 
-    def _heard(self, payload: bytes, _reply: bytes) -> None:
+    def _on_announcement(self, payload: bytes, _reply: bytes) -> None:
         other = payload[:SERVER_ID_MAX_BYTES].decode(errors="replace")
         if other != self._server_id and other.isalnum():
             self._connection.publish(self._connection.subjects.bootstrap, self._server_id.encode())

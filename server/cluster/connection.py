@@ -1,27 +1,26 @@
-"""The connection on which a node talks with the other nodes: Raft's messages, and requests about members.
+"""The NATS connection between cluster nodes, which carries Raft frames and membership requests.
 
-It is not the clients' connection: reading from that one is paused when publishers are too fast, or while this node is not
-sure to lead, and just then the other nodes must be heard.
+It is separate from the client connection. Reading from that one pauses under backpressure and while the leader's lease
+has lapsed, and frames from other nodes must still be received at those times.
 """
 
 from collections.abc import Callable, Sequence
 from typing import Final, Unpack
 
 from server.cluster.subjects import RaftSubjects
-from server.nats.connection import Dialling
+from server.config.cluster import PAYLOAD_RESERVE_BYTES
+from server.nats.connection import ConnectOptions
 from server.nats.link import Link, new_inbox
 
 FLUSH_BYTES: Final = 1024 * 1024
-"""What waits to be written is written at this size, bytes, without waiting for the end of the turn."""
-
-PAYLOAD_RESERVE_BYTES: Final = 1024
-"""Kept free below NATS's largest payload."""
+"""Amount of buffered payload that triggers a write before the end of the loop iteration, in bytes."""
 
 
 class RaftConnection(Link):
-    """Carries payloads to nodes by id.
+    """Sends payloads to other nodes, which are addressed by node ID.
 
-    `on_payloads` gets those for this node, all that came with one read; `on_restart` is told of every new connection.
+    `on_payloads` receives the payloads for this node that arrived in one socket read. `on_restart` is called on every
+    connect and disconnect.
     """
 
     def __init__(
@@ -31,7 +30,7 @@ class RaftConnection(Link):
         node_id: str,
         on_payloads: Callable[[list[bytes]], None],
         on_restart: Callable[[], None],
-        **dialling: Unpack[Dialling],
+        **dialling: Unpack[ConnectOptions],
     ) -> None:
         super().__init__(
             name=f"_NSS-{subjects.cluster_id}-raft",
@@ -45,20 +44,21 @@ class RaftConnection(Link):
         self._bytes = 0
         self._lines: dict[str, bytes] = {}
         self.listen_to_reads(subjects.node(node_id), lambda received: on_payloads(received.payloads))
-        self.listen(new_inbox(), lambda _payload, _reply: None)  # who may hear no answers is told before it asks
+        # This subscription reveals a missing permission for inboxes before the first request needs it.
+        self.listen(new_inbox(), lambda _payload, _reply: None)
 
     async def close(self) -> None:
-        """Write what waits, and end."""
+        """Flush the buffered payloads and disconnect."""
         self.flush()
         await super().close()
 
     @property
     def max_bytes(self) -> int:
-        """Largest payload."""
+        """The size of the largest payload that can be sent, in bytes."""
         return self.connection.max_payload - PAYLOAD_RESERVE_BYTES
 
     def send(self, node_id: str, parts: Sequence[bytes | memoryview]) -> None:
-        """Have a payload made of `parts` sent to a node with the next `flush`."""
+        """Buffer a payload, the concatenation of `parts`, for a node. It is sent by the next `flush`."""
         line = self._lines.get(node_id)
         if line is None:
             line = self._lines[node_id] = b"PUB %b " % self.subjects.node(node_id).encode()
@@ -69,7 +69,7 @@ class RaftConnection(Link):
             self.flush()
 
     def flush(self) -> None:
-        """One write of everything collected. What NATS is not there for is lost, as on any network."""
+        """Send the buffered payloads in one write. While NATS is disconnected they are lost, which Raft tolerates."""
         if self._parts:
             parts, self._parts, self._bytes = self._parts, [], 0
             self.connection.write(parts)

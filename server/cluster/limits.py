@@ -1,6 +1,7 @@
-"""Finds out whether nodes have other limits than the leader, whose limits count. Pure.
+"""Detects nodes whose configured store limits differ from the leader's. Only the leader's take effect. Pure.
 
-The log says what earlier leaders went by; only the nodes themselves can say what they would go by.
+The Raft log records only the limits of earlier leaders, so each node reports a digest of the limits that it would apply
+as leader.
 """
 
 import json
@@ -14,28 +15,39 @@ from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.config.units import quote
 
-ALWAYS_TOLD: Final = frozenset(("max_channels", "max_subs", "max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns"))
-"""What the first release knows. Other limits count where they are set: else its nodes would seem to have other ones."""
+ALWAYS_IN_DIGEST: Final = frozenset(
+    ("max_channels", "max_subs", "max_msgs", "max_bytes", "max_age_ns", "max_inactivity_ns")
+)
+"""The store limits that always go into the checksum by which nodes compare their limits.
+
+These are the limits that this project's first release had. Newer limits are included only if they are set, because
+nodes that run that release would otherwise appear to have different limits.
+"""
 
 
 def digest_of(limits: StoreLimits) -> int:
-    """The same number for the same limits, whatever the order in the file; never 0."""
-    told = {**_told(limits), "channels": {name: _told(one) for name, one in limits.channels.items()}}
-    return zlib.crc32(json.dumps(told, sort_keys=True).encode()) or 1
+    """Return a checksum of the limits. It does not depend on their order in the configuration, and is never 0."""
+    values = {
+        **_digest_fields(limits),
+        "channels": {name: _digest_fields(one) for name, one in limits.channels.items()},
+    }
+    return zlib.crc32(json.dumps(values, sort_keys=True).encode()) or 1
 
 
-def _told(limits: StoreLimits | ChannelLimits) -> dict[str, object]:
+def _digest_fields(limits: StoreLimits | ChannelLimits) -> dict[str, object]:
     chosen = limits.model_dump(exclude_defaults=True)
-    return {name: value for name, value in limits.model_dump().items() if name in ALWAYS_TOLD or name in chosen}
+    return {name: value for name, value in limits.model_dump().items() if name in ALWAYS_IN_DIGEST or name in chosen}
 
 
-def other_limits(own_digest: int, members: Iterable[Member], infos: Mapping[Member, NodeInfo]) -> str | None:
-    """The warning of a new leader when members that can be reached have other limits."""
-    told = {member.node_id: infos[member].settings_digest for member in members if member in infos}
-    others = sorted(node_id for node_id, digest in told.items() if digest not in (0, own_digest))
+def limits_mismatch_warning(
+    own_digest: int, members: Iterable[Member], peer_infos: Mapping[Member, NodeInfo]
+) -> str | None:
+    """Return the warning that a new leader logs if reachable members have different limits, or None if none has."""
+    values = {member.node_id: peer_infos[member].settings_digest for member in members if member in peer_infos}
+    others = sorted(node_id for node_id, digest in values.items() if digest not in (0, own_digest))
     if not others:
         return None
     return (
-        f"this node leads with other limits than {', '.join(map(quote, others))} would, is its configuration up to date? "
-        "Messages and channels expire by its max_age and max_inactivity"
+        f"this leader's limits differ from those of {', '.join(map(quote, others))}: is its configuration up to date? "
+        "Messages and channels expire according to the leader's max_age and max_inactivity"
     )

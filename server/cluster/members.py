@@ -1,6 +1,6 @@
-"""Answers requests about members while this node leads (O403, O430-O434).
+"""Handles membership requests while this node is the leader (O403, O430-O434).
 
-Nodes ask to join; operators look, add, remove, and let another one lead.
+Nodes send join requests. Operators list, add and remove members, and request leadership transfers.
 """
 
 import logging
@@ -9,30 +9,34 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from raft.consensus.admission import INVALID_ID, Admitted
+from raft.consensus.admission import INVALID_ID, MembershipCallback
 from raft.errors import WireError
 from raft.membership import Member, check_member, is_incarnation
 from raft.node import RaftNode
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.cluster.connection import RaftConnection
 from server.cluster.node_ids import is_node_id
-from server.cluster.peers import peers_answer
+from server.cluster.peers import peers_reply
 from server.config.units import quote
 
 logger = logging.getLogger(__name__)
 
 JOIN_VERSION: Final = 1
-"""Version of the join request."""
+"""Version of the join request format."""
 
-Change = Callable[[str, Admitted], None]
-"""Does what an operator wants with the node of that id."""
+Change = Callable[[str, MembershipCallback], None]
+"""Carries out an operator's request for the given node ID, and reports the result to the callback."""
 
 
 class MemberRequests:
-    """Open while this node leads."""
+    """The subscriptions and handlers for membership requests. They are open only while this node is the leader."""
 
     def __init__(self, connection: RaftConnection, node: RaftNode, *, allows_changes: bool, transfer: Change) -> None:
-        """`transfer` lets another node lead, any for an empty id."""
+        """Create the handlers without subscribing yet.
+
+        `allows_changes` enables operators' add, remove and transfer requests. `transfer` transfers leadership to the
+        given node, or to any other node if the ID is empty.
+        """
         self._connection = connection
         self._node = node
         self._allows_changes = allows_changes
@@ -40,19 +44,22 @@ class MemberRequests:
         self._sids: list[int] = []
 
     def open(self) -> None:
-        """Listen."""
+        """Subscribe to membership requests.
+
+        Add, remove and transfer requests are included only if the configuration allows operators to change the cluster.
+        """
         connection, subjects = self._connection, self._connection.subjects
         self._sids.append(connection.listen(subjects.join, self._join))
         self._sids.append(connection.listen(subjects.peers, self._peers))
         if self._allows_changes:
             self._sids.append(connection.listen(subjects.add, self._add))
             self._sids.append(connection.listen(subjects.remove, self._remove))
-            self._sids.append(connection.listen(subjects.transfer, self._hand_over))
+            self._sids.append(connection.listen(subjects.transfer, self._transfer_leadership))
 
     def close(self) -> None:
-        """Listen no more."""
+        """Unsubscribe from all membership requests."""
         for sid in self._sids:
-            self._connection.unlisten(sid)
+            self._connection.unsubscribe(sid)
         self._sids.clear()
 
     def _join(self, payload: bytes, reply: bytes) -> None:
@@ -65,10 +72,10 @@ class MemberRequests:
                 or not is_incarnation(member.incarnation)
                 or not is_node_id(member.node_id)
             ):
-                raise WireError(f"version {request.version}, node id {request.node_id!r}")  # noqa: TRY301
+                raise WireError(f"version {request.version}, node ID {request.node_id!r}")  # noqa: TRY301
         except (DecodeError, WireError) as error:
-            # Perhaps a node of the original: clusters of both cannot be mixed (O441).
-            logger.warning("a request to join the cluster is not one of ours and is refused: %s", error)
+            # The sender may be a node of the original, which cannot be in a cluster with this server (O441).
+            logger.warning("refused a malformed or incompatible join request: %s", error)
             return
 
         def done(error: str | None) -> None:
@@ -78,8 +85,11 @@ class MemberRequests:
         self._node.admit(member, done)
 
     def _peers(self, _payload: bytes, reply: bytes) -> None:
-        if self._node.is_confirmed:  # else another node may know better
-            self._connection.publish(reply, peers_answer(self._node.member.node_id, self._node.statistics()))
+        if self._node.is_confirmed:  # otherwise there may be a newer leader
+            answer = peers_reply(
+                self._node.member.node_id, self._node.statistics(), allows_changes=self._allows_changes
+            )
+            self._connection.publish(reply, answer)
 
     def _add(self, payload: bytes, reply: bytes) -> None:
         self._change(payload, reply, "adding", self._node.add_node)
@@ -87,7 +97,7 @@ class MemberRequests:
     def _remove(self, payload: bytes, reply: bytes) -> None:
         self._change(payload, reply, "removing", self._node.remove_node)
 
-    def _hand_over(self, payload: bytes, reply: bytes) -> None:
+    def _transfer_leadership(self, payload: bytes, reply: bytes) -> None:
         self._change(payload, reply, "transferring leadership to", self._transfer)
 
     def _change(self, payload: bytes, reply: bytes, verb: str, change: Change) -> None:

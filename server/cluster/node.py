@@ -1,4 +1,4 @@
-"""Everything that a server has only in a cluster, put together: connection, snapshots, bootstrap, requests about members."""
+"""Assembles the components that only a clustered server has: Raft connection, snapshots, bootstrap and membership."""
 
 import asyncio
 import logging
@@ -13,22 +13,25 @@ from server.clock import now_ns
 from server.cluster.bootstrap import Bootstrap
 from server.cluster.bootstrap_probe import BootstrapProbe
 from server.cluster.connection import RaftConnection
-from server.cluster.limits import digest_of, other_limits
+from server.cluster.limits import digest_of, limits_mismatch_warning
 from server.cluster.members import Change, MemberRequests
 from server.cluster.snapshots import Snapshots
 from server.cluster.subjects import RaftSubjects
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
-from server.data.opening import Data
-from server.nats.connection import Dialling, NatsConnection
+from server.nats.connection import ConnectOptions, NatsConnection
+from server.storage.opening import Data
 
 logger = logging.getLogger(__name__)
 
 
 class ClusterNode:
-    """Built before the Raft node, which it then surrounds: `network` and `snapshots` go into that, `start` follows."""
+    """The cluster components around a Raft node.
 
-    def __init__(  # the composition root names what it passes
+    Create this first, pass its `network` and `snapshots` to the Raft node, and then call `start`.
+    """
+
+    def __init__(
         self,
         options: ClusterOptions,
         *,
@@ -37,7 +40,7 @@ class ClusterNode:
         data: Data,
         loop: asyncio.AbstractEventLoop,
         on_fatal: Callable[[BaseException], None],
-        **dialling: Unpack[Dialling],
+        **dialling: Unpack[ConnectOptions],
     ) -> None:
         assert data.directory is not None
         self._options = options
@@ -50,7 +53,7 @@ class ClusterNode:
         self._members: MemberRequests | None = None
         self._last_session = 0
         self._limits_digest = 0
-        self._snapshots = Snapshots(data.store, data.directory, loop)
+        self._snapshots = Snapshots(data.store, data.directory, loop, data.store.copy_bytes)
         self._connection = RaftConnection(
             subjects=RaftSubjects(cluster_id, options.group),
             node_id=data.node_id,
@@ -71,24 +74,33 @@ class ClusterNode:
 
     @property
     def snapshots(self) -> SnapshotPorts:
-        """How the Raft node makes and gets copies of the store."""
+        """The callbacks with which the Raft node creates and installs snapshots."""
         return self._snapshots.ports()
 
     @property
     def connection(self) -> NatsConnection:
-        """The one to the other nodes."""
+        """The NATS connection to the other nodes."""
         return self._connection.connection
 
     def adopt_limits(self, limits: StoreLimits) -> None:
-        """These limits count if this node leads: the others are told, and warn if theirs differ when they lead."""
+        """Set the digest of channel limits that this node announces to its peers.
+
+        A new leader compares the digests, and logs a warning if the nodes are configured with different limits.
+        """
         self._limits_digest = digest_of(limits)
 
     async def connect(self) -> None:
-        """Connect; raises NatsUnavailableError."""
+        """Connect to NATS.
+
+        Raises NatsUnavailableError, or OptionError if the NATS server's max_payload is too small.
+        """
         await self._connection.connect()
+        await self.connection.barrier()  # the limit of an account arrives in a second INFO
+        name = f"max_payload of the NATS server {self.connection.connected_url}"
+        self._options.check_max_payload(self.connection.max_payload, self._data.node_id, name)
 
     def start(self, node: RaftNode, transfer: Change) -> None:
-        """`node` has just been started: get it into its cluster. `transfer` lets another node lead when an operator asks for it."""
+        """Begin to form or join the cluster with the newly started `node`. `transfer` handles leadership transfers."""
         self._node = node
         self._members = MemberRequests(
             self._connection, node, allows_changes=self._options.allow_add_remove_node, transfer=transfer
@@ -96,30 +108,30 @@ class ClusterNode:
         if self._options.bootstrap and not self._options.peers:
             self._probe.start()
         self._bootstrap = Bootstrap(node, self._connection)
-        self._task = self._loop.create_task(self._found(self._bootstrap))
+        self._task = self._loop.create_task(self._run_bootstrap(self._bootstrap))
 
-    def leading(self) -> None:
-        """This node leads: it answers requests about members, and its limits count."""
+    def on_leadership_gained(self) -> None:
+        """Start handling membership requests as the new leader, and warn if other members have different limits."""
         if self._node is not None:
             members = () if self._node.configuration is None else self._node.configuration.members
-            warning = other_limits(self._limits_digest, members, self._node.infos())
+            warning = limits_mismatch_warning(self._limits_digest, members, self._node.peer_infos())
             if warning is not None:
                 logger.warning("%s", warning)
         if self._members is not None:
             self._members.open()
 
-    def lost(self) -> None:
-        """It leads no more."""
+    def on_leadership_lost(self) -> None:
+        """Stop handling membership requests, because this node has lost leadership."""
         if self._members is not None:
             self._members.close()
 
     def link_changed(self) -> None:
-        """Another node came, went or said something new."""
+        """Notify the procedure that forms the cluster that a peer has connected, disconnected or changed state."""
         if self._bootstrap is not None:
             self._bootstrap.changed()
 
     async def stop(self) -> None:
-        """End what runs beside Raft."""
+        """Stop trying to form or join a cluster, and stop announcing that this node is bootstrapping one."""
         self._probe.stop()
         if self._task is not None:
             self._task.cancel()
@@ -127,19 +139,19 @@ class ClusterNode:
                 await self._task
 
     async def close(self) -> None:
-        """Raft is closed: end the connection, and wait for copies of the store that are under way."""
+        """Disconnect, and wait for snapshot work in progress. Call this after the Raft node is closed."""
         await self._connection.close()
         self._snapshots.close()
 
-    async def _found(self, bootstrap: Bootstrap) -> None:
+    async def _run_bootstrap(self, bootstrap: Bootstrap) -> None:
         assert self._node is not None
         try:
             await bootstrap.run(
                 peers=self._options.peers, bootstrap=self._options.bootstrap, has_joined=self._data.has_joined
             )
             if bootstrap.is_member:
-                self._data.note_joined()
-        except Exception as error:  # noqa: BLE001  the top of the task: the node ends, with the reason
+                self._data.mark_joined()
+        except Exception as error:  # noqa: BLE001  top level of the task: any error stops the node
             self._on_fatal(error)
 
     def _received(self, payloads: list[bytes]) -> None:

@@ -1,42 +1,78 @@
-"""Makes the store's copies available to Raft: what blocks runs in a thread of its own, its end is told on the loop."""
+"""Creates and installs store snapshots for Raft.
+
+Blocking work runs in a thread, and its callbacks on the event loop.
+"""
 
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from raft.snapshot.exchange import SnapshotPorts
 from raft.snapshot.files import SnapshotFiles
+from raft.snapshot.server import OpenSnapshot
 from raft.state_machine import SnapshotStore
-
-DIRECTORY: Final = "snapshots"
-"""Below the data directory: a copy that was received is renamed into the store."""
+from store.files.directory import SNAPSHOT_DIRECTORY
+from store.files.volume import check_free_space, read_volume
 
 T = TypeVar("T")
 
 
 class Snapshots:
-    """Copies of one store."""
+    """Creates and installs the snapshots of one store."""
 
-    def __init__(self, store: SnapshotStore, data_directory: Path, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self,
+        store: SnapshotStore,
+        data_directory: Path,
+        loop: asyncio.AbstractEventLoop,
+        copy_bytes: Callable[[], int] = lambda: 0,
+    ) -> None:
+        """Set up snapshots of `store`.
+
+        `copy_bytes` returns the estimated size of a snapshot. It is called on the event loop's thread.
+        """
+        self._copy_bytes = copy_bytes
         self._store = store
-        self._files = SnapshotFiles(data_directory / DIRECTORY)
+        self._directory = data_directory
+        self._files = SnapshotFiles(data_directory / SNAPSHOT_DIRECTORY)
         self._loop = loop
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="snapshot")
 
     def ports(self) -> SnapshotPorts:
-        """What Raft makes of them."""
+        """Return the snapshot callbacks for the Raft node."""
         return SnapshotPorts(
-            create=lambda done: self._files.create(self._store.copy, self._run, done, self._store.copy_key),
+            create=self._create,
             open_sink=self._files.open_sink,
             prepare=lambda directory, key, done: self._run(lambda: self._store.prepare(directory, key), done),
             install=self._store.install,
+            is_small=self._is_small,
         )
 
     def close(self) -> None:
-        """Wait for what is under way: it uses the store."""
+        """Wait for snapshot work in progress, which still uses the store."""
         self._thread.shutdown()
+
+    def _is_small(self) -> bool:
+        """Return whether a snapshot might fit on a member whose disk is nearly full.
+
+        It might if it is smaller than the reserve, the disk space that a node tries to keep free. Members do not report
+        the size of their reserve, so this node's is assumed.
+        """
+        try:
+            return self._copy_bytes() < read_volume(self._directory).reserve_bytes
+        except OSError:
+            return False
+
+    def _create(self, done: Callable[[OpenSnapshot | BaseException], None]) -> None:
+        size = self._copy_bytes()
+
+        def copy(directory: Path) -> tuple[int, int]:
+            check_free_space(directory, size, reserve_share=1)  # using the reserve would block publishes (O608)
+            return self._store.copy(directory)
+
+        self._files.create(copy, self._run, done, self._store.copy_key)
 
     def _run(self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         def ended(future: Future[T]) -> None:

@@ -1,4 +1,7 @@
-"""Lets another node lead while this one goes on: it cannot read a message (B238) or write its database, or an operator asks for it."""
+"""Transfers leadership to another node while this node keeps running as a follower.
+
+A leader steps down when it cannot read a message (B238) or write to its database, or when an operator requests it.
+"""
 
 import asyncio
 import logging
@@ -6,25 +9,35 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
-from raft.consensus.admission import LOST, NOT_LEADER, Admitted
+from raft.consensus.admission import LEADERSHIP_LOST, NOT_LEADER, MembershipCallback
 from raft.node import RaftNode
+from server.config.units import quote
 
 logger = logging.getLogger(__name__)
 
 PAUSE_S: Final = 60.0
 PAUSE_MAX_S: Final = 3600.0
-"""Least time from one attempt of a node to its next, seconds, doubled with each: if all lack the message, leadership must not go
-round all the time. Operators need not wait."""
+"""Maximum delay between a node's automatic step-downs, in seconds. The delay starts at `PAUSE_S` and doubles.
 
-HAND_OVER_MAX_S: Final = 2.0
-"""How long another node has to take over, seconds; then this one leads no more in any case."""
+A leader steps down automatically if, for example, it cannot read a stored message. The delay keeps leadership from
+rotating constantly if every node has the same fault. Operators' requests are not delayed.
+"""
 
-HEIR_LAG_MAX: Final = 1000
-"""Log entries that a node may lack for which an operator asks: it gets them while this one ends in order."""
+TRANSFER_TIMEOUT_S: Final = 2.0
+"""Time that another node has to take over, in seconds. After that, this node steps down in any case."""
+
+SUCCESSOR_LAG_MAX: Final = 1000
+"""Maximum number of log entries by which the target of an operator's leadership transfer may lag.
+
+The target receives them while this leader finishes its work for clients.
+"""
 
 
 class StepDown:
-    """Of one node, leadership after leadership."""
+    """Hands leadership to another node when this one cannot serve, or when an operator requests it.
+
+    The object lives as long as the node, so that the delay between automatic transfers carries over between terms.
+    """
 
     def __init__(
         self,
@@ -34,7 +47,10 @@ class StepDown:
         end_leadership: Callable[[], Awaitable[None]],
         on_fatal: Callable[[BaseException], None],
     ) -> None:
-        """`end_leadership` finishes in order what is under way for clients."""
+        """Set up the leadership transfers of `node`.
+
+        `end_leadership` is awaited before a transfer, to finish the client requests in progress and stop serving.
+        """
         self._node = node
         self._loop = loop
         self._end_leadership = end_leadership
@@ -43,20 +59,24 @@ class StepDown:
         self._next_s = float("-inf")
         self._pause_s = PAUSE_S
 
-    def begin(self, reason: str = "this one cannot read a message") -> None:
-        """This leader cannot serve, for `reason`. Does nothing when no other member is there, or it was tried lately."""
+    def begin(self, reason: str = "this node cannot read a message") -> None:
+        """Step down because this leader cannot serve clients. `reason` is logged.
+
+        Do nothing if no other member can take over, or if the previous attempt is too recent.
+        """
         now = self._loop.time()
-        if now < self._next_s or self._is_busy or not self._heirs():
+        if now < self._next_s or self._is_busy or not self._successors():
             return
         self._next_s = now + self._pause_s
         self._pause_s = min(2 * self._pause_s, PAUSE_MAX_S)
-        logger.warning("another node is to lead, as %s", reason)
+        logger.warning("transferring leadership because %s", reason)
         self._task = self._loop.create_task(self._run())
 
-    def request(self, node_id: str, done: Admitted) -> None:
-        """An operator wants `node_id` to lead, or any other node if that is empty.
+    def request(self, node_id: str, done: MembershipCallback) -> None:
+        """Handle an operator's request to transfer leadership to `node_id`, or to any other node if it is empty.
 
-        `done` with None when this node leads no more, or when it is the wanted one; else with the reason, and it goes on leading.
+        `done` is called with None once this node has stepped down, or at once if it is the requested node. If the
+        request is refused, `done` is called with the reason and this node remains the leader.
         """
         if node_id == self._node.member.node_id:
             done(None)
@@ -65,11 +85,11 @@ class StepDown:
         if refusal is not None:
             done(refusal)
             return
-        logger.info("an operator wants another node to lead: node=%s", node_id or "any")
+        logger.info("transferring leadership at an operator's request: node=%s", node_id or "any")
         self._task = self._loop.create_task(self._run(node_id, done))
 
     async def stop(self) -> None:
-        """The node ends."""
+        """Cancel any transfer in progress and refuse further ones, because the node is shutting down."""
         self._next_s = float("inf")
         if self._task is not None:
             self._task.cancel()
@@ -80,38 +100,50 @@ class StepDown:
     def _is_busy(self) -> bool:
         return self._task is not None and not self._task.done()
 
-    def _heirs(self) -> dict[str, int]:
-        """The other members that can be reached, and how many log entries each lacks."""
-        statistics = self._node.statistics()
+    def _successors(self) -> dict[str, int]:
+        """Return the lag, in log entries, of each other member that is reachable and does not have a full disk."""
+        statistics, full = self._node.statistics(), self._full_ids()
         return {
             peer.node_id: statistics.last_index - peer.match_index
             for peer in statistics.peers
-            if peer.is_up and peer.node_id in statistics.members
+            if peer.is_up and peer.node_id in statistics.members and peer.node_id not in full
         }
 
+    def _full_ids(self) -> set[str]:
+        """Return the IDs of the other members that report a full disk (O609)."""
+        configuration = self._node.configuration
+        members = () if configuration is None else configuration.members
+        return {member.node_id for member in members if self._node.is_full(member)}
+
     def _refusal(self, node_id: str) -> str | None:
-        """Why the leadership cannot be given to that node, or to any: clients would wait for nothing."""
+        """Return why leadership cannot be transferred to `node_id` (to any node, if it is empty), or None if it can.
+
+        Checking first spares clients an outage for a transfer that would fail. The message is sent in the reply.
+        """
         if not self._node.is_serving or self._next_s == float("inf"):
             return NOT_LEADER
         if self._is_busy:
             return "leadership is being handed over already"
-        configuration, heirs = self._node.configuration, self._heirs()
+        configuration, successors = self._node.configuration, self._successors()
         if node_id and (configuration is None or configuration.find(node_id) is None):
             return "it is no member of the cluster"
-        lags = [lag for heir_id, lag in heirs.items() if node_id in ("", heir_id)]
+        lags = [lag for successor_id, lag in successors.items() if node_id in ("", successor_id)]
+        full = sorted(full_id for full_id in self._full_ids() if node_id in ("", full_id))
+        if full and not lags:
+            return f"the disk is full on {', '.join(map(quote, full))}"
         if not lags:
             return "it cannot be reached" if node_id else "no other member can be reached"
-        is_late = min(lags) > HEIR_LAG_MAX
-        return f"{min(lags)} log entries are missing there, allowed: {HEIR_LAG_MAX}" if is_late else None
+        is_lagging = min(lags) > SUCCESSOR_LAG_MAX
+        return f"{min(lags)} log entries are missing there, allowed: {SUCCESSOR_LAG_MAX}" if is_lagging else None
 
-    async def _run(self, node_id: str = "", done: Admitted = lambda _error: None) -> None:
+    async def _run(self, node_id: str = "", done: MembershipCallback = lambda _error: None) -> None:
         term = self._node.term
         try:
             await self._end_leadership()
-            if self._node.term != term:  # it is over, and another one must not be ended for it
-                done(LOST)
+            if self._node.term != term:  # leadership was already lost, and a later one must not be ended
+                done(LEADERSHIP_LOST)
                 return
-            await self._node.transfer(HAND_OVER_MAX_S, stays=True, node_id=node_id)
+            await self._node.transfer(TRANSFER_TIMEOUT_S, keep_running=True, node_id=node_id)
             done(None)
-        except Exception as error:  # noqa: BLE001  the top of the task: the node ends, with the reason
+        except Exception as error:  # noqa: BLE001  top level of the task: any error stops the node
             self._on_fatal(error)

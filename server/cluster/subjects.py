@@ -1,4 +1,4 @@
-"""Names the NATS subjects on which nodes of a cluster talk (O403, O408, O430, O441). Pure."""
+"""Defines the NATS subjects on which the nodes of a cluster communicate (O403, O408, O430, O441). Pure."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -15,43 +15,46 @@ TRANSFER: Final = "node.transfer"
 
 @dataclass(frozen=True, slots=True)
 class RaftSubjects:
-    """Those of one cluster; of one `group` where several clusters share a cluster id (O474)."""
+    """The NATS subjects of one Raft cluster.
+
+    `group` names this cluster if channels are partitioned across several that share a cluster ID (O474).
+    """
 
     cluster_id: str
     group: str = ""
 
     def node(self, node_id: str) -> str:
-        """Where one node receives what others send to it. Its id is none of the names above (checked with the options)."""
+        """Return the subject on which a node receives Raft frames. Option validation rejects IDs that would collide."""
         return self._subject(node_id)
 
     @property
     def join(self) -> str:
-        """Requests to be added, answered by the leader."""
+        """The subject for join requests, which the leader answers."""
         return self._subject(JOIN)
 
     @property
     def bootstrap(self) -> str:
-        """Where nodes that were started with --cluster_bootstrap tell of themselves."""
+        """The subject on which nodes that were started with --cluster_bootstrap announce themselves."""
         return self._subject(BOOTSTRAP)
 
     @property
     def add(self) -> str:
-        """Requests of operators to add a node."""
+        """The subject for operators' requests to add a node."""
         return self._subject(ADD)
 
     @property
     def remove(self) -> str:
-        """Requests of operators to remove a node."""
+        """The subject for operators' requests to remove a node."""
         return self._subject(REMOVE)
 
     @property
     def peers(self) -> str:
-        """Questions of operators who the members are."""
+        """The subject for operators' requests to list the members."""
         return self._subject(PEERS)
 
     @property
     def transfer(self) -> str:
-        """Requests of operators to let another node lead."""
+        """The subject for operators' requests to transfer leadership."""
         return self._subject(TRANSFER)
 
     def _subject(self, name: str) -> str:
@@ -59,6 +62,6 @@ class RaftSubjects:
         return f"{PREFIX}.{self.cluster_id}{group}.{name}"
 
 
-def moving_subject(cluster_id: str, group: str, verb: str) -> str:
-    """Where the leader of `group` is asked about channels that move between groups (O476)."""
+def move_subject(cluster_id: str, group: str, verb: str) -> str:
+    """Return the subject on which the leader of Raft cluster `group` receives requests to move a channel (O476)."""
     return f"{PREFIX}.{cluster_id}.move.{group}.{verb}"

@@ -1,4 +1,4 @@
 """The command-line clients `stan-pub`, `stan-sub` and `stan-bench`.
 
-Options and lines are those of the Go client's examples of these names: people script against them.
+Their options and output match the Go client's example programs of the same names, because scripts depend on them.
 """

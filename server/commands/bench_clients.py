@@ -6,27 +6,27 @@ from collections.abc import Coroutine, Iterable, Sequence
 from operator import attrgetter
 from typing import Final, TypeVar
 
-from server.client.client import StanClient
-from server.client.errors import ClientError
-from server.client.subscription import SubscriptionOptions
 from server.clock import monotonic_ns
+from server.commands.client.client import StanClient
+from server.commands.client.errors import ClientError
+from server.commands.client.subscription import SubscriptionOptions
 from server.config.units import quote
 from server.protocol.stan_pb2 import First, MsgProto, NewOnly
 
 from .bench_report import Sample, shares
+from .command_line import Values
 from .connecting import Connector, disconnect
 from .latency import Latencies
-from .line import Values
 
 STAMP_BYTES: Final = 16
-"""Beginning of a payload that says when it was sent: 8 bytes that only this run has, and 8 of the monotonic clock."""
+"""Size of the header of a payload: an 8-byte ID of this run, and the 8-byte monotonic send time."""
 
 _Result = TypeVar("_Result")
 _data_of = attrgetter("data")
 
 
 class Bench:
-    """The clients, and what they measured together."""
+    """One benchmark run: its publishers, its subscribers and their combined latencies."""
 
     def __init__(self, values: Values, channel: str) -> None:
         self.publishers: list[BenchPublisher] = []
@@ -40,7 +40,7 @@ class Bench:
         self._clients: list[StanClient] = []
 
     async def connect(self) -> None:
-        """Subscribe, then connect the publishers. Raises ClientError."""
+        """Connect and subscribe the subscribers, and then connect the publishers. Raises ClientError."""
         values = self._values
         client_id, group, count = values.text("client"), values.text("group"), values.number("messages")
         shared = Goal(count)
@@ -62,25 +62,29 @@ class Bench:
             window = 1 if values.is_on("sync") else values.number("window")
             return BenchPublisher(client, name, self._channel, share, window, self._payloads, self.ack_latencies)
 
-        self.subscribers = await together([subscriber(number) for number in range(values.number("subscribers"))])
-        of_each = shares(count, values.number("publishers"))
-        self.publishers = await together([publisher(number, share) for number, share in enumerate(of_each)])
+        self.subscribers = await run_concurrently(
+            [subscriber(number) for number in range(values.number("subscribers"))]
+        )
+        publisher_shares = shares(count, values.number("publishers"))
+        self.publishers = await run_concurrently(
+            [publisher(number, share) for number, share in enumerate(publisher_shares)]
+        )
 
     async def run(self) -> None:
-        """Publish everything, and return when it is acknowledged and received. Raises ClientError."""
-        await together([*(one.run() for one in self.subscribers), *(one.run() for one in self.publishers)])
+        """Publish all messages, and wait until they are acknowledged and received. Raises ClientError."""
+        await run_concurrently([*(one.run() for one in self.subscribers), *(one.run() for one in self.publishers)])
 
     async def close(self) -> None:
-        """Disconnect everybody."""
-        await together([disconnect(client) for client in self._clients])
+        """Disconnect all clients."""
+        await run_concurrently([disconnect(client) for client in self._clients])
 
     def total_count(self) -> int:
-        """Acknowledgements and deliveries that are expected."""
+        """Return the total number of PubAcks and deliveries expected in this run."""
         receivers = min(len(self.subscribers), 1) if self._values.text("group") else len(self.subscribers)
         return self._values.number("messages") * (min(len(self.publishers), 1) + receivers)
 
     def done_count(self) -> int:
-        """Those that have come."""
+        """Return the number of PubAcks and deliveries received so far."""
         return sum(one.acked_count for one in self.publishers) + sum(one.count for one in self.subscribers)
 
     async def _connect(self, name: str, failure: str) -> StanClient:
@@ -90,7 +94,7 @@ class Bench:
 
 
 class BenchPublisher:
-    """Publishes its share, at most `window` messages ahead of their acknowledgements."""
+    """Publishes `share` messages, with at most `window` of them unacknowledged at a time."""
 
     def __init__(
         self,
@@ -112,28 +116,28 @@ class BenchPublisher:
         self._start_ns = self._end_ns = 0
 
     async def run(self) -> None:
-        """Return when all is acknowledged. Raises ClientError."""
+        """Publish the messages, and wait until all are acknowledged. Raises ClientError."""
         self._start_ns = monotonic_ns()
         left = self._share
         try:
             while left:
-                count = min(left, self._publisher.room)
-                self._publisher.send([self._payloads.make()] * count)
+                count = min(left, self._publisher.capacity)
+                self._publisher.send([self._payloads.create()] * count)
                 left -= count
-                await self._publisher.wait_room()
+                await self._publisher.wait_capacity()
             await self._publisher.wait_acked()
         except ClientError as error:
             raise ClientError(f"Publisher {quote(self._name)} got following error: {error}") from error
         self._end_ns = monotonic_ns()
 
     def sample(self) -> Sample:
-        """What it did."""
+        """Return this publisher's message count, byte count and duration."""
         return Sample(
             count=self._share,
             size_bytes=self._share * self._payloads.size,
             start_ns=self._start_ns,
             end_ns=self._end_ns,
-            carried_count=self._client.link.sent_count + self._client.link.received_count,
+            nats_message_count=self._client.link.sent_count + self._client.link.received_count,
         )
 
     def _acked(self, now_ns: int, sent_ns: list[int]) -> None:
@@ -142,7 +146,7 @@ class BenchPublisher:
 
 
 class BenchSubscriber:
-    """Receives until `goal` is reached."""
+    """Receives messages until `goal` is reached, and records their latencies."""
 
     def __init__(self, client: StanClient, goal: "Goal", payloads: "Payloads", latencies: Latencies) -> None:
         self.count = 0
@@ -153,7 +157,10 @@ class BenchSubscriber:
         self._start_ns = self._first_ns = self._last_ns = monotonic_ns()
 
     async def run(self) -> None:
-        """Return when the goal is reached. Raises ClientError."""
+        """Wait until this subscriber, or its queue group, has received the expected number of messages.
+
+        Raises ClientError.
+        """
         self._start_ns = monotonic_ns()
         try:
             await self._client.wait(self._goal.reached)
@@ -161,7 +168,7 @@ class BenchSubscriber:
             raise ClientError(f"Connection lost, reason: {error}") from error
 
     def received(self, messages: Sequence[MsgProto]) -> None:
-        """Count them."""
+        """Count delivered messages and record their latencies."""
         if self._goal.reached.done():
             return
         self._last_ns = monotonic_ns()
@@ -169,54 +176,54 @@ class BenchSubscriber:
             self._first_ns = self._last_ns
         self.count += len(messages)
         self._latencies.add(self._last_ns, self._payloads.sent_ns(map(_data_of, messages)))
-        self._goal.approach(len(messages))
+        self._goal.advance(len(messages))
 
     def sample(self) -> Sample:
-        """What it did, from the first message on, or from the start when all came at once."""
+        """Return this subscriber's totals, timed from its first message, or from its start if all arrived at once."""
         return Sample(
             count=self.count,
             size_bytes=self.count * self._payloads.size,
             start_ns=self._first_ns if self._first_ns < self._last_ns else min(self._start_ns, self._first_ns),
             end_ns=self._last_ns,
-            carried_count=self._client.link.sent_count + self._client.link.received_count,
+            nats_message_count=self._client.link.sent_count + self._client.link.received_count,
         )
 
 
 class Goal:
-    """A number of messages that one subscriber, or a queue group, has to receive."""
+    """The number of messages that one subscriber or queue group must receive. `reached` completes when it has."""
 
     def __init__(self, count: int) -> None:
         self.reached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._left = count
 
-    def approach(self, count: int) -> None:
-        """So many more have come."""
+    def advance(self, count: int) -> None:
+        """Record that `count` more messages were received."""
         self._left -= count
         if self._left <= 0 and not self.reached.done():
             self.reached.set_result(None)
 
 
 class Payloads:
-    """Makes payloads of one size, bytes, and tells when they were sent; of those below `STAMP_BYTES` nobody knows."""
+    """Creates payloads of `size` bytes that carry their send time, unless `size` is less than `STAMP_BYTES`."""
 
     def __init__(self, size: int) -> None:
         self.size = size
-        self._run = secrets.token_bytes(8)
-        self._rest = bytes(max(size - STAMP_BYTES, 0))
+        self._run_id = secrets.token_bytes(8)
+        self._padding = bytes(max(size - STAMP_BYTES, 0))
 
-    def make(self) -> bytes:
-        """One that is sent now."""
+    def create(self) -> bytes:
+        """Return a payload stamped with the current time."""
         if self.size < STAMP_BYTES:
             return bytes(self.size)
-        return b"".join((self._run, monotonic_ns().to_bytes(8), self._rest))
+        return b"".join((self._run_id, monotonic_ns().to_bytes(8), self._padding))
 
     def sent_ns(self, payloads: Iterable[bytes]) -> list[int]:
-        """The times in those of this run, ns. Others are in the channel, too."""
-        return [int.from_bytes(data[8:STAMP_BYTES]) for data in payloads if data.startswith(self._run)]
+        """Return the send times in the payloads, in nanoseconds. Payloads that are not from this run are skipped."""
+        return [int.from_bytes(data[8:STAMP_BYTES]) for data in payloads if data.startswith(self._run_id)]
 
 
-async def together(tasks: Iterable[Coroutine[None, None, _Result]]) -> list[_Result]:
-    """Run them at the same time. The first error ends the others, and is raised as it is."""
+async def run_concurrently(tasks: Iterable[Coroutine[None, None, _Result]]) -> list[_Result]:
+    """Run the coroutines concurrently and return their results. The first error cancels the rest and is re-raised."""
     try:
         async with asyncio.TaskGroup() as group:
             running = [group.create_task(task) for task in tasks]

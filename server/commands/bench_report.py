@@ -1,4 +1,4 @@
-"""Writes what `stan-bench` measured, in the lines and columns of the original. Pure."""
+"""Formats the results of `stan-bench` as the original Go tool does, as text and as CSV. Pure."""
 
 import csv
 import io
@@ -10,45 +10,45 @@ from typing import Final
 from server.config.units import SECOND_NS, friendly_bytes
 
 NAME: Final = "NATS Streaming"
-NOTHING: Final = "No publisher or subscribers. Nothing to report."
+NO_CLIENTS_TEXT: Final = "No publisher or subscribers. Nothing to report."
 
 COLUMNS: Final = ("#RunID", "ClientID", "MsgCount", "MsgBytes", "MsgsPerSec", "BytesPerSec", "DurationSecs")
-"""Of the CSV file. `MsgCount` is what NATS carried for that client, acknowledgements among it."""
+"""The CSV header. `MsgCount` counts all NATS messages that a client sent or received, including acks."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
-    """What one client did, or all of a kind: messages and their bytes from `start_ns` to `end_ns`."""
+    """The messages and bytes that one client, or several together, transferred between `start_ns` and `end_ns`."""
 
     count: int
     size_bytes: int
     start_ns: int
     end_ns: int
-    carried_count: int = 0
+    nats_message_count: int = 0
 
     @property
     def seconds(self) -> float:
-        """How long it took; never 0, so that there is a rate."""
+        """The duration in seconds. It is never 0, so that rates are always defined."""
         return max(self.end_ns - self.start_ns, 1) / SECOND_NS
 
     @property
     def rate(self) -> int:
-        """Messages per second."""
+        """The number of messages per second."""
         return int(self.count / self.seconds)
 
     @property
     def throughput(self) -> float:
-        """Bytes per second."""
+        """The number of payload bytes per second."""
         return self.size_bytes / self.seconds
 
     def __str__(self) -> str:
-        return f"{self.rate:,} msgs/sec ~ {_human(self.throughput)}/sec"
+        return f"{self.rate:,} msgs/sec ~ {_format_bytes(self.throughput)}/sec"
 
 
 def report(publishers: Sequence[Sample], subscribers: Sequence[Sample]) -> str:
-    """The lines, ending in a newline."""
+    """Return the text report, ending in a newline."""
     if not publishers and not subscribers:
-        return f"{NOTHING}\n"
+        return f"{NO_CLIENTS_TEXT}\n"
     lines = []
     indent = ""
     if publishers and subscribers:
@@ -64,7 +64,7 @@ def report(publishers: Sequence[Sample], subscribers: Sequence[Sample]) -> str:
 
 
 def table(run_id: str, publishers: Sequence[Sample], subscribers: Sequence[Sample]) -> str:
-    """The CSV file: a line for each client, subscribers first."""
+    """Return the contents of the CSV file, with one row per client and the subscribers first."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(COLUMNS)
@@ -74,7 +74,7 @@ def table(run_id: str, publishers: Sequence[Sample], subscribers: Sequence[Sampl
                 (
                     run_id,
                     f"{letter}{number}",
-                    one.carried_count,
+                    one.nats_message_count,
                     one.size_bytes,
                     one.rate,
                     f"{one.throughput:f}",
@@ -85,7 +85,7 @@ def table(run_id: str, publishers: Sequence[Sample], subscribers: Sequence[Sampl
 
 
 def shares(count: int, clients: int) -> list[int]:
-    """`count` messages, as evenly as possible among `clients`."""
+    """Divide `count` messages as evenly as possible among `clients`, and return the number for each."""
     return [count // clients + (number < count % clients) for number in range(clients)]
 
 
@@ -104,6 +104,6 @@ def _spread(rates: Sequence[int]) -> str:
     return f"min {min(rates):,} | avg {average:,} | max {max(rates):,} | stddev {deviation:,} msgs"
 
 
-def _human(size: float) -> str:
-    """As other figures for people, but with decimals below 1024, too."""
+def _format_bytes(size: float) -> str:
+    """Format a size like `friendly_bytes`, but with decimals below 1024 bytes too."""
     return f"{size:.2f} B" if size < 1024 else friendly_bytes(int(size))

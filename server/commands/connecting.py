@@ -1,4 +1,4 @@
-"""Connects the commands: the options that all of them have, and what is said when it fails."""
+"""The connection options shared by `stan-pub`, `stan-sub` and `stan-bench`, and their connection errors."""
 
 import contextlib
 import dataclasses
@@ -9,57 +9,60 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from server.cli.flags import Flag, FlagKind
-from server.client.errors import CONNECT_TIMEOUT, ClientError
+from server.commands.client.errors import CONNECT_TIMEOUT, ClientError
 from server.config.option_error import OptionError
 from server.config.units import quote
 from server.errors import ServerError
 
-from .line import UsageError, Values
+from .command_line import UsageError, Values
 
 if TYPE_CHECKING:
-    from server.client.client import StanClient
+    from server.commands.client.client import StanClient
     from server.nats.dial import Security
 
 DEFAULT_URL: Final = "nats://127.0.0.1:4222"
 
 NO_SERVERS: Final = "nats: no servers available for connection"
-"""Text when nobody listens at the addresses. Source: O241."""
+"""The error message when none of the NATS servers can be reached (O241)."""
 
 
 def connection_flags(client_id: str) -> tuple[Flag, ...]:
-    """The options of all commands; `client_id` is the default."""
+    """Return the connection options, with `client_id` as the default client ID."""
     return (
-        Flag(("s", "server"), FlagKind.STRING, "servers", "Options", "url,...", "NATS servers, tls://host:port for TLS", DEFAULT_URL),
-        Flag(("c", "cluster"), FlagKind.STRING, "cluster", "Options", "cluster ID", "Cluster ID of the streaming server", "test-cluster"),
-        Flag(("id", "clientid"), FlagKind.STRING, "client", "Options", "client ID", "Client ID, which nobody else uses at the same time", client_id),
-        Flag(("cr", "creds"), FlagKind.STRING, "creds", "Options", "file", "NATS credentials"),
+        Flag(("s", "server"), FlagKind.STRING, "servers", "Options", "url,...",
+             "NATS server URLs; use tls://host:port for TLS", DEFAULT_URL),
+        Flag(("c", "cluster"), FlagKind.STRING, "cluster", "Options", "cluster ID",
+             "Cluster ID of the streaming server", "test-cluster"),
+        Flag(("id", "clientid"), FlagKind.STRING, "client", "Options", "client ID",
+             "Client ID, unique among connected clients", client_id),
+        Flag(("cr", "creds"), FlagKind.STRING, "creds", "Options", "file", "NATS credentials file"),
         Flag(("u",), FlagKind.STRING, "user", "Options", "user", "User name"),
-        Flag(("pw",), FlagKind.STRING, "password", "Options", "password", "Password of that user"),
-        Flag(("cd",), FlagKind.STRING, "authorities", "Options", "folder", "Certificates (*.pem) that vouch for the NATS servers"),
-        Flag(("cf",), FlagKind.STRING, "certificate", "Options", "file", "Certificate to show to the NATS servers"),
-        Flag(("ck",), FlagKind.STRING, "key", "Options", "file", "Key of that certificate"),
+        Flag(("pw",), FlagKind.STRING, "password", "Options", "password", "Password"),
+        Flag(("cd",), FlagKind.STRING, "authorities", "Options", "directory",
+             "CA certificates (*.pem) to verify the NATS servers with"),
+        Flag(("cf",), FlagKind.STRING, "certificate", "Options", "file", "TLS client certificate"),
+        Flag(("ck",), FlagKind.STRING, "key", "Options", "file", "Private key of the TLS client certificate"),
     )  # fmt: skip
 
 
 class Connector:
-    """Connects clients that NATS knows as `name`. Raises UsageError or OptionError when the options cannot be used."""
+    """Creates clients whose NATS connections are named `name`. Raises UsageError or OptionError for bad options."""
 
     def __init__(self, values: Values, name: str) -> None:
-        self.urls = _without_logins(values.text("servers"))
-        """Where we connect, for lines that say so."""
+        self.urls = _redact_credentials(values.text("servers"))
+        """The server URLs with credentials redacted, for output."""
         self.cluster_id = values.text("cluster")
         self._servers = [
             url if "://" in url else f"nats://{url}" for url in map(str.strip, values.text("servers").split(",")) if url
         ]
         self._name = name
         self._security = _security(values)
-        logging.basicConfig(
-            format="%(message)s", level=logging.INFO
-        )  # tells when the connection is lost and comes back
+        # The log reports when the NATS connection is lost and restored.
+        logging.basicConfig(format="%(message)s", level=logging.INFO)
 
     async def connect(self, client_id: str, failure: str = "Can't connect") -> "StanClient":
-        """A connected client. Raises ClientError, whose text begins with `failure`."""
-        from server.client.client import ClientOptions, StanClient  # noqa: PLC0415  as below
+        """Return a connected client. Raises ClientError with a message that begins with `failure`."""
+        from server.commands.client.client import ClientOptions, StanClient  # noqa: PLC0415  keeps --help fast
         from server.nats.address import ALLOWED, AddressError  # noqa: PLC0415
 
         options = ClientOptions(
@@ -83,26 +86,26 @@ class Connector:
 
 
 async def disconnect(client: "StanClient") -> None:
-    """Close `client`. What was done before is done, whatever the server answers now."""
+    """Close `client` and ignore any ClientError, since a failed close does not undo the command's work."""
     with contextlib.suppress(ClientError):
         await client.close()
 
 
-def _without_logins(urls: str) -> str:
-    """`urls` as they were given, without logins."""
+def _redact_credentials(urls: str) -> str:
+    """Replace the credentials in a comma-separated list of URLs with `[REDACTED]`."""
     return ",".join(re.sub(r"^((?:\w+://)?)[^/]*@", r"\1[REDACTED]@", url) for url in urls.split(","))
 
 
 def _security(values: Values) -> "Security":
-    """How the options say that we prove who we are, and whom we trust. Raises UsageError, or OptionError for a file."""
-    from server.config.client_tls import ClientTls  # noqa: PLC0415  takes most of a second, which help does not wait for
+    """Build the credentials and TLS settings from the options. Raises UsageError, or OptionError for a bad file."""
+    from server.config.client_tls import ClientTls  # noqa: PLC0415  takes most of a second, too slow for --help
     from server.nats.address import Login  # noqa: PLC0415  as above
     from server.nats.security import build_security  # noqa: PLC0415  as above
     from server.nats.tls import TlsFiles  # noqa: PLC0415  as above
 
     for one, other in (("certificate", "key"), ("key", "certificate")):
         if values.text(one) and not values.text(other):
-            raise UsageError("Error: -cf and -ck belong together: a certificate needs its key.")
+            raise UsageError("Error: -cf and -ck must be used together: a certificate needs its key.")
     if values.text("password") and not values.text("user"):
         raise UsageError("Error: -pw needs a user name (-u).")
     tls = ClientTls(cert=values.text("certificate"), key=values.text("key"))
@@ -113,16 +116,16 @@ def _security(values: Values) -> "Security":
         nkey_seed_file="",
         own_server=None,
     )
-    folder = values.text("authorities")
-    if not folder:
+    directory = values.text("authorities")
+    if not directory:
         return built
-    files = sorted(map(str, Path(folder).glob("*.pem")))
+    files = sorted(map(str, Path(directory).glob("*.pem")))
     if not files:
-        raise ClientError(f"no *.pem files in the folder {quote(folder)} (-cd)")
+        raise ClientError(f"no *.pem files in the directory {quote(directory)} (-cd)")
     context = TlsFiles(tls.model_copy(update={"ca": files[0]})).context()
     for file in files[1:]:
         try:
             context.load_verify_locations(cafile=file)
         except (OSError, ssl.SSLError) as error:
-            raise ClientError(f"file {quote(file)} (-cd) holds no certificate that can be read: {error}") from error
+            raise ClientError(f"file {quote(file)} (-cd) contains no readable certificate: {error}") from error
     return dataclasses.replace(built, tls_context=lambda: context)

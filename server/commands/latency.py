@@ -1,6 +1,7 @@
-"""Counts how long things took, and tells below which time a part of them stayed. Pure.
+"""A latency histogram with percentiles. Pure.
 
-Memory does not grow with the number of messages: times are counted in buckets, whose width is at most 1/64 of the time.
+Memory use does not grow with the number of messages: latencies are counted in buckets, each at most 1/64 as wide as its
+value.
 """
 
 from collections import Counter
@@ -15,28 +16,28 @@ _PRECISION_BITS: Final = 7
 
 
 class Latencies:
-    """Times in ns."""
+    """A histogram of latencies in nanoseconds."""
 
     def __init__(self) -> None:
         self._counts: Counter[int] = Counter()
-        """By the greatest time of the bucket."""
+        """The number of samples in each bucket, keyed by the bucket's upper bound."""
         self._max_ns = 0
 
     def add(self, now_ns: int, began_ns: Iterable[int]) -> None:
-        """Count what began at these times and is done at `now_ns`."""
-        for began, count in Counter(began_ns).items():  # those that were sent together began together
-            taken_ns = max(now_ns - began, 0)
-            shift = max(taken_ns.bit_length() - _PRECISION_BITS, 0)
-            self._counts[taken_ns | (1 << shift) - 1] += count
-            self._max_ns = max(self._max_ns, taken_ns)
+        """Record one latency for each start time in `began_ns`, all ending at `now_ns`."""
+        for began, count in Counter(began_ns).items():  # messages sent together share a start time
+            latency_ns = max(now_ns - began, 0)
+            shift = max(latency_ns.bit_length() - _PRECISION_BITS, 0)
+            self._counts[latency_ns | (1 << shift) - 1] += count
+            self._max_ns = max(self._max_ns, latency_ns)
 
     def percentile(self, percent: int) -> int:
-        """The least time that `percent` of 100 did not exceed, ns; 0 when nothing was counted."""
+        """Return the latency at this percentile in nanoseconds, or 0 if the histogram is empty."""
         left = -(-self._counts.total() * percent // 100)
-        for taken_ns, count in sorted(self._counts.items()):
+        for latency_ns, count in sorted(self._counts.items()):
             left -= count
             if left <= 0:
-                return min(taken_ns, self._max_ns)
+                return min(latency_ns, self._max_ns)
         return 0
 
     def __bool__(self) -> bool:
@@ -47,7 +48,7 @@ class Latencies:
         return " | ".join((*parts, f"max {_rounded(self._max_ns)}"))
 
 
-def _rounded(taken_ns: int) -> str:
-    """With three digits: more would say more than was measured."""
-    unit = 10 ** max(len(str(taken_ns)) - 3, 0)
-    return format_duration(round(taken_ns / unit) * unit)
+def _rounded(latency_ns: int) -> str:
+    """Format a latency with three significant digits, since more would overstate the precision."""
+    unit = 10 ** max(len(str(latency_ns)) - 3, 0)
+    return format_duration(round(latency_ns / unit) * unit)

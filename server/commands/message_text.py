@@ -1,6 +1,6 @@
-"""Writes a message as the Go client prints it: protobuf's text form on one line. Pure.
+"""Formats a message as the Go client prints it: in protobuf text format, on one line. Pure.
 
-Each field is followed by a blank, the last one, too. Fields with their default are left out.
+Every field, including the last, is followed by a space. Fields that have their default value are omitted.
 """
 
 from typing import Final
@@ -15,11 +15,11 @@ _ESCAPES: Final = {
     ord('"'): '\\"',
     ord("\\"): "\\\\",
 }
-"""Bytes that are not written as they are; all others are ASCII."""
+"""The escape sequence for each byte that needs one. All other bytes are printable ASCII."""
 
 
 def message_text(message: MsgProto) -> str:
-    """`sequence:1 subject:"foo" data:"bar" timestamp:1570000000000000000 `."""
+    """Format a message, for example as `sequence:1 subject:"foo" data:"bar" timestamp:1570000000000000000 `."""
     fields = (
         ("sequence", message.sequence),
         ("subject", _quoted(message.subject.encode())),
@@ -34,5 +34,5 @@ def message_text(message: MsgProto) -> str:
 
 
 def _quoted(data: bytes) -> str:
-    """In quotes; nothing when there is nothing to quote."""
+    """Return `data` escaped and in double quotes, or an empty string if it is empty."""
     return f'"{data.decode("latin-1").translate(_ESCAPES)}"' if data else ""

@@ -1,4 +1,4 @@
-"""Shows how far a long command is, when stderr is a terminal."""
+"""Shows a progress bar for a long-running command if stderr is a terminal."""
 
 import asyncio
 import sys
@@ -11,7 +11,7 @@ REFRESH_S: Final = 0.25
 
 @asynccontextmanager
 async def progress(total: int, done: Callable[[], int]) -> AsyncIterator[None]:
-    """Until the end of the block, a bar on the terminal with what `done` says of `total`. It is gone afterwards."""
+    """Show a bar of `done()` out of `total` for the duration of the block, and erase it afterwards."""
     if not sys.stderr.isatty():
         yield
         return

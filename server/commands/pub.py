@@ -1,4 +1,4 @@
-"""`stan-pub`: publishes one message, and returns when the server has it."""
+"""`stan-pub`: publishes one message and waits for the server's acknowledgement."""
 
 import os
 import sys
@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from server.cli.flags import Flag, FlagKind
-from server.client.errors import ClientError
+from server.commands.client.errors import ClientError
 
+from .command_line import Command, Values, print_stderr, run
 from .connecting import Connector, connection_flags, disconnect
-from .line import Command, Values, run, tell
 
 COMMAND: Final = Command(
     "stan-pub",
@@ -22,27 +22,27 @@ COMMAND: Final = Command(
             "async",
             "Options",
             "",
-            "Print the message's guid before its acknowledgement comes",
+            "Print the message's GUID before the acknowledgement arrives",
         ),
     ),
 )
 
 
-async def publish(values: Values, words: tuple[str, ...]) -> int:
-    """Publish, and print what the original prints."""
-    channel, message = words
+async def publish(values: Values, arguments: tuple[str, ...]) -> int:
+    """Publish the message, with the same output as the original Go tool."""
+    channel, message = arguments
     connector = Connector(values, "NATS Streaming Example Publisher")
     client = await connector.connect(values.text("client"))
     try:
         publisher = client.publisher(channel, max_in_flight=1)
         (guid,) = publisher.send([os.fsencode(message)])
         if values.is_on("async"):
-            tell(f"Published [{channel}] : '{message}' [guid: {guid}]")
+            print_stderr(f"Published [{channel}] : '{message}' [guid: {guid}]")
             await publisher.wait_acked()
-            tell(f"Received ACK for guid {guid}")
+            print_stderr(f"Received ACK for guid {guid}")
         else:
             await publisher.wait_acked()
-            tell(f"Published [{channel}] : '{message}'")
+            print_stderr(f"Published [{channel}] : '{message}'")
     except ClientError as error:
         raise ClientError(f"Error during publish: {error}") from error
     finally:
@@ -51,7 +51,7 @@ async def publish(values: Values, words: tuple[str, ...]) -> int:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command with `argv`, without the program's name, and return its exit status."""
+    """Run `stan-pub` with the arguments `argv`, excluding the program name, and return the exit status."""
     return run(COMMAND, publish, argv)
 
 

@@ -8,18 +8,18 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
 from server.cli.flags import Flag, FlagKind
-from server.cli.printing import say
-from server.client.errors import ClientError
+from server.cli.printing import print_output
 from server.clock import now_ns
+from server.commands.client.errors import ClientError
 from server.config.units import parse_duration
 from server.protocol.stan_pb2 import First, LastReceived, MsgProto, NewOnly, SequenceStart, TimeDeltaStart
 
+from .command_line import Command, UsageError, Values, print_stderr, run
 from .connecting import Connector, connection_flags, disconnect
-from .line import Command, UsageError, Values, run, tell
 from .message_text import message_text
 
 if TYPE_CHECKING:
-    from server.client.subscription import SubscriptionOptions
+    from server.commands.client.subscription import SubscriptionOptions
 
 _SECTION: Final = "Subscription options"
 
@@ -30,27 +30,27 @@ COMMAND: Final = Command(
         *connection_flags("stan-sub"),
         Flag(("t",), FlagKind.BOOL, "time", "Options", "", "Print the time before each message"),
         Flag(("qgroup",), FlagKind.STRING, "group", _SECTION, "name", "Queue group to join"),
-        Flag(("seq",), FlagKind.INTEGER, "sequence", _SECTION, "number", "Begin with the message of this sequence number"),
-        Flag(("all",), FlagKind.BOOL, "all", _SECTION, "", "Begin with the oldest message"),
-        Flag(("last",), FlagKind.BOOL, "last", _SECTION, "", "Begin with the newest message"),
-        Flag(("since",), FlagKind.STRING, "since", _SECTION, "duration", "Begin with messages this old, for example 30s or 1h30m"),
-        Flag(("new_only",), FlagKind.BOOL, "new", _SECTION, "", "Only new messages, which is the default; overrides --all"),
-        Flag(("durable",), FlagKind.STRING, "durable", _SECTION, "name", "Continue the subscription of this name"),
-        Flag(("unsub", "unsubscribe"), FlagKind.BOOL, "unsubscribe", _SECTION, "", "At the end, give up the durable subscription"),
+        Flag(("seq",), FlagKind.INTEGER, "sequence", _SECTION, "number", "Start at this sequence number"),
+        Flag(("all",), FlagKind.BOOL, "all", _SECTION, "", "Start at the oldest message"),
+        Flag(("last",), FlagKind.BOOL, "last", _SECTION, "", "Start at the newest message"),
+        Flag(("since",), FlagKind.STRING, "since", _SECTION, "duration", "Start this long ago, such as 30s or 1h30m"),
+        Flag(("new_only",), FlagKind.BOOL, "new", _SECTION, "", "Only new messages (the default); overrides --all"),
+        Flag(("durable",), FlagKind.STRING, "durable", _SECTION, "name", "Create or resume the durable with this name"),
+        Flag(("unsub", "unsubscribe"), FlagKind.BOOL, "unsubscribe", _SECTION, "", "Remove the durable on exit"),
     ),
 )  # fmt: skip
 
 
-async def subscribe(values: Values, words: tuple[str, ...]) -> int:
-    """Subscribe, and print what the original prints, until a signal comes."""
-    (channel,) = words
+async def subscribe(values: Values, arguments: tuple[str, ...]) -> int:
+    """Subscribe, and print messages in the format of the Go `stan-sub` until SIGINT or SIGTERM."""
+    (channel,) = arguments
     options = _options(values)
     connector = Connector(values, "NATS Streaming Example Subscriber")
     client_id = values.text("client")
     client = await connector.connect(client_id)
     signals = _Signals()
     try:
-        tell(f"Connected to {connector.urls} clusterID: [{connector.cluster_id}] clientID: [{client_id}]")
+        print_stderr(f"Connected to {connector.urls} clusterID: [{connector.cluster_id}] clientID: [{client_id}]")
         printer = _Printer(
             f"Listening on [{channel}], clientID=[{client_id}], qgroup=[{options.group}] durable=[{options.durable}]",
             shows_time=values.is_on("time"),
@@ -58,10 +58,10 @@ async def subscribe(values: Values, words: tuple[str, ...]) -> int:
         subscription = await client.subscribe(channel, options, printer.received)
         printer.begin()
         try:
-            await client.wait(signals.came)
+            await client.wait(signals.received)
         except ClientError as error:
             raise ClientError(f"Connection lost, reason: {error}") from error
-        say("\nReceived an interrupt, unsubscribing and closing connection...\n\n")
+        print_output("\nReceived an interrupt, unsubscribing and closing connection...\n\n")
         if not options.durable or values.is_on("unsubscribe"):
             await client.unsubscribe(subscription)
     finally:
@@ -70,7 +70,7 @@ async def subscribe(values: Values, words: tuple[str, ...]) -> int:
 
 
 class _Printer:
-    """Prints `heading`, and then messages with their numbers."""
+    """Prints `heading` once, followed by numbered messages."""
 
     def __init__(self, heading: str, *, shows_time: bool) -> None:
         self._heading = heading
@@ -78,41 +78,45 @@ class _Printer:
         self._count = 0
 
     def begin(self) -> None:
-        """Print the heading, unless messages came first and it stands above them."""
+        """Print the heading, unless a message that arrived early has already caused it to be printed."""
         if self._heading:
-            tell(self._heading)
+            print_stderr(self._heading)
             self._heading = ""
 
     def received(self, messages: "Sequence[MsgProto]") -> None:
-        """Print them at once: they are acknowledged when this returns."""
+        """Print the messages without buffering, because they are acknowledged when this method returns."""
         self.begin()
-        time = f"{datetime.fromtimestamp(now_ns() / 1e9):%Y/%m/%d %H:%M:%S} " if self._shows_time else ""  # noqa: DTZ006  local time, as the original
+        # The original tool prints local time.
+        time = f"{datetime.fromtimestamp(now_ns() / 1e9):%Y/%m/%d %H:%M:%S} " if self._shows_time else ""  # noqa: DTZ006
         first = self._count + 1
         self._count += len(messages)
-        tell(
+        print_stderr(
             "\n".join(f"{time}[#{number}] Received: {message_text(one)}" for number, one in enumerate(messages, first))
         )
 
 
 class _Signals:
-    """Ctrl-C and SIGTERM end the subscription in order, and decide the exit status."""
+    """Turns SIGINT and SIGTERM into an orderly shutdown: completes `received` and sets the exit `status`."""
 
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
-        self.came: asyncio.Future[None] = loop.create_future()
+        self.received: asyncio.Future[None] = loop.create_future()
         self.status = 0
         loop.add_signal_handler(signal.SIGINT, self._stop, 0)
         loop.add_signal_handler(signal.SIGTERM, self._stop, 128 + signal.SIGTERM)
 
     def _stop(self, status: int) -> None:
-        if not self.came.done():
+        if not self.received.done():
             self.status = status
-            self.came.set_result(None)
+            self.received.set_result(None)
 
 
 def _options(values: Values) -> "SubscriptionOptions":
-    """What the options ask for; of several start positions the original's order decides. Raises UsageError."""
-    from server.client.subscription import SubscriptionOptions  # noqa: PLC0415  see Connector
+    """Build the subscription options. Raises UsageError.
+
+    If several start positions are given, they take precedence in the same order as in the Go `stan-sub`.
+    """
+    from server.commands.client.subscription import SubscriptionOptions  # noqa: PLC0415  keeps --help fast
 
     start, sequence, ago_ns = NewOnly, values.number("sequence"), 0
     if not 0 <= sequence < 1 << 64:
@@ -135,7 +139,7 @@ def _options(values: Values) -> "SubscriptionOptions":
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command with `argv`, without the program's name, and return its exit status."""
+    """Run `stan-sub` with the arguments `argv`, excluding the program name, and return the exit status."""
     return run(COMMAND, subscribe, argv)
 
 

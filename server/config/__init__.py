@@ -1,6 +1,6 @@
-"""What an operator may configure: options, their units and their checks, and the configuration files.
+"""The server's options, their units and validation, and the parser for configuration files.
 
-A file becomes a tree that knows the place of every value. The streaming keys become options, and what NATS knows of the rest
-goes to our NATS server. Errors name the place in the file. Nobody else parses NATS's grammar. Passwords and keys are in no text
-and no `repr`.
+A file is parsed into a tree that records the position of every value, so that errors can cite it. The streaming keys
+become options, and the remaining keys that NATS recognises are passed to the embedded NATS server. No other package
+parses the NATS configuration syntax. Passwords and keys never appear in a message or a `repr`.
 """

@@ -1,9 +1,12 @@
-"""Decides which limits a channel has: what its entry sets, then what wider entries set, then the global ones. Pure.
+"""Computes the effective limits of a channel from the per-channel entries and the global limits. Pure.
 
-Sources: B332, B333, O505, O506. From wide to narrow, an earlier token decides: `>`, then `*`, then the literal. Each limit
-comes from the narrowest entry that counts for the channel and sets it. Entries that count are those that match the
-channel, and those that the former inherit from: an entry inherits from wider entries that match its name, where a
-wildcard of that name is an ordinary token. So `foo.>` passes the limits of `*.*` on to `foo.a.b`.
+An *entry* is an item of `store_limits.channels`, named by a channel or a wildcard pattern (B332, B333, O505, O506).
+Entries are ordered from wide to narrow by comparing their tokens from the left: `>` is widest, then `*`, then a
+literal. Each limit comes from the narrowest applicable entry that sets it, or else from the global limits.
+
+The applicable entries are those that match the channel, plus the entries that they inherit from. An entry inherits from
+each wider entry that matches its name, with the wildcards in that name treated as ordinary tokens. For example, `foo.>`
+passes the limits of `*.*` on to `foo.a.b`.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -19,29 +22,30 @@ from .units import format_duration, quote
 
 T = TypeVar("T")
 
-ONE: Final = "*"
-"""Stands for one token of a name."""
+SINGLE_WILDCARD: Final = "*"
+"""The wildcard that matches exactly one token of a channel name."""
 
-REST: Final = ">"
-"""Stands for one or more tokens, at the end of a name only."""
+TAIL_WILDCARD: Final = ">"
+"""The wildcard that matches one or more tokens. It is valid only as the last token."""
 
 PATTERN_ALLOWED: Final = (
-    "1 to 255 bytes without blanks and slashes; none of the parts between dots empty; "
-    "wildcards only as whole parts, > only as the last one"
+    "1 to 255 bytes without spaces, slashes or empty tokens between dots; "
+    "wildcards only as whole tokens, and > only as the last token"
 )
-"""What `is_pattern` demands, for operators. Source: O176, O471, B61, B62."""
+"""The rules that `is_pattern` enforces, worded for error messages (O176, O471, B61, B62)."""
 
 CHANNEL_MARK: Final = "{channel}"
-"""Stands for the channel's name in that of its dead-letter channel."""
+"""The placeholder in a `dead_letters` value that is replaced with the name of the source channel."""
 
-_WIDTHS: Final = {REST: 0, ONE: 1}
+_WIDTHS: Final = {TAIL_WILDCARD: 0, SINGLE_WILDCARD: 1}
 _LITERAL_WIDTH: Final = 2
 
 
 class ChannelLimits(BaseModel):
-    """What one entry sets. None = inherited, 0 = unlimited, whatever wider entries set (O177).
+    """The limits set by one entry of `store_limits.channels`.
 
-    Negative values mean unlimited, too: operators of the original write -1 (B336).
+    None means inherited, and 0 means unlimited regardless of wider entries (O177). Negative values also mean unlimited,
+    because configurations for the original Go server use -1 (B336).
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
@@ -73,7 +77,7 @@ class ChannelLimits(BaseModel):
 
 @dataclass(frozen=True, slots=True)
 class EffectiveLimits:
-    """Limits that count for a channel. 0 = unlimited."""
+    """The limits that apply to a channel after inheritance. 0 means unlimited."""
 
     max_subs: int
     max_msgs: int
@@ -81,45 +85,51 @@ class EffectiveLimits:
     max_age_ns: int
     max_inactivity_ns: int
     max_deliveries: int = 0
-    """After so many without an ack a message becomes a dead letter."""
+    """Number of unacknowledged deliveries after which a message becomes a dead letter."""
     dead_letters: str = ""
-    """Name of the channel for them, in which CHANNEL_MARK stands for this one's; empty: they are dropped."""
+    """Name of the dead-letter channel, which may contain `CHANNEL_MARK`. If empty, dead letters are dropped."""
     redelivery_backoff_ns: tuple[int, ...] = ()
-    """Waits for an ack from the second redelivery on, the last one for all others; empty: the subscription's own."""
+    """Ack wait times from the second redelivery on, in nanoseconds.
+
+    The last value repeats. If empty, the subscription's `AckWait` is used.
+    """
 
     def dead_letter_channel(self, channel_name: str) -> str:
-        """Where dead letters of that channel go; empty: they are dropped."""
+        """Return the dead-letter channel of `channel_name`, or an empty string if dead letters are dropped."""
         return self.dead_letters.replace(CHANNEL_MARK, channel_name)
 
 
 def check_dead_letters(value: str) -> str:
-    """`value`, if every channel gets a dead-letter channel other than itself. Raises OptionError."""
+    """Return `value` if it is a valid `dead_letters` setting, and otherwise raise OptionError.
+
+    It must expand to a valid channel name, and must not consist of `CHANNEL_MARK` alone.
+    """
     example = value.replace(CHANNEL_MARK, "x")
-    if value == CHANNEL_MARK or not names.is_channel(example) or {"{", "}"} & set(example):  # a mark with a mistake
+    if value == CHANNEL_MARK or not names.is_channel(example) or {"{", "}"} & set(example):  # misspelled placeholder
         raise OptionError(
-            f"invalid dead-letter channel {quote(value)}: allowed is another channel's name, "
-            f'in which {CHANNEL_MARK} may stand for that of the source, such as "dead.{CHANNEL_MARK}"',
+            f"invalid dead-letter channel {quote(value)}: expected the name of another channel, "
+            f'in which {CHANNEL_MARK} may stand for the source channel, such as "dead.{CHANNEL_MARK}"',
             option="dead_letters",
         )
     return value
 
 
 def check_backoff(value: tuple[int, ...]) -> tuple[int, ...]:
-    """`value`, if all are times to wait. Raises OptionError."""
+    """Return `value` if all of its durations are positive, and otherwise raise OptionError."""
     for one in value:
         if one <= 0:
             raise OptionError(
-                f"redelivery backoff must be above 0, got {format_duration(one)}", option="redelivery_backoff"
+                f"redelivery backoff must be positive, got {format_duration(one)}", option="redelivery_backoff"
             )
     return value
 
 
 class LimitRules:
-    """Entries by name, and the limits of channels without any."""
+    """Looks up the effective limits of a channel, given the global limits and the per-channel entries."""
 
     def __init__(self, everywhere: EffectiveLimits, entries: Mapping[str, ChannelLimits]) -> None:
-        self.everywhere = everywhere
-        """Limits of channels that match no entry."""
+        self.global_limits = everywhere
+        """The global limits, which apply to channels that match no entry."""
         self._literals = {name: limits for name, limits in entries.items() if is_literal(name)}
         wild = sorted((name.split(".") for name in entries if not is_literal(name)), key=_rank)
         self._wild = [entries[".".join(tokens)] for tokens in wild]  # from wide to narrow
@@ -130,40 +140,53 @@ class LimitRules:
         self._wider = [{one for one in self._tree.matching(tokens) if one < index} for index, tokens in enumerate(wild)]
 
     def limits_of(self, channel_name: str) -> EffectiveLimits:
-        """The limits of a channel. Costs grow with the entries that match, not with all: still, once per channel, please."""
+        """Return the effective limits of a channel.
+
+        The cost grows with the number of matching entries, not of all entries. Callers should still cache the result
+        per channel.
+        """
         return self._inherited(channel_name, set(self._tree.matching(channel_name.split("."))))
 
     def limits_of_entry(self, name: str) -> EffectiveLimits:
-        """What the entry `name` sets and, where it sets nothing, inherits (O323). Raises KeyError when there is none."""
+        """Return the limits of the configured channel or pattern `name`, including inherited values (O323).
+
+        Raises KeyError if there is no such entry.
+        """
         if name in self._literals:
             return self.limits_of(name)
         index = self._indexes[name]
         return self._inherited(name, self._wider[index] | {index})
 
-    def above_entry(self, name: str) -> tuple[int, EffectiveLimits]:
-        """How many wider entries the entry `name` inherits from, and its limits if it set none (O213). Raises KeyError."""
+    def inherited_by_entry(self, name: str) -> tuple[int, EffectiveLimits]:
+        """Return how many wider patterns the channel or pattern `name` inherits from, and the inherited limits (O213).
+
+        Raises KeyError for a pattern that is not an entry.
+        """
         if name in self._literals:
-            counting = self._counting(set(self._tree.matching(name.split("."))))
+            applicable = self._applicable(set(self._tree.matching(name.split("."))))
         else:
-            counting = self._counting(self._wider[self._indexes[name]])
-        return len(counting), self._narrowed_by(counting)
+            applicable = self._applicable(self._wider[self._indexes[name]])
+        return len(applicable), self._narrowed_by(applicable)
 
     def entries(self) -> list[str]:
-        """Names of all entries from wide to narrow: an earlier token decides, `>` before `*` before the rest in order."""
+        """Return the channel names and patterns that have their own limits, from the most general to the most specific.
+
+        Tokens are compared from the left: `>` sorts first, then `*`, then literals in alphabetical order.
+        """
         return sorted([*self._indexes, *self._literals], key=lambda name: _rank(name.split(".")))
 
     def _inherited(self, name: str, matching: set[int]) -> EffectiveLimits:
-        """The limits of what is called `name` and matches these entries with wildcards."""
-        limits = self._narrowed_by(self._counting(matching))
+        """Return the limits of the channel or pattern `name`, given the indexes of the patterns that match it."""
+        limits = self._narrowed_by(self._applicable(matching))
         return _narrowed(limits, self._literals[name]) if name in self._literals else limits
 
-    def _counting(self, matching: set[int]) -> set[int]:
-        """Those entries, and the ones that they inherit from."""
-        # One step up is enough: an entry further up matches the channel itself, or is reached in one step, too.
+    def _applicable(self, matching: set[int]) -> set[int]:
+        """Return the indexes of the patterns whose limits apply: those in `matching`, and those they inherit from."""
+        # One level of inheritance is enough: any wider ancestor matches the channel itself or is also a direct parent.
         return matching.union(*[self._wider[index] for index in matching])
 
     def _narrowed_by(self, indexes: set[int]) -> EffectiveLimits:
-        limits = self.everywhere
+        limits = self.global_limits
         for index in sorted(indexes):
             limits = _narrowed(limits, self._wild[index])
         return limits
@@ -171,53 +194,62 @@ class LimitRules:
 
 @dataclass(slots=True)
 class _PatternTree:
-    """Entries with wildcards whose names begin alike: by the next token, and the one that ends here."""
+    """A trie of the wildcard patterns in `store_limits.channels`, keyed by token.
 
-    below: "dict[str, _PatternTree]" = field(default_factory=dict)
+    `entry` is the index of the pattern that ends at this node.
+    """
+
+    children: "dict[str, _PatternTree]" = field(default_factory=dict)
     entry: int | None = None
 
     def add(self, tokens: Sequence[str], entry: int) -> None:
         node = self
         for token in tokens:
-            node = node.below.setdefault(token, _PatternTree())
+            node = node.children.setdefault(token, _PatternTree())
         node.entry = entry
 
     def matching(self, tokens: Sequence[str], start: int = 0) -> Iterator[int]:
-        """Entries below that stand for the tokens from `start` on, of which none is special; some come twice."""
+        """Yield the indexes of the patterns in this subtree that match `tokens[start:]`, possibly more than once.
+
+        Wildcards in `tokens` are treated as ordinary tokens.
+        """
         if start == len(tokens):
             if self.entry is not None:
                 yield self.entry
             return
-        rest = self.below.get(REST)
+        rest = self.children.get(TAIL_WILDCARD)
         if rest is not None and rest.entry is not None:
             yield rest.entry
-        for token in (ONE, tokens[start]):
-            if token in self.below:
-                yield from self.below[token].matching(tokens, start + 1)
+        for token in (SINGLE_WILDCARD, tokens[start]):
+            if token in self.children:
+                yield from self.children[token].matching(tokens, start + 1)
 
 
 def is_pattern(name: str) -> bool:
-    """True for a channel name (B61, B62), also with wildcards as whole tokens (O471). Text that is not UTF-8 is none."""
+    """Return whether `name` is a valid channel name (B61, B62) or wildcard pattern (O471).
+
+    Wildcards must be whole tokens, and the name must be valid UTF-8.
+    """
     if any(0xD800 <= ord(char) <= 0xDFFF for char in name):
         return False
     tokens = name.split(".")
-    if REST in tokens[:-1]:
+    if TAIL_WILDCARD in tokens[:-1]:
         return False
     return names.is_channel(".".join("x" if token in _WIDTHS else token for token in tokens))
 
 
 def is_literal(name: str) -> bool:
-    """True when a valid entry's name holds no wildcard: it is a channel's own."""
-    return ONE not in name and REST not in name
+    """Return whether `name`, a valid channel name or pattern, contains no wildcards."""
+    return SINGLE_WILDCARD not in name and TAIL_WILDCARD not in name
 
 
 def _rank(tokens: Sequence[str]) -> list[tuple[int, str]]:
-    """Sorts from wide to narrow."""
+    """Return the sort key that orders channel names and patterns from the most general to the most specific."""
     return [(_WIDTHS.get(token, _LITERAL_WIDTH), token) for token in tokens]
 
 
 def _narrowed(wider: EffectiveLimits, entry: ChannelLimits) -> EffectiveLimits:
-    """What `entry` sets, and the rest of `wider`."""
+    """Return the inherited limits `wider`, overridden by each limit that the more specific `entry` sets."""
 
     def pick(own: T | None, inherited: T) -> T:
         return inherited if own is None else own

@@ -1,4 +1,4 @@
-"""Checks that several models of options share. Pure."""
+"""Validation helpers and the base class that the option models share. Pure."""
 
 import re
 from typing import Final
@@ -8,40 +8,43 @@ from pydantic import BaseModel, ConfigDict
 from .option_error import OptionError
 from .units import format_duration, quote
 
-SUBJECT_ALLOWED: Final = "a name without blanks, wildcards and empty parts between dots"
-"""What `check_subject` demands, for operators. Source: B67."""
+SUBJECT_ALLOWED: Final = "a name without spaces, wildcards or empty tokens between dots"
+"""The rules that `check_subject` enforces, worded for error messages (B67)."""
 
 _SUBJECT = re.compile(r"[^\s*>.\x00-\x20\x7f]+(?:\.[^\s*>.\x00-\x20\x7f]+)*")
 
 
 class Frozen(BaseModel):
-    """Strict and immutable: values come from our own parsers, so a wrong type is a bug, not input."""
+    """Base class of the option models: immutable and strictly typed.
+
+    Values come from this package's parsers, so a wrong type is a bug and not invalid input.
+    """
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
 
 def check_subject(name: str, kind: str, option: str) -> None:
-    """It becomes part of subjects: no blanks, wildcards or empty tokens (B67). Raises OptionError."""
+    """Raise OptionError unless `name` can be part of a NATS subject: no spaces, wildcards or empty tokens (B67)."""
     if is_utf8(name) and _SUBJECT.fullmatch(name) is not None:
         return
     raise OptionError(f"invalid {kind} {quote(name)}: it must be {SUBJECT_ALLOWED}", option=option)
 
 
-def check_count(option: str, value: int, least: int) -> None:
-    """A count must be `least` or more. Raises OptionError."""
-    _check(option, value, least, str(value), f"{least} or more")
+def check_count(option: str, value: int, minimum: int) -> None:
+    """Raise OptionError if `value` is less than `minimum`."""
+    _check(option, value, minimum, str(value), f"{minimum} or more")
 
 
 def check_positive_duration(option: str, value_ns: int) -> None:
-    """A duration must be longer than nothing. Raises OptionError."""
+    """Raise OptionError if the duration is zero or negative."""
     _check(option, value_ns, 1, format_duration(value_ns), "positive")
 
 
 def is_utf8(text: str) -> bool:
-    """False for text with surrogates, which is how Python passes on other bytes of the command line."""
+    """Return whether `text` has no surrogates, which Python uses for command line bytes that are not valid UTF-8."""
     return not any(0xD800 <= ord(char) <= 0xDFFF for char in text)
 
 
-def _check(option: str, value: int, least: int, shown: str, allowed: str) -> None:
-    if value < least:
+def _check(option: str, value: int, minimum: int, shown: str, allowed: str) -> None:
+    if value < minimum:
         raise OptionError(f"option {option} must be {allowed}, got {shown}", option=option)

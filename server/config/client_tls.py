@@ -1,6 +1,6 @@
-"""Holds the options of TLS between us and NATS and checks them (O73-O76, O171). Pure.
+"""The TLS options for this server's connections to NATS (O73-O76, O171). Pure.
 
-The files they name are read where connections are made.
+The certificate and key files are read by `server.nats.tls`, not here.
 """
 
 from typing import Final, Self
@@ -18,31 +18,34 @@ SERVER_NAME_OPTION: Final = "server_name"
 
 _NAME_ALLOWED: Final = "a host name or an address"
 _INSECURE_WARNING: Final = "TLS certificate chain and hostname will not be verified. DO NOT USE IN PRODUCTION!"
-"""Exact text. Source: O171."""
+"""The original Go server's warning about disabled certificate verification. It must stay unchanged (O171)."""
 
 
 class ClientTls(Frozen):
-    """How we prove who we are, and whom we believe, when a NATS server demands TLS. Construction raises OptionError."""
+    """The client certificate and the server verification settings for TLS connections to NATS.
+
+    Construction raises OptionError if the settings are invalid.
+    """
 
     secure: bool = False
     cert: str = ""
-    """File with our certificate; empty = we show none."""
+    """Path of the client certificate, or empty to present none."""
     key: str = ""
-    """File with its key."""
+    """Path of the private key of the client certificate."""
     ca: str = ""
-    """File with the authorities that vouch for NATS servers; empty = the system's."""
+    """Path of the CA certificates that verify NATS servers, or empty to use the system's CAs."""
     server_name: str = ""
-    """Name that a NATS server's certificate must have; empty = that of its address."""
+    """The name expected in the NATS server's certificate, or empty to use the host in its URL."""
     skip_verify: bool = False
-    """Believe any certificate."""
+    """Whether to accept the NATS server's certificate without verifying it."""
 
     @property
     def is_required(self) -> bool:
-        """Whether a NATS server without TLS is refused (O73, O74)."""
+        """Whether connections to a NATS server that does not offer TLS are refused (O73, O74)."""
         return self.secure or bool(self.cert or self.key or self.ca)
 
     @model_validator(mode="after")
-    def _usable(self) -> Self:
+    def _validate(self) -> Self:
         for option, path, other, other_path in (
             (CERT_OPTION, self.cert, KEY_OPTION, self.key),
             (KEY_OPTION, self.key, CERT_OPTION, self.cert),
@@ -58,12 +61,12 @@ class ClientTls(Frozen):
         return self
 
     def warnings(self) -> tuple[str, ...]:
-        """What the operator should know: one line each."""
+        """Return the startup warning about disabled certificate verification, if it applies."""
         return (_INSECURE_WARNING,) if self.skip_verify else ()
 
 
 def _is_name(name: str) -> bool:
-    """Whether TLS can ask for it."""
+    """Return whether `name` can be used as the server name in a TLS handshake."""
     if not is_utf8(name) or name.startswith(".") or any(char.isspace() or not char.isprintable() for char in name):
         return False
     try:

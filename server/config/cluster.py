@@ -1,6 +1,7 @@
-"""Holds the options of a clustered server and checks them (O40-O50, O108, O400-O407, O416, O425, O435-O438).
+"""The options of a clustered server, and their validation (O40-O50, O108, O400-O407, O416, O425, O435-O438).
 
-A `ClusterOptions` object that exists is valid. What an option of the original cannot change here is said in a warning.
+`ClusterOptions` is validated on construction. Options of the original Go server that have no effect here cause a
+warning.
 """
 
 from pathlib import Path
@@ -21,16 +22,25 @@ LOG_CACHE_SIZE_DEFAULT: Final = 512
 LOG_SNAPSHOTS_DEFAULT: Final = 2
 
 NAME_MAX_BYTES: Final = 255
-"""Longest cluster or node id of a clustered server, bytes of UTF-8: it names a directory (O416)."""
+"""Maximum length of a clustered server's cluster ID or node ID in UTF-8 bytes. Both are directory names (O416)."""
 
 RESERVED_NODE_IDS: Final = ("join", "bootstrap", "node.add", "node.remove", "node.peers", "node.transfer")
-"""Their subjects below `_STAN.raft.<cluster id>.` mean something else (O403, O408, O430)."""
+"""Names that cannot be node IDs, because their subjects under `_STAN.raft.<cluster ID>.` are in use.
+
+See O403, O408 and O430.
+"""
 
 SECRET_MAX_BYTES: Final = 1024
-"""Longest cluster secret, bytes of UTF-8."""
+"""Maximum length of the cluster secret, in UTF-8 bytes."""
+
+PAYLOAD_RESERVE_BYTES: Final = 1024
+"""The safety margin, in bytes, between the largest message that nodes send each other and the NATS `max_payload`."""
 
 _QUORUM_SILENCE_MIN_NS: Final = 2 * SECOND_NS
-"""How long a leader keeps its role without a majority, at least: it serves no longer than its lease anyway."""
+"""Minimum time before a leader that cannot reach a quorum steps down, in nanoseconds.
+
+The delay is safe because the leader stops serving as soon as its lease lapses.
+"""
 
 ORIGINAL_TIMEOUTS_NS: Final = {
     "raft_heartbeat_timeout_ns": 2 * SECOND_NS,
@@ -38,34 +48,38 @@ ORIGINAL_TIMEOUTS_NS: Final = {
     "raft_lease_timeout_ns": SECOND_NS,
     "raft_commit_timeout_ns": 100 * MILLISECOND_NS,
 }
-"""Defaults of the original. Source: O172."""
+"""The default Raft timeouts of the original Go server, in nanoseconds (O172)."""
 
 _NAME_ALLOWED: Final = f"at most {NAME_MAX_BYTES} bytes without slashes"
 
 
 class ClusterOptions(Frozen):
-    """What an operator decided about the cluster. Construction raises OptionError when a value cannot be used."""
+    """The clustering options. Construction raises OptionError if a value is invalid."""
 
     group: str = ""
-    """Name of this cluster among those that share its cluster id and divide the channels (O474); empty = it has the id alone."""
+    """The name of this Raft cluster among several that share one cluster ID and partition the channels (O474). Empty if
+    no other Raft cluster shares the cluster ID."""
     node_id: str = ""
-    """Counts only if none is stored; empty = a random one (O405)."""
+    """The node ID to use if none is stored yet, or empty to generate a random one (O405)."""
     bootstrap: bool = False
     peers: tuple[str, ...] = ()
-    """Node ids as given, each once; this node's own may be among them, see `peers_of`."""
+    """The configured node IDs, without duplicates. They may include this node's own ID (see `peers_of`)."""
     log_path: str = ""
-    """Directory of the replication log; empty = the default, see `log_path_of`."""
+    """Directory of the Raft log, or empty for the default (see `log_path_of`)."""
     log_cache_size: int = LOG_CACHE_SIZE_DEFAULT
     log_snapshots: int = LOG_SNAPSHOTS_DEFAULT
     trailing_logs: int = 10240
-    """Entries kept behind what the store has durably, so that a slightly late follower needs no snapshot (O419)."""
+    """Number of log entries to retain after they are durable in the store (O419).
+
+    They let a slightly lagging follower catch up without a snapshot.
+    """
     sync: bool = True
-    """Whether the journal is durable before anything is acknowledged (O418)."""
+    """Whether the journal is fsynced before an entry is acknowledged (O418)."""
     raft_logging: bool = False
     allow_add_remove_node: bool = False
     proceed_on_restore_failure: bool = False
     secret: SecretStr = SecretStr("")
-    """What the nodes of the cluster prove to know; empty = none given."""
+    """The shared secret with which nodes authenticate each other, or empty if none is configured."""
     raft_heartbeat_timeout_ns: int = 600 * MILLISECOND_NS
     raft_election_timeout_ns: int = 800 * MILLISECOND_NS
     raft_lease_timeout_ns: int = 500 * MILLISECOND_NS
@@ -73,21 +87,24 @@ class ClusterOptions(Frozen):
 
     @model_validator(mode="before")
     @classmethod
-    def _fitting_timeouts(cls, fields: object) -> object:
-        """Who sets one timeout, in a file of the original for example, has the original's others in mind."""
+    def _default_timeouts(cls, fields: object) -> object:
+        """If any Raft timeout is set, fill in the others with the defaults of the original Go server.
+
+        A value taken from a configuration for that server was chosen to fit those defaults.
+        """
         if isinstance(fields, dict) and ORIGINAL_TIMEOUTS_NS.keys() & fields.keys():
             return ORIGINAL_TIMEOUTS_NS | fields
         return fields
 
     @field_validator("peers", mode="after")
     @classmethod
-    def _known_once(cls, peers: tuple[str, ...]) -> tuple[str, ...]:
+    def _unique_peers(cls, peers: tuple[str, ...]) -> tuple[str, ...]:
         for peer in peers:
             _check_node_id(peer, "--cluster_peers")
         return tuple(dict.fromkeys(peers))
 
     @model_validator(mode="after")
-    def _usable(self) -> Self:
+    def _validate(self) -> Self:
         if self.group:
             check_subject(self.group, "cluster group", "--cluster_group")
             if "." in self.group:
@@ -110,7 +127,10 @@ class ClusterOptions(Frozen):
         return self
 
     def _check_timeouts(self) -> None:
-        """What fail-over relies on: several heartbeats per election timeout, and a lease that ends before it (O435-O437)."""
+        """Raise OptionError unless the Raft timeouts allow safe failover (O435-O437).
+
+        The election timeout must span several heartbeats, and the lease must lapse before an election can start.
+        """
         heartbeat, election = self.raft_heartbeat_timeout_ns, self.raft_election_timeout_ns
         lease, commit = self.raft_lease_timeout_ns, self.raft_commit_timeout_ns
         for key, value_ns in (
@@ -129,31 +149,55 @@ class ClusterOptions(Frozen):
             allowed = f"more than raft_commit_timeout, {format_duration(commit)}, and less than {shorter}"
             raise _timeout_error("raft_lease_timeout", lease, allowed)
 
+    def check_max_payload(self, max_payload: int, node_id: str, name: str = "max_payload") -> None:
+        """Raise OptionError if the NATS `max_payload` is too small for Raft messages from `node_id` to any node (O623).
+
+        `name` is the name of the setting in the error message.
+        """
+        from raft.journal.identity import INCARNATION_DIGITS  # noqa: PLC0415  only a cluster needs it
+        from raft.membership import Member  # noqa: PLC0415  only a cluster needs it
+        from raft.peers.frame import FRAGMENT_MIN_BYTES, fragment_max_bytes  # noqa: PLC0415  only a cluster needs it
+
+        me, has_secret = Member(node_id, "0" * INCARNATION_DIGITS), bool(self.secret.get_secret_value())
+        overhead = max(
+            -fragment_max_bytes(0, me, other, is_authenticated=has_secret) for other in (node_id, *self.peers)
+        )
+        minimum = PAYLOAD_RESERVE_BYTES + overhead + FRAGMENT_MIN_BYTES
+        if max_payload < minimum:
+            raise OptionError(
+                f"{name} must be at least {minimum} bytes in this cluster, got {max_payload}: "
+                "the nodes would be unable to communicate",
+                option="max_payload",
+            )
+
     def peers_of(self, node_id: str) -> tuple[str, ...]:
-        """The peers of the node that goes by `node_id`: all but itself (O406)."""
+        """Return the configured peers other than `node_id` (O406)."""
         return tuple(peer for peer in self.peers if peer != node_id)
 
     def log_path_of(self, cluster_id: str, node_id: str) -> Path:
-        """Where the logs of that node lie, each below the name of its cluster (O44, O416)."""
+        """Return the directory of the node's Raft logs, by default `<cluster ID>/<node ID>` (O44, O416).
+
+        Each log is in a subdirectory that is named after its cluster.
+        """
         return Path(self.log_path) if self.log_path else Path(cluster_id) / node_id
 
     def timing(self) -> "Timing":
-        """The timeouts as the engine takes them (O435-O437)."""
+        """Convert the configured timeouts to the Raft engine's `Timing` (O435-O437)."""
         from raft.engine import Timing  # noqa: PLC0415  help and version must not wait for the engine to be imported
 
-        election_min_ns, beyond_ns = sorted((self.raft_heartbeat_timeout_ns, self.raft_election_timeout_ns))
-        election_max_ns = election_min_ns + beyond_ns
+        election_min_ns, spread_ns = sorted((self.raft_heartbeat_timeout_ns, self.raft_election_timeout_ns))
+        election_max_ns = election_min_ns + spread_ns
         return Timing(
             election_min_s=election_min_ns / SECOND_NS,
             election_max_s=election_max_ns / SECOND_NS,
             heartbeat_s=self.raft_commit_timeout_ns / SECOND_NS,
             lease_s=self.raft_lease_timeout_ns / SECOND_NS,
-            # With long timeouts, giving up the role earlier than others elect would only prolong the outage.
+            # With long timeouts, stepping down before the others can elect a leader would only prolong the outage.
             quorum_silence_s=max(_QUORUM_SILENCE_MIN_NS, election_max_ns) / SECOND_NS,
         )
 
     def warnings(self) -> tuple[str, ...]:
-        """What the operator should know: one line each."""
+        """Return the startup warnings about options that are risky, look mistaken or have no effect."""
         no_effect = (
             ("--cluster_log_cache_size", self.log_cache_size != LOG_CACHE_SIZE_DEFAULT, _CACHE_REASON),
             ("--cluster_log_snapshots", self.log_snapshots != LOG_SNAPSHOTS_DEFAULT, _SNAPSHOTS_REASON),
@@ -168,20 +212,23 @@ class ClusterOptions(Frozen):
 
 
 _COMMA_WARNING: Final = "Peer name contains ',' make sure you provided an array of peer names, not a string with commas"
-"""Exact text. Source: O407."""
+"""The original Go server's warning for a peer name that contains a comma, which must stay unchanged (O407)."""
 
-_CACHE_REASON: Final = "exactly the log entries that --cluster_trailing_logs asks for are kept in memory"
-_SNAPSHOTS_REASON: Final = "snapshots are made on demand and none is kept"
+_CACHE_REASON: Final = "--cluster_trailing_logs determines how many log entries are kept in memory"
+_SNAPSHOTS_REASON: Final = "snapshots are created on demand and are not retained"
 _PROCEED_REASON: Final = "an incomplete channel is never served"
 
 
 def check_cluster_id(cluster_id: str) -> None:
-    """A clustered server's, which is fit for subjects already, names directories as well (O416). Raises OptionError."""
+    """Raise OptionError unless `cluster_id` is a valid directory name, as a clustered server requires (O416).
+
+    The caller has already checked that it is valid in a subject.
+    """
     _check_directory_name(cluster_id, "cluster ID", "--cluster_id")
 
 
 def _check_node_id(node_id: str, option: str) -> None:
-    """It becomes part of subjects and the name of a directory."""
+    """Raise OptionError unless `node_id` is valid in a subject and as a directory name, and is not reserved."""
     check_subject(node_id, "node ID", option)
     _check_directory_name(node_id, "node ID", option)
     if node_id in RESERVED_NODE_IDS:

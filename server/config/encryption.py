@@ -1,4 +1,4 @@
-"""Options of encryption at rest (O36-O38, O169), and the key, which is forgotten once it has opened the data."""
+"""The options for encryption at rest (O36-O38, O169). The key is erased from memory after the store is opened."""
 
 import platform
 from collections.abc import Mapping, MutableMapping
@@ -15,22 +15,31 @@ from .checks import Frozen
 from .option_error import OptionError
 
 KEY_VARIABLE: Final = "NATS_STREAMING_ENCRYPTION_KEY"
-"""Environment variable with the encryption key, which wins over the option (O38)."""
+"""The environment variable that holds the encryption key. It takes precedence over the option (O38)."""
 
 OLD_KEYS_VARIABLE: Final = "NATS_STREAMING_ENCRYPTION_OLD_KEYS"
-"""Environment variable with earlier keys, one a line: data that one of them opens gets the new one."""
+"""The environment variable that holds previous encryption keys, one per line, for key rotation.
+
+Data that one of these keys unlocks is switched to the current key.
+"""
 
 _CIPHERS: Final = ("", *Cipher.__members__)
 _INTEL: Final = ("x86_64", "amd64", "i386", "i686", "x86")
 
 
 def take_keys(environ: MutableMapping[str, str]) -> dict[str, str]:
-    """Remove the keys from the environment, which children get (O572); what stands for them when the options are read again."""
+    """Remove the encryption keys from `environ`, so that child processes do not inherit them (O572).
+
+    Return placeholder values for the removed variables, to be used when the options are evaluated again on reload.
+    """
     return {name: "forgotten" for name in (KEY_VARIABLE, OLD_KEYS_VARIABLE) if environ.pop(name, "")}
 
 
 class KeyText:
-    """Keys, the newest first, until they are overwritten. Two are never compared, since one of them may be."""
+    """Encryption keys, newest first, in buffers that `forget` can overwrite.
+
+    All instances compare equal, because one side of a comparison may already have been erased.
+    """
 
     __slots__ = ("texts",)
 
@@ -50,28 +59,34 @@ class KeyText:
         return "[REDACTED]"
 
     def forget(self) -> None:
-        """Overwrite them (O572)."""
+        """Overwrite the keys with zeros and discard them (O572)."""
         for text in self.texts:
             text[:] = bytes(len(text))
         self.texts.clear()
 
 
 class EncryptionOptions(Frozen):
-    """What the operator decided."""
+    """The options for encryption at rest, including the keys."""
 
     model_config = ConfigDict(arbitrary_types_allowed=True)
 
     encrypt: bool | None = None
-    """None = not given: a key turns it on (O38), an explicit false wins over the key (O578)."""
+    """The value of `--encrypt`, or None if it was not given.
+
+    If None, a key option enables encryption (O38). An explicit false disables it even with a key (O578).
+    """
     cipher: str = ""
     key: KeyText = KeyText()
-    """The environment's, else the operator's (O571), and earlier ones behind it."""
+    """The current key, from the environment or else from the options (O571), followed by any previous keys."""
     given_digest: str = ""
-    """Hash of the operator's own key, so that a change is noticed; empty = none: the environment's alone turns nothing on."""
+    """Hash of the key given as a flag or in a configuration file, which lets a reload detect a change.
+
+    Empty if no such key was given. A key in the environment alone does not enable encryption.
+    """
 
     @classmethod
-    def of(cls, fields: Mapping[str, object], environ: Mapping[str, str]) -> Self:
-        """For what command line and files say, and the environment."""
+    def from_fields(cls, fields: Mapping[str, object], environ: Mapping[str, str]) -> Self:
+        """Build the options from the configured `fields` and the keys in the environment."""
         given = str(fields.get("key", ""))
         current = environ.get(KEY_VARIABLE) or given
         older = environ.get(OLD_KEYS_VARIABLE, "").splitlines() if current else []
@@ -82,11 +97,11 @@ class EncryptionOptions(Frozen):
 
     @property
     def is_on(self) -> bool:
-        """Whether the operator wants new messages to be encrypted."""
+        """Whether new messages are to be encrypted."""
         return bool(self.given_digest) if self.encrypt is None else self.encrypt
 
     def check(self) -> None:
-        """Raises OptionError with the original's texts (O37, O571)."""
+        """Raise OptionError for an unknown cipher or a missing key, in the original Go server's wording (O37, O571)."""
         if not self.is_on:
             return
         if self.cipher.upper() not in _CIPHERS:
@@ -95,15 +110,16 @@ class EncryptionOptions(Frozen):
             raise OptionError("encryption key required", option="--encryption_key")
 
     def warnings(self) -> tuple[str, ...]:
-        """What the operator should know."""
+        """Return a startup warning if a key is configured but encryption is explicitly disabled."""
         if self.given_digest and self.encrypt is False:
-            return (
-                "Encryption is off, as --encrypt=false says: the encryption key only reads what is encrypted already",
-            )
+            return ("Encryption is disabled by --encrypt=false: the key only decrypts existing encrypted data",)
         return ()
 
     def operator_key(self) -> OperatorKey | None:
-        """What opens and makes data keys; None without a key. It is to be forgotten, and `key` as well."""
+        """Return the configured master key, which protects the keys that encrypt the stored data, or None if unset.
+
+        After use, the caller must erase the key from memory by calling `forget` on both the result and `self.key`.
+        """
         if not self.key:
             return None
         current, *older = self.key.texts
@@ -111,11 +127,11 @@ class EncryptionOptions(Frozen):
         return OperatorKey(current, cipher=self._cipher(), older=older, must_encrypt=must_encrypt)
 
     def payload_cipher(self) -> PayloadCipher:
-        """What encrypts single payloads as the original does; there is a key."""
+        """Return the cipher that encrypts individual payloads in the original Go server's format. Requires a key."""
         return PayloadCipher(self.key.texts[0], self._cipher().name)
 
     def _cipher(self) -> Cipher:
-        """What the processor is fast at, unless the operator chose (O37)."""
+        """Return the configured cipher. The default is AES on x86 processors and CHACHA on others (O37)."""
         name = self.cipher.upper()
         if name in Cipher.__members__:
             return Cipher[name]

@@ -1,12 +1,13 @@
-"""Holds the options of the FILE store and checks them (O51-O67); what has no counterpart here is said in a warning (O540-O555).
+"""The options of the FILE store, and their validation (O51-O67).
 
-The texts of refusals are the original's.
+Options of the original Go server that have no effect here cause a warning (O540-O555). The error messages are the same
+as that server's.
 """
 
 from collections.abc import Collection
 from typing import Final
 
-from store.archive.units import UnitBounds
+from store.archive.slices import SliceBounds
 
 from .channel_limits import EffectiveLimits
 from .checks import Frozen
@@ -14,27 +15,28 @@ from .option_error import OptionError
 from .units import MINUTE_NS, SECOND_NS
 
 CRC_IEEE: Final = 3988292384
-"""The polynomial of the checksum, in the reversed form. Source: O57."""
+"""The CRC-32 IEEE polynomial in reversed form, which is the default of `--file_crc_poly` (O57)."""
 
 _CRC_POLY_MAX: Final = 4294967295
 _MEBIBYTE: Final = 1024 * 1024
 
 
 class FileOptions(Frozen):
-    """What an operator decided about the FILE store. Sizes in bytes, times in nanoseconds unless the name says seconds.
+    """The options of the FILE store. Sizes are in bytes, and the suffix of a time field gives its unit.
 
-    Checked only when the store is of that type (O67): see `check`.
+    The values are validated by `check`, which is called only if the store type is FILE (O67).
     """
 
     compact_enabled: bool = True
     compact_frag: int = 50
+    """Percentage of free pages at which the store file is compacted (O541)."""
     compact_interval_s: int = 300
     compact_min_size: int = _MEBIBYTE
     buffer_size: int = 2 * _MEBIBYTE
     crc: bool = True
     crc_poly: int = CRC_IEEE
     sync: bool = True
-    """Whether a message is on stable storage before it is acknowledged (O548)."""
+    """Whether a message is fsynced before it is acknowledged (O548)."""
     slice_max_msgs: int = 0
     slice_max_bytes: int = 64 * _MEBIBYTE
     slice_max_age_ns: int = 0
@@ -43,12 +45,12 @@ class FileOptions(Frozen):
     parallel_recovery: int = 1
     truncate_bad_eof: bool = False
     read_buffer_size: int = 2 * _MEBIBYTE
-    """Bound of one read for delivery, bytes; 0 = one message at a time (O545)."""
+    """Maximum number of bytes to read at once for delivery. 0 means one message at a time (O545)."""
     auto_sync_ns: int = MINUTE_NS
-    """How often what was not synced is, without `sync`; 0 or less: never (O549)."""
+    """Interval between fsyncs when `sync` is off, in nanoseconds. 0 or less means never (O549)."""
 
     def check(self) -> None:
-        """Raises OptionError with the original's text (O52-O66)."""
+        """Raise OptionError, with the original Go server's message, if a value is out of range (O52-O66)."""
         slices = "slice max values must be positive numbers"
         checks = (
             ("compact_frag", self.compact_frag, 1, "compact fragmentation value must at least be 1"),
@@ -72,57 +74,62 @@ class FileOptions(Frozen):
                 "read buffer size value must be a positive number",
             ),
         )
-        for name, value, least, text in checks:
-            if value < least:
+        for name, value, minimum, text in checks:
+            if value < minimum:
                 raise OptionError(text, option=f"--file_{name}")
         if not 1 <= self.crc_poly <= _CRC_POLY_MAX:
             raise OptionError(f"crc polynomial should be between 1 and {_CRC_POLY_MAX}", option="--file_crc_poly")
 
-    def unit_bounds(self, limits: EffectiveLimits) -> UnitBounds:
-        """Which messages of a channel with `limits` are archived together: without options, a quarter of what it holds (O550)."""
+    def unit_bounds(self, limits: EffectiveLimits) -> SliceBounds:
+        """Return the maximum count, size and age of the messages in one archive file (a slice) of a channel (O550).
+
+        If all three slice options are 0, a slice is a quarter of the channel's `limits`.
+        """
         if self.slice_max_msgs or self.slice_max_bytes or self.slice_max_age_ns:
-            return UnitBounds(self.slice_max_msgs, self.slice_max_bytes, self.slice_max_age_ns)
-        return UnitBounds(
+            return SliceBounds(self.slice_max_msgs, self.slice_max_bytes, self.slice_max_age_ns)
+        return SliceBounds(
             _quarter(limits.max_msgs, 1), _quarter(limits.max_bytes, 1), _quarter(limits.max_age_ns, SECOND_NS)
         )
 
     def warnings(self, given: Collection[str], *, is_clustered: bool) -> tuple[str, ...]:
-        """One line for each option among `given` (names of fields) that changes nothing here, or promises less than usual."""
+        """Return a warning for each option that has no effect or weakens durability.
+
+        `given` holds the names of the fields that were set explicitly.
+        """
         found = [
             f"Option --file_{_option(name)} has no effect: {reason}"
             for name, reason in _NO_EFFECT.items()
             if name in given and not (reason == _SLICES and self.slice_archive_script)
         ]
+        if self.compact_frag > 99:
+            found.append(
+                f"Option --file_compact_frag={self.compact_frag} is never reached: expected a percentage from 1 to 99"
+            )
         if "sync" in given and is_clustered:
-            found.append("Option --file_sync has no effect: in a cluster --cluster_sync decides")
+            found.append("Option --file_sync has no effect: a cluster uses --cluster_sync instead")
         elif not self.sync:
             found.append("Option --file_sync=false: a power failure may lose acknowledged messages")
         return tuple(found)
 
 
-def _quarter(limit: int, least: int) -> int:
-    """Of a limit, at least `least`; 0 of an unlimited one."""
-    return max(limit // 4, least) if limit else 0
+def _quarter(limit: int, minimum: int) -> int:
+    """Return a quarter of `limit` but at least `minimum`, or 0 if `limit` is 0 (unlimited)."""
+    return max(limit // 4, minimum) if limit else 0
 
 
 def _option(field: str) -> str:
-    """The option's name less `file_`: fields carry their units."""
+    """Return the option name for `field`, without the `file_` prefix, by removing the field's unit suffix."""
     return field.removesuffix("_ns").removesuffix("_s")
 
 
-_PAGES: Final = "free pages of the store are used again, nothing is ever rewritten"
-_SLICES: Final = "messages are grouped only for --file_slice_archive_script"
+_SLICES: Final = "slices are only used with --file_slice_archive_script"
 _NO_EFFECT: Final = {
-    "compact_enabled": _PAGES,
-    "compact_frag": _PAGES,
-    "compact_interval_s": _PAGES,
-    "compact_min_size": _PAGES,
-    "buffer_size": "what is written together is decided by what arrives together",
-    "crc": "what is read is always verified",
+    "buffer_size": "messages that arrive together are batched automatically",
+    "crc": "checksums are always verified on read",
     "crc_poly": "checksums are always CRC-32C",
     "slice_max_msgs": _SLICES,
     "slice_max_bytes": _SLICES,
     "slice_max_age_ns": _SLICES,
-    "fds_limit": "the store needs a handful of file descriptors, whatever the number of channels",
+    "fds_limit": "the store uses only a few file descriptors, regardless of the number of channels",
     "parallel_recovery": "channels are not recovered one by one",
 }

@@ -1,6 +1,7 @@
-"""Reads the configuration files that the command line names (O17, O150). The only reader of them.
+"""Reads the configuration files given with `-c` and `-sc` (O17, O150). No other module reads them.
 
-With one file, both sides read it; with two, `-c` is NATS's and `-sc` is the streaming server's, and each ignores the other's.
+A single file supplies both the NATS and the streaming settings. With two files, the NATS settings come only from `-c`
+and the streaming settings only from `-sc`.
 """
 
 import codecs
@@ -14,29 +15,32 @@ from . import nats_section, streaming_section
 from .grammar import ConfigBlock, ParsedFile, Position, parse_file
 from .nats_section import NatsSettings
 from .option_error import OptionError
-from .pasted_text import named, plain_text
+from .pasted_text import describe_character, plain_text
 from .streaming_section import Settings
 
 FILE_MAX_BYTES: Final = 16 * 1024 * 1024
-"""Largest configuration file, bytes."""
+"""Maximum size of a configuration file, in bytes."""
 
 
 @dataclass(slots=True)
 class FileSettings:
-    """What the files say. Both parts are empty without files."""
+    """The streaming and NATS settings from the configuration files. Both are empty if no file was given."""
 
     streaming: Settings = field(default_factory=Settings)
     nats: NatsSettings = field(default_factory=NatsSettings)
     warnings: list[str] = field(default_factory=list)
-    """Of the files as such; the parts have their own."""
+    """Warnings about encoding, syntax and whole files. `streaming` and `nats` hold their own warnings."""
     empty_file: str = ""
-    """The one of `-c`, when it has no key: valid at the start (O144)."""
+    """The path of the `-c` configuration file if it has no settings, otherwise an empty string.
+
+    Such a file is allowed at startup (O144), but a reload refuses it.
+    """
 
 
 def read_files(nats_file: str, streaming_file: str, environ: Mapping[str, str]) -> FileSettings:
-    """`nats_file` is what `-c` names, `streaming_file` what `-sc` does; empty = not given.
+    """Read the files given with `-c` (`nats_file`) and `-sc` (`streaming_file`). An empty path means not given.
 
-    Raises OptionError, GrammarError: both are ConfigErrors whose text begins with the place.
+    Raises OptionError or GrammarError. Both are ConfigErrors whose message names the file or the position in it.
     """
     settings = FileSettings()
     roots: dict[str, ConfigBlock] = {}
@@ -47,9 +51,8 @@ def read_files(nats_file: str, streaming_file: str, environ: Mapping[str, str]) 
             settings.warnings += parsed.warnings
             if not parsed.root.entries:
                 text = f"{path}: config has no values or is empty"
-                if (
-                    option == "--stan_config"
-                ):  # its volume is missing, perhaps: we would be open to all and keep nothing
+                # The file's volume may not be mounted. The defaults would admit any client and persist nothing.
+                if option == "--stan_config":
                     raise OptionError(text, option=option)
                 settings.empty_file = path
                 settings.warnings.append(text)
@@ -57,6 +60,8 @@ def read_files(nats_file: str, streaming_file: str, environ: Mapping[str, str]) 
     nats_root = roots.get(nats_file or streaming_file)
     if streaming_root is not None:
         settings.streaming = streaming_section.read(streaming_root)
+        if streaming_root is not nats_root:
+            settings.warnings += nats_section.unknown_keys(streaming_root)
     if nats_root is not None:
         settings.nats = nats_section.read(nats_root)
     return settings
@@ -89,5 +94,7 @@ def _read(path: str, *, warnings: list[str]) -> str:
     quotes = next((place for place, char in enumerate(text) if char != written[place] and char in "\"'"), None)
     if quotes is not None:
         line, column = text.count("\n", 0, quotes) + 1, quotes - text.rfind("\n", 0, quotes)
-        warnings.append(f"{Position(path, line, column)}: {named(written[quotes])} is read as {text[quotes]}")
+        warnings.append(
+            f"{Position(path, line, column)}: {describe_character(written[quotes])} is read as {text[quotes]}"
+        )
     return text

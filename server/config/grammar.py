@@ -1,8 +1,9 @@
-"""Reads NATS configuration files into a tree with positions (O130-O146). Pure but for `read`, which the caller gives.
+"""Parses NATS configuration files into a tree with source positions (O130-O146).
 
-Rules: a duplicate key replaces the earlier one (O143); `$name` means what the maps around it have defined so far, the
-innermost first, else the environment variable (O142); an included file sees only its own variables, as in nats-server.
-Everything is bounded: text read, nesting, includes, and the values that references repeat.
+The module is pure, apart from the `read` callback that the caller supplies. A duplicate key replaces the earlier one
+(O143). `$name` refers to a key defined earlier in an enclosing map, innermost first, or else to an environment variable
+(O142). As in nats-server, an included file sees only its own variables. The amount of text, the nesting depth, the
+include depth and the expansion of references are all limited.
 """
 
 import os.path
@@ -11,7 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
-from .lexer import END, NEW_LINES, GrammarError, Nothing, Position, Reference, Scalar, Scanner, excerpt
+from .lexer import END, NEW_LINES, GrammarError, IgnoredNumber, Position, Reference, Scalar, Scanner, excerpt
 
 __all__ = [
     "ConfigBlock",
@@ -27,62 +28,74 @@ __all__ = [
 ]
 
 TEXT_MAX: Final = 16 * 1024 * 1024
-"""Characters read from a file and all that it includes, repeated reading counted."""
+"""Maximum number of characters in a file and its includes. A file that is included twice counts twice."""
 
 NESTING_MAX: Final = 100
-"""Maps and arrays within one another."""
+"""Maximum nesting depth of maps and arrays."""
 
 INCLUDES_MAX: Final = 10
-"""Files that include one another in a row, the first one counted."""
+"""Maximum length of a chain of included files, counting the top-level file."""
 
 ENVIRONMENT_MAX: Final = 10
-"""Environment variables that refer to one another in a row."""
+"""Maximum length of a chain of environment variables that refer to one another."""
 
 COPIED_MAX: Final = 1_000_000
-"""Values that all references together may repeat: references to lists of references grow without bound otherwise."""
+"""Maximum number of values that all `$name` references together may expand to.
+
+Without this limit, nested references to arrays could grow exponentially.
+"""
 
 WARNINGS_MAX: Final = 100
-"""Warnings that are kept."""
+"""Maximum number of warnings to report for a file and its includes."""
 
 _BCRYPT: Final = "2a$"
-"""`$2a$...` is the hash of a password, no reference (O142)."""
+"""Prefix, after the `$`, of a bcrypt password hash. Such a value is not a variable reference (O142)."""
 
 _SECRET_KEY: Final = re.compile("pass|token|secret|seed|key", re.IGNORECASE)
-"""Keys whose values no text shows."""
+"""Matches the keys whose values must not appear in errors or warnings."""
 
 PlainValue: TypeAlias = "Scalar | list[PlainValue] | dict[str, PlainValue]"
 
 
 class Variable(str):
-    """A key that some `$name` used. nats-server takes it for a setting where it knows one of the name, and passes it over else."""
+    """A configuration key that is used as a variable, because a `$name` reference elsewhere refers to it.
+
+    nats-server treats such a key as a setting if it recognises the name, and ignores it otherwise.
+    """
 
     __slots__ = ()
 
 
 @dataclass(slots=True)
 class ConfigValue:
-    """A value. A reference has the very value it refers to, so values may be shared."""
+    """A parsed value with its position. A `$name` reference shares the referenced value instead of copying it."""
 
     value: "Scalar | tuple[ConfigValue, ...] | ConfigBlock"
     position: Position
-    """Where the value begins; in the text of an environment variable: where it is referred to."""
+    """The start of the value or, for a value from an environment variable, the position of the reference."""
     is_referenced: bool = False
-    """Some `$name` used this entry: it is a variable, so an unknown key is no mistake."""
+    """Whether a `$name` reference used this entry. If so, it is a variable and is not reported as an unknown key."""
 
 
 @dataclass(slots=True)
 class ConfigBlock:
-    """A map. Both dictionaries have the same keys, as written, in the order of their first occurrence (O143)."""
+    """A parsed map.
+
+    `entries` and `key_positions` have the same keys, spelled as in the file, in order of first occurrence (O143).
+    """
 
     entries: dict[str, ConfigValue]
     key_positions: dict[str, Position]
     position: Position
-    """Where its brace is; for a whole file its beginning."""
+    """The position of the opening brace, or the start of the file for the top-level map."""
 
 
 @dataclass(frozen=True, slots=True)
 class ParsedFile:
-    """What a file and its includes say. `warnings` begin with file:line:column; `files` are the paths read, in order."""
+    """The result of parsing a file and its includes.
+
+    Each warning begins with `file:line:column`. `files` lists the paths that were read, in order.
+    """
 
     root: ConfigBlock
     warnings: tuple[str, ...]
@@ -90,9 +103,9 @@ class ParsedFile:
 
 
 def parse_file(path: str, environ: Mapping[str, str], read: Callable[[str], str]) -> ParsedFile:
-    """Read the file at `path`. `environ` is for references; `read` returns the text of a file.
+    """Parse the file at `path`. `environ` resolves variable references, and `read` returns the text of a file.
 
-    Raises GrammarError, and OSError when `read` does for `path` itself.
+    Raises GrammarError, or OSError if `read` fails for `path` itself.
     """
     session = _Session(environ, read)
     text = read(path)
@@ -101,7 +114,7 @@ def parse_file(path: str, environ: Mapping[str, str], read: Callable[[str], str]
 
 
 def plain(node: ConfigValue | ConfigBlock) -> PlainValue:
-    """The tree without positions: dictionaries, lists and scalars. Keys that were referred to are `Variable`s."""
+    """Convert a tree to dictionaries, lists and scalars without positions. Referenced keys become `Variable`s."""
     value = node.value if isinstance(node, ConfigValue) else node
     if isinstance(value, ConfigBlock):
         return {Variable(key) if entry.is_referenced else key: plain(entry) for key, entry in value.entries.items()}
@@ -112,26 +125,26 @@ def plain(node: ConfigValue | ConfigBlock) -> PlainValue:
 
 @dataclass(slots=True)
 class _Session:
-    """What all files of one run share."""
+    """The parser state that a file shares with its includes."""
 
     environ: Mapping[str, str]
     read: Callable[[str], str]
     warnings: list[str] = field(default_factory=list)
     files: list[str] = field(default_factory=list)
     from_environ: dict[str, ConfigValue] = field(default_factory=dict)
-    """Values of environment variables, read once: a chain of them costs no more than its texts."""
+    """Cache of parsed environment variables, which keeps the cost of chained references linear."""
     text_left: int = TEXT_MAX
     copied_left: int = COPIED_MAX
 
     def warn(self, position: Position, text: str) -> None:
-        """Keep a warning, unless there are many already."""
+        """Record a warning. After `WARNINGS_MAX` warnings, record one final notice and discard the rest."""
         if len(self.warnings) < WARNINGS_MAX:
             self.warnings.append(f"{position}: {text}")
         elif len(self.warnings) == WARNINGS_MAX:
-            self.warnings.append(f"{position}: there are more warnings than these {WARNINGS_MAX}")
+            self.warnings.append(f"{position}: further warnings are omitted after the first {WARNINGS_MAX}")
 
     def file(self, path: str, text: str, including: tuple[str, ...], *, depth: int) -> ConfigBlock:
-        """The map of a file. `including` are the files around it, outermost first."""
+        """Parse the text of one file into its top-level map. `including` is the include chain, outermost first."""
         self.files.append(path)
         self.text_left -= len(text)
         if self.text_left < 0:
@@ -141,20 +154,23 @@ class _Session:
 
 @dataclass(slots=True)
 class _Document:
-    """One text that is being read. `paths` is its file behind those that include it; empty in the environment."""
+    """The parser for one text, which is either a file or the value of an environment variable.
+
+    `paths` is the include chain that ends with this file. It is empty for an environment variable.
+    """
 
     session: _Session
     scanner: Scanner
     depth: int
-    """Maps and arrays around the place that is read."""
+    """Number of maps and arrays that enclose the current position."""
     paths: tuple[str, ...] = ()
     variables: tuple[str, ...] = ()
-    """Environment variables whose texts are being read, outermost first."""
+    """The chain of environment variables that are being parsed, outermost first."""
     scopes: list[ConfigBlock] = field(default_factory=list)
-    """Maps around the place that is read, outermost first."""
+    """The maps that enclose the current position, outermost first."""
 
     def root(self) -> ConfigBlock:
-        """The map of a whole file. Braces may enclose it, or some of its entries."""
+        """Parse the top-level map of a file. Braces may enclose all or some of its entries."""
         scanner = self.scanner
         root = ConfigBlock({}, {}, scanner.position(0))
         self.scopes.append(root)
@@ -166,56 +182,59 @@ class _Document:
             if scanner.char == "{":
                 open_braces.append(scanner.position())
                 if len(open_braces) > NESTING_MAX:
-                    raise scanner.error(f"more than {NESTING_MAX} braces around the file")
+                    raise scanner.error(f"more than {NESTING_MAX} nested braces at the top level")
                 scanner.offset += 1
             elif scanner.char == "}":
-                self._close_brace(open_braces, is_behind_entry=False)
+                self._close_brace(open_braces, is_after_entry=False)
             else:
                 self._entry(root, is_top=True)
                 self._end_of_top_entry()
                 if scanner.char == "}":
-                    self._close_brace(open_braces, is_behind_entry=True)
+                    self._close_brace(open_braces, is_after_entry=True)
         if open_braces:
             raise GrammarError(open_braces[-1], "Unexpected EOF processing map.")
         return root
 
-    def alone(self) -> ConfigValue | None:
-        """The value that is all of the text; None for a number without meaning."""
+    def single_value(self) -> ConfigValue | None:
+        """Parse the whole text as a single value. Return None for a number with an unknown suffix."""
         scanner = self.scanner
-        scanner.skip_blanks()
+        scanner.skip_spaces()
         node = self._value("", is_secret=True)
         self._end_of_top_entry()
         scanner.skip_gap()
         if scanner.char != END:
-            raise scanner.error("there is more than one value")
+            raise scanner.error("expected only one value")
         return node
 
-    def _close_brace(self, open_braces: list[Position], *, is_behind_entry: bool) -> None:
-        """Pass a `}`. One too many is let pass where nats-server does, so that files with one go on to work."""
+    def _close_brace(self, open_braces: list[Position], *, is_after_entry: bool) -> None:
+        """Consume a top-level `}`.
+
+        An unmatched one is an error, except in positions where nats-server accepts it. There it causes only a warning.
+        """
         scanner = self.scanner
         start = scanner.offset
         scanner.offset += 1
         if open_braces:
             open_braces.pop()
             return
-        if not is_behind_entry:
+        if not is_after_entry:
             scanner.skip_gap(",;}")
             if scanner.char != END:
                 raise scanner.error("Unexpected '}'", start)
-        self.session.warn(scanner.position(start), "'}' closes nothing")
+        self.session.warn(scanner.position(start), "unmatched '}' is ignored")
 
     def _end_of_top_entry(self) -> None:
         scanner = self.scanner
-        scanner.skip_blanks()
+        scanner.skip_spaces()
         if not (scanner.skip_comment() or scanner.char in ("", *NEW_LINES, ",", ";", "}")):
-            raise scanner.surplus("Expected a top-level value to end with a new line, comment or EOF")
+            raise scanner.trailing_text_error("Expected a top-level value to end with a new line, comment or EOF")
 
     def _entry(self, block: ConfigBlock, *, is_top: bool) -> None:
         scanner = self.scanner
         key_position, mark = scanner.position(), scanner.char
         key = scanner.key()
         end = scanner.offset
-        scanner.skip_space()
+        scanner.skip_whitespace()
         if key.lower() == "include" and mark not in ("'", '"') and scanner.offset > end:
             scanner.offset = end
             self._include(block, key_position)
@@ -223,9 +242,9 @@ class _Document:
         if scanner.char in (":", "="):
             scanner.offset += 1
             if is_top:
-                scanner.skip_blanks()
+                scanner.skip_spaces()
             else:
-                scanner.skip_space()
+                scanner.skip_whitespace()
         elif scanner.char == END and is_top:
             raise GrammarError(key_position, "Unexpected EOF: a key without a value")
         if not is_top:
@@ -236,7 +255,7 @@ class _Document:
             earlier = block.entries.get(key)
             if earlier is not None and isinstance(earlier.value, ConfigBlock) and not earlier.is_referenced:
                 self.session.warn(
-                    key_position, f"{excerpt(key)!r} is given again: what stands at {earlier.position} does not count"
+                    key_position, f"{excerpt(key)!r} is defined again: the block at {earlier.position} is ignored"
                 )
             _define(block, key, key_position, node)
 
@@ -250,7 +269,7 @@ class _Document:
             raise scanner.error("Expected value but found the end of the map")
 
     def _value(self, key: str, *, is_secret: bool) -> ConfigValue | None:
-        """The value that begins here; None when it is a number without meaning, of which a warning tells."""
+        """Parse the value at the current position. For a number with an unknown suffix, warn and return None."""
         scanner = self.scanner
         position = scanner.position()
         if scanner.char == "{":
@@ -261,11 +280,12 @@ class _Document:
         match scalar:
             case Reference():
                 return self._reference(scalar.name, position)
-            case Nothing():
-                named = f" of {excerpt(key)!r}" if key else ""
+            case IgnoredNumber():
+                of_key = f" of {excerpt(key)!r}" if key else ""
                 self.session.warn(
                     position,
-                    f"value {scalar.shown!r}{named} is ignored: a number may end in k kb ki kib, and so with m g t p e",
+                    f"value {scalar.shown!r}{of_key} is ignored: "
+                    "valid suffixes are k, kb, ki and kib, and likewise for m, g, t, p and e",
                 )
                 return None
         return ConfigValue(scalar, position)
@@ -280,9 +300,9 @@ class _Document:
             if scanner.char in ("}", END):
                 break
             self._entry(block, is_top=False)
-            scanner.skip_blanks()
+            scanner.skip_spaces()
             if not (scanner.skip_comment() or scanner.char in ("", *NEW_LINES, ",", ";", "}")):
-                raise scanner.surplus('Expected a map value terminator "," or a map terminator "}"')
+                raise scanner.trailing_text_error('Expected a map value terminator "," or a map terminator "}"')
         if scanner.char == END:
             raise scanner.error("Unexpected EOF processing map.")
         scanner.offset += 1
@@ -303,11 +323,11 @@ class _Document:
             item = self._value(key, is_secret=is_secret)
             if item is not None:
                 items.append(item)
-            scanner.skip_blanks()
+            scanner.skip_spaces()
             if scanner.char == ",":
                 scanner.offset += 1
             elif not (scanner.skip_comment() or scanner.char in ("", *NEW_LINES, "]")):
-                raise scanner.surplus('Expected an array value terminator "," or an array terminator "]"')
+                raise scanner.trailing_text_error('Expected an array value terminator "," or an array terminator "]"')
         if scanner.char == END:
             raise scanner.error("Unexpected EOF processing array.")
         scanner.offset += 1
@@ -318,19 +338,20 @@ class _Document:
         self.scanner.offset += 1
         self.depth += 1
         if self.depth > NESTING_MAX:
-            raise GrammarError(position, f"more than {NESTING_MAX} maps and arrays within one another")
+            raise GrammarError(position, f"more than {NESTING_MAX} levels of nested maps and arrays")
 
     def _include(self, block: ConfigBlock, position: Position) -> None:
         value = self.scanner.include_path()
         prefix = f"error parsing include file '{excerpt(value)}', "
         if not self.paths:
             raise GrammarError(position, prefix + "an environment variable cannot include a file")
-        # Go's filepath.Join: a leading slash is no way out of the folder.
-        path = os.path.normpath(os.path.join(os.path.dirname(self.paths[-1]), value.lstrip("/")))  # noqa: PTH118, PTH120  no path of this system's files: `read` decides
+        # As with Go's filepath.Join, a path with a leading slash is still relative to the including file's directory.
+        # The path stays a string, because only `read` decides what it refers to.
+        path = os.path.normpath(os.path.join(os.path.dirname(self.paths[-1]), value.lstrip("/")))  # noqa: PTH118, PTH120
         if any(path == os.path.normpath(outer) for outer in self.paths):
             raise GrammarError(position, prefix + "it includes itself")
         if len(self.paths) == INCLUDES_MAX:
-            raise GrammarError(position, prefix + f"more than {INCLUDES_MAX} files include one another")
+            raise GrammarError(position, prefix + f"more than {INCLUDES_MAX} levels of included files")
         try:
             text = self.session.read(path)
         except OSError as error:
@@ -351,11 +372,14 @@ class _Document:
                 break
         else:
             found = self._environment(name, position)
-        self._repeat(found, position)
+        self._count_reference(found, position)
         return ConfigValue(found.value, position)
 
     def _environment(self, name: str, position: Position) -> ConfigValue:
-        """The value of an environment variable. Texts do not show what it is, nor the name of what it refers to."""
+        """Parse and return the value of the environment variable `name`.
+
+        The value may be a secret, so errors show neither it nor the name of an undefined variable that it refers to.
+        """
         known = self.session.from_environ.get(name)
         if known is not None:
             return known
@@ -373,7 +397,7 @@ class _Document:
             raise GrammarError(position, prefix + f"more than {ENVIRONMENT_MAX} variables refer to one another")
         variables = (*self.variables, name)
         try:
-            found = _Document(self.session, Scanner("", text, position), self.depth, variables=variables).alone()
+            found = _Document(self.session, Scanner("", text, position), self.depth, variables=variables).single_value()
         except GrammarError as error:
             raise GrammarError(position, prefix + error.reason) from error
         if found is None:
@@ -381,8 +405,11 @@ class _Document:
         self.session.from_environ[name] = found
         return found
 
-    def _repeat(self, target: ConfigValue, position: Position) -> None:
-        """Count what a reference to `target` adds to the tree, and its height. Costs no more than is left."""
+    def _count_reference(self, target: ConfigValue, position: Position) -> None:
+        """Count the values that a `$name` reference to `target` expands to, and check the total and the nesting depth.
+
+        Raises GrammarError as soon as a limit is exceeded, so the work is bounded by the remaining budget.
+        """
         session = self.session
         rest = [(target, self.depth)]
         while rest:
@@ -391,17 +418,19 @@ class _Document:
             if isinstance(value, ConfigBlock | tuple):
                 depth += 1
                 if depth > NESTING_MAX:
-                    raise GrammarError(position, f"more than {NESTING_MAX} maps and arrays within one another")
+                    raise GrammarError(position, f"more than {NESTING_MAX} levels of nested maps and arrays")
                 items = value if isinstance(value, tuple) else value.entries.values()
                 rest.extend((item, depth) for item in items)
             session.copied_left -= 1
             if session.copied_left < 0:
-                raise GrammarError(position, f"references repeat more than {COPIED_MAX} values")
+                raise GrammarError(position, f"references expand to more than {COPIED_MAX} values")
 
 
 def _define(block: ConfigBlock, key: str, position: Position, node: ConfigValue) -> None:
     earlier = block.entries.get(key)
-    if earlier is not None and earlier.is_referenced:
-        node.is_referenced = True  # still a variable, though its value changes
+    # A redefined variable remains a variable, unless that would leave the block without an ordinary setting. `render`
+    # needs such a setting to mark the variables as used.
+    if earlier is not None and earlier.is_referenced and not all(one.is_referenced for one in block.entries.values()):
+        node.is_referenced = True
     block.entries[key] = node
     block.key_positions[key] = position

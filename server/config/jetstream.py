@@ -1,4 +1,4 @@
-"""Holds what an operator decided about mirrors of channels in JetStream, and checks it."""
+"""The options for copying channels to JetStream streams (mirrors) and streams to channels (sources)."""
 
 from typing import Self
 
@@ -11,28 +11,31 @@ from .option_error import OptionError
 from .units import quote
 
 REPLICAS_MAX = 5
-"""Of a stream. Source: NATS."""
+"""Maximum number of replicas of a stream, a limit of NATS."""
 
 
-_NO_STREAM = set(" .*>/\\")
+_INVALID_STREAM_CHARACTERS = set(" .*>/\\")
 
 
 class JetStreamOptions(Frozen):
-    """Construction raises OptionError when a value cannot be used."""
+    """The options of the `streaming.jetstream` section. Construction raises OptionError if a value is invalid."""
 
     mirror: tuple[str, ...] = ()
-    """Names or patterns of channels. Patterns leave out those that have a source."""
+    """Names or patterns of the channels to copy to JetStream streams.
+
+    Patterns do not match channels that are themselves filled from a stream.
+    """
     source: tuple[str, ...] = ()
-    """`channel=STREAM` each."""
+    """The streams to copy into channels, each written as `channel=STREAM`."""
     url: str = Field(default="", repr=False)
-    """NATS server with JetStream, with a login if it needs one; empty = the one that we use."""
+    """URL of the NATS server with JetStream, including any credentials. Empty means this server's NATS server."""
     credentials: str = ""
-    """File with NATS credentials for that; empty = our own."""
+    """Path of the NATS credentials file for JetStream, or empty to use this server's credentials."""
     prefix: str = ""
-    """Before the channel's name in the subject of its stream."""
+    """Prefix that is added to a channel name to form the subject of its mirror stream."""
     replicas: int = 1
     domain: str = ""
-    """Empty = that of the account."""
+    """The JetStream domain, or empty for the account's default domain."""
 
     @field_validator("url", mode="after")
     @classmethod
@@ -41,34 +44,35 @@ class JetStreamOptions(Frozen):
 
     @property
     def is_used(self) -> bool:
-        """Whether JetStream is needed."""
+        """Whether any channel is configured to be copied to or from a JetStream stream."""
         return bool(self.mirror or self.source)
 
     def sources(self) -> dict[str, str]:
-        """Stream by channel."""
+        """Return a mapping from each channel that is filled from a JetStream stream to the name of that stream."""
         return dict(entry.split("=", 1) for entry in self.source)
 
     @model_validator(mode="after")
-    def _usable(self) -> Self:
+    def _validate(self) -> Self:
         for name in self.mirror:
             if not is_pattern(name):
                 raise OptionError(
-                    f"channel to mirror cannot be {quote(name)}, allowed: {PATTERN_ALLOWED}", option="jetstream.mirror"
+                    f"invalid channel to mirror {quote(name)}, allowed: {PATTERN_ALLOWED}", option="jetstream.mirror"
                 )
         for entry in self.source:
             channel, _, stream = entry.partition("=")
             if (
                 not (is_pattern(channel) and is_literal(channel) and stream)
                 or not stream.isprintable()
-                or set(stream) & _NO_STREAM
+                or set(stream) & _INVALID_STREAM_CHARACTERS
             ):
                 raise OptionError(
-                    f'source cannot be {quote(entry)}, allowed: a channel and a stream, such as "orders=ORDERS"',
+                    f'invalid source {quote(entry)}: expected a channel and a stream, such as "orders=ORDERS"',
                     option="jetstream.source",
                 )
             if channel in self.mirror:
                 raise OptionError(
-                    f"channel {quote(channel)} cannot be mirrored and have a source: messages would go round in a circle",
+                    f"channel {quote(channel)} cannot be mirrored and have a source: "
+                    "messages would be copied to and from JetStream in a loop",
                     option="jetstream.source",
                 )
         if not 1 <= self.replicas <= REPLICAS_MAX:
@@ -76,7 +80,7 @@ class JetStreamOptions(Frozen):
                 f"replicas of a stream must be 1 to {REPLICAS_MAX}, got {self.replicas}", option="jetstream.replicas"
             )
         if self.prefix:
-            check_subject(self.prefix.removesuffix("."), "prefix of mirrors", "jetstream.prefix")
+            check_subject(self.prefix.removesuffix("."), "mirror prefix", "jetstream.prefix")
         if self.domain:
             check_subject(self.domain, "JetStream domain", "jetstream.domain")
         return self

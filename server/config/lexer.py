@@ -1,7 +1,7 @@
-"""Reads the words of a NATS configuration file: keys, scalar values, gaps and include paths (O130-O137, O140). Pure.
+"""Scans the tokens of a NATS configuration file: keys, scalars, whitespace and include paths (O130-O137, O140). Pure.
 
-A `Scanner` is one text and a place in it; it knows nothing of maps and arrays. Where a word ends is decided as nats-server
-does, checked against the program. Every step costs time linear in what it passes.
+A `Scanner` holds one text and an offset into it. Maps and arrays are parsed by `grammar`. Token boundaries match those
+of nats-server, and are tested against its executable. Each method takes time linear in the text that it consumes.
 """
 
 import math
@@ -15,20 +15,24 @@ from .option_error import OptionError
 from .units import INT64_MAX, INT64_MIN, PREFIXES, quote
 
 Scalar = bool | int | float | str | datetime
-"""Integers fit into 64 bits. Date-times are aware and UTC. Bytes of a string that are no UTF-8 are surrogate escapes."""
+"""A scalar configuration value.
+
+Integers fit in 64 bits, and datetimes are timezone-aware UTC. In strings, bytes that are not valid UTF-8 are
+represented by surrogate escapes.
+"""
 
 END: Final = ""
-"""What `Scanner.char` is at the end of the text."""
+"""The value of `Scanner.char` at the end of the text."""
 
 NEW_LINES: Final = "\r\n"
 
-_SPACES: Final = r" \t\n\v\f\r\x85\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000"
-"""Go's `unicode.IsSpace`. Python's `\\s` has some control characters more."""
+_WHITESPACE_CHARACTERS: Final = r" \t\n\v\f\r\x85\xa0\u1680\u2000-\u200a\u2028\u2029\u202f\u205f\u3000"
+"""The characters of Go's `unicode.IsSpace`. Python's whitespace class also includes some control characters."""
 
-_SPACE: Final = re.compile(f"[{_SPACES}]*")
-_BLANKS: Final = re.compile(r"[ \t]*")
+_WHITESPACE: Final = re.compile(f"[{_WHITESPACE_CHARACTERS}]*")
+_SPACES_AND_TABS: Final = re.compile(r"[ \t]*")
 _COMMENT: Final = re.compile(r"(?:#|//)[^\r\n]*")
-_KEY: Final = re.compile(rf"[^{_SPACES}:=\[{{]*")
+_KEY: Final = re.compile(rf"[^{_WHITESPACE_CHARACTERS}:=\[{{]*")
 _WORD: Final = re.compile(r"[^ \t\r\n,;\]}'\\]*")
 _PLAIN: Final = re.compile(r'[^"\\]*')
 _BLOCK_END: Final = re.compile(r"\n\)(?=\r?\n|\Z)")
@@ -49,13 +53,13 @@ BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": 
 _ESCAPES: Final = {"t": "\t", "n": "\n", "r": "\r", '"': '"', "\\": "\\"}
 _FACTORS: Final = {"": 1000, "b": 1024, "i": 1024, "ib": 1024}
 _INTEGER_LENGTH_MAX: Final = 4000
-"""Longest integer that is converted, characters: Python refuses to convert a little more than that."""
+"""Number of digits from which an integer is out of range without conversion. `int` rejects slightly longer ones."""
 
 _HIDDEN: Final = "[hidden]"
 _EXCERPT_MAX: Final = 80
-"""Characters of a word that texts show."""
+"""Maximum number of characters of a token to show in an error or warning."""
 
-_NO_INCLUDE: Final = {
+_INVALID_INCLUDE_STARTS: Final = {
     "[": "start of an array",
     "{": "start of a map",
     "(": "start of a block",
@@ -69,7 +73,7 @@ _NO_INCLUDE: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """A character of a file. `line` and `column` count from 1, columns in characters."""
+    """The location of a character in a file. `line` and `column` start at 1, and columns count characters."""
 
     file: str
     line: int
@@ -80,9 +84,10 @@ class Position:
 
 
 class GrammarError(OptionError):
-    """A configuration file cannot be read. `reason` says why, in the words operators know (O130-O144), at `position`.
+    """A syntax error at `position` in a configuration file.
 
-    `advice` says what to write instead.
+    `reason` uses the wording of nats-server where it has one (O130-O144). `advice` is an optional hint on how to fix
+    the error.
     """
 
     def __init__(self, position: Position, reason: str, advice: str = "") -> None:
@@ -95,28 +100,28 @@ class GrammarError(OptionError):
 
 @dataclass(frozen=True, slots=True)
 class Reference:
-    """`$name` in the place of a value (O142)."""
+    """A variable reference, `$name`, used as a value (O142)."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
-class Nothing:
-    """An integer with a suffix that has no meaning, such as `1kbb`: its entry is dropped (O131)."""
+class IgnoredNumber:
+    """An integer with an unknown suffix, such as `1kbb`. The parser drops the entry that has this value (O131)."""
 
     shown: str
-    """The word as texts may show it."""
+    """The token as it may appear in a warning: shortened if it is long, and hidden if it may be a secret."""
 
 
 def excerpt(text: str) -> str:
-    """`text`, or its beginning when it is long: what is shown may be as long as a file."""
+    """Return `text`, truncated for use in a message. A token can be as long as the whole file."""
     return text if len(text) <= _EXCERPT_MAX else text[:_EXCERPT_MAX] + "..."
 
 
 class Scanner:
-    """A text and the place in it that is read next.
+    """A cursor over configuration text. `offset` is the index of the next character to read.
 
-    `origin` is given for a text that is no file: every position is this one then.
+    For text that does not come from a file, pass `origin`, which is then reported as the position of every character.
     """
 
     def __init__(self, file: str, text: str, origin: Position | None = None) -> None:
@@ -126,17 +131,17 @@ class Scanner:
         self._line_starts.extend(match.end() for match in re.finditer("\n", text))
         nul = text.find("\0")
         if nul >= 0:
-            raise self.error("the text has a NUL character, so it is no configuration: save the file as UTF-8", nul)
-        if text.startswith("\ufeff"):  # the mark some editors put before UTF-8
+            raise self.error("unexpected NUL character: save the file as UTF-8", nul)
+        if text.startswith("\ufeff"):  # the byte order mark that some editors add
             self.offset = 1
 
     @property
     def char(self) -> str:
-        """The character that is read next; END behind the last one."""
+        """The next character to read, or `END` at the end of the text."""
         return self.text[self.offset : self.offset + 1]
 
     def position(self, offset: int | None = None) -> Position:
-        """Position of a character; without `offset` of the one that is read next."""
+        """Return the position of the character at `offset`, by default the next one to read."""
         if self._origin is not None:
             return self._origin
         offset = self.offset if offset is None else offset
@@ -144,40 +149,43 @@ class Scanner:
         return Position(self._file, line, offset - self._line_starts[line - 1] + 1)
 
     def error(self, reason: str, offset: int | None = None) -> GrammarError:
-        """The error `reason` at a character; without `offset` at the one that is read next."""
+        """Return a GrammarError for the character at `offset`, by default the next one to read."""
         return GrammarError(self.position(offset), reason)
 
-    def surplus(self, reason: str) -> GrammarError:
-        """The error `reason` for what stands behind a value."""
+    def trailing_text_error(self, reason: str) -> GrammarError:
+        """Return a GrammarError for unexpected text after a value, with a hint at the likely cause."""
         line = self.text.rfind("\n", 0, self.offset) + 1
         if _KEY_AS_VALUE.fullmatch(self.text, line, self.offset):
             advice = "the key above has no value"
         elif self.char.isalnum():
-            has_blank = self.text[self.offset - 1].isspace()
-            advice = "a value with blanks needs quotes" if has_blank else "the whole value needs quotes"
+            has_space = self.text[self.offset - 1].isspace()
+            advice = "a value with spaces needs quotes" if has_space else "the whole value needs quotes"
         else:
             advice = ""
-        return GrammarError(self.position(), f"{reason}, but got '{self.char_shown()}' instead.", advice)
+        return GrammarError(self.position(), f"{reason}, but got '{self.format_char()}' instead.", advice)
 
     def refuse_grouped_digits(self) -> None:
-        """Raise an error for `10,000`: it is 10 and the key 000, whose value is the next line."""
-        if _GROUPED.match(self.text, self.offset):
-            raise self.error("digits of a number stand together: 10000, not 10,000")
+        """Raise GrammarError if the next value has thousands separators, as in `10,000`.
 
-    def char_shown(self) -> str:
-        """The next character for a text, in one line."""
+        That text would otherwise be parsed as 10, followed by the key `000` with the next line as its value.
+        """
+        if _GROUPED.match(self.text, self.offset):
+            raise self.error("thousands separators are not allowed: write 10000, not 10,000")
+
+    def format_char(self) -> str:
+        """Return the next character, escaped for use in a one-line error message, or `EOF`."""
         return quote(self.char)[1:-1] if self.char else "EOF"
 
-    def skip_blanks(self) -> None:
-        """Pass blanks and tabs."""
-        self.offset = self._end(_BLANKS)
+    def skip_spaces(self) -> None:
+        """Skip spaces and tabs."""
+        self.offset = self._end(_SPACES_AND_TABS)
 
-    def skip_space(self) -> None:
-        """Pass blanks and ends of lines."""
-        self.offset = self._end(_SPACE)
+    def skip_whitespace(self) -> None:
+        """Skip all whitespace, including newlines."""
+        self.offset = self._end(_WHITESPACE)
 
     def skip_comment(self) -> bool:
-        """Pass a comment up to the end of its line, if one begins here (O140)."""
+        """If a comment starts here, skip to the end of its line and return True (O140)."""
         match = _COMMENT.match(self.text, self.offset)
         if match is None:
             return False
@@ -185,16 +193,16 @@ class Scanner:
         return True
 
     def skip_gap(self, separators: str = "") -> None:
-        """Pass blanks, ends of lines, comments and any of `separators`."""
+        """Skip whitespace, comments and any of the characters in `separators`."""
         while True:
-            self.skip_space()
+            self.skip_whitespace()
             if self.char != END and self.char in separators:
                 self.offset += 1
             elif not self.skip_comment():
                 return
 
     def key(self) -> str:
-        """A key, plain or in quotes; quoted ones know no escapes (O139)."""
+        """Read a bare or quoted key. Escape sequences are not processed in quoted keys (O139)."""
         if self.char in ("'", '"'):
             return self._raw(self.char)
         if self.char in (":", "="):
@@ -203,24 +211,24 @@ class Scanner:
         self.offset = self._end(_KEY)
         if self.offset == start or self.text[start] == "]":
             self.offset = start
-            raise self.error(f"Expected a key but got '{self.char_shown()}'")
+            raise self.error(f"Expected a key but got '{self.format_char()}'")
         return self.text[start : self.offset]
 
     def include_path(self) -> str:
-        """The path behind the word `include` (O141)."""
-        self.skip_blanks()
+        """Read the path that follows the `include` keyword (O141)."""
+        self.skip_spaces()
         if self.char in ("'", '"'):
             return self._raw(self.char)
-        if self.char in _NO_INCLUDE:
-            raise self.error(f"Expected include value but found {_NO_INCLUDE[self.char]}")
+        if self.char in _INVALID_INCLUDE_STARTS:
+            raise self.error(f"Expected include value but found {_INVALID_INCLUDE_STARTS[self.char]}")
         start = self.offset
         self.offset = self._end(_INCLUDE_PATH)
         path = self.text[start : self.offset]
         self.offset += self.char == "'"
         return path
 
-    def scalar(self, *, is_secret: bool) -> Scalar | Reference | Nothing:
-        """A value that is neither map nor array. Texts do not show it when it `is_secret`."""
+    def scalar(self, *, is_secret: bool) -> Scalar | Reference | IgnoredNumber:
+        """Read a value that is not a map or an array. If `is_secret` is true, errors do not show the value."""
         char = self.char
         if char == "'":
             return self._raw(char)
@@ -237,16 +245,16 @@ class Scanner:
             return self._number(digits[0], is_secret=is_secret)
         if char == "-":
             self.offset += 1
-            raise self.error(f"Expected a digit but got '{self.char_shown()}'.")
+            raise self.error(f"Expected a digit but got '{self.format_char()}'.")
         return self._word()
 
     def _end(self, pattern: re.Pattern[str]) -> int:
         match = pattern.match(self.text, self.offset)
-        assert match is not None  # these patterns match the empty text
+        assert match is not None  # these patterns match the empty string
         return match.end()
 
     def _raw(self, mark: str) -> str:
-        """Text between two marks, without escapes."""
+        """Read a string that is enclosed in the quote character `mark`, without processing escape sequences."""
         start = self.offset + 1
         end = self.text.find(mark, start)
         if end < 0:
@@ -270,7 +278,7 @@ class Scanner:
                 return "".join(parts)
 
     def _escape(self) -> str:
-        """An escape, or a run of hexadecimal ones: together they may be one character of UTF-8."""
+        """Read one escape sequence, or a run of hexadecimal escapes, which may together encode UTF-8 characters."""
         run = _HEX_RUN.match(self.text, self.offset)
         if run is not None:
             self.offset = run.end()
@@ -284,11 +292,12 @@ class Scanner:
             raise self.error("Expected two hexadecimal digits after '\\x'")
         allowed = r"\xXX, \t, \n, \r, \", \\"
         raise self.error(
-            f"Invalid escape character '{self.char_shown()}'. Only the following escape characters are allowed: {allowed}."
+            f"Invalid escape character '{self.format_char()}'. "
+            f"Only the following escape characters are allowed: {allowed}."
         )
 
     def _block(self) -> str:
-        """Text between `(` and the `)` that is alone on its line (O137)."""
+        """Read a block string: the text between `(` and a `)` that is alone on its line (O137)."""
         end = _BLOCK_END.search(self.text, self.offset)
         if end is None:
             raise self.error("Unexpected EOF processing block.")
@@ -305,7 +314,10 @@ class Scanner:
         return BOOLEANS.get(text.lower(), text)
 
     def _bare(self, start: int) -> tuple[str, bool]:
-        """The bare string from `start` on, read further from here, and whether it has neither escape nor apostrophe."""
+        """Read the rest of the unquoted string that begins at `start`.
+
+        Return the string, and whether it was free of escape sequences and apostrophes.
+        """
         parts: list[str] = []
         self.offset = self._end(_WORD)
         while self.char == "\\":
@@ -314,12 +326,12 @@ class Scanner:
             start, self.offset = self.offset, self._end(_WORD)
         parts.append(self.text[start : self.offset])
         is_plain = len(parts) == 1
-        if self.char == "'":  # ends the word as a blank does, and is swallowed
+        if self.char == "'":  # an apostrophe ends the string like a space, and is discarded
             self.offset += 1
             is_plain = False
         return "".join(parts), is_plain
 
-    def _number(self, digits: str, *, is_secret: bool) -> Scalar | Nothing:
+    def _number(self, digits: str, *, is_secret: bool) -> Scalar | IgnoredNumber:
         start = self.offset
         self.offset += len(digits)
         char = self.char
@@ -331,12 +343,12 @@ class Scanner:
         if suffix is not None:
             return self._suffixed(digits, suffix, start, is_secret=is_secret)
         if char not in _NUMBER_ENDS and digits[0] != "-":
-            self.offset += 1  # this character stands for itself, be it a backslash
+            self.offset += 1  # this character is taken literally, even if it is a backslash
             return self._bare(start)[0]
         return self._integer(digits, digits, start, is_secret=is_secret)
 
-    def _suffixed(self, digits: str, suffix: re.Match[str], start: int, *, is_secret: bool) -> Scalar | Nothing:
-        """A number with a suffix, or a string that goes on behind what might have been one (O131, O136)."""
+    def _suffixed(self, digits: str, suffix: re.Match[str], start: int, *, is_secret: bool) -> Scalar | IgnoredNumber:
+        """Read a number with a size suffix, or a string if more characters follow the apparent suffix (O131, O136)."""
         self.offset = suffix.end()
         if self.char not in _NUMBER_ENDS:
             return self._bare(start)[0]
@@ -344,22 +356,22 @@ class Scanner:
         factor = _FACTORS.get(suffix[2].lower())
         if factor is None:
             self._integer(digits, text, start, is_secret=is_secret)
-            return Nothing(_word_shown(text, is_secret=is_secret))
+            return IgnoredNumber(_format_word(text, is_secret=is_secret))
         power = factor ** (PREFIXES.index(suffix[1].lower()) + 1)
         return self._integer(digits, text, start, factor=power, is_secret=is_secret)
 
     def _integer(self, digits: str, text: str, start: int, *, factor: int = 1, is_secret: bool) -> int:
         value = int(digits) * factor if len(digits) < _INTEGER_LENGTH_MAX else INT64_MAX + 1
         if not INT64_MIN <= value <= INT64_MAX:
-            raise self.error(f"integer '{_word_shown(text, is_secret=is_secret)}' is out of the range", start)
+            raise self.error(f"integer '{_format_word(text, is_secret=is_secret)}' is out of the range", start)
         return value
 
     def _float(self, digits: str, start: int, *, is_secret: bool) -> Scalar:
-        """A float, or a string when a second dot follows: an address (O132)."""
+        """Read a float. If a second dot follows, as in an IP address, read a string instead (O132)."""
         fraction = _FRACTION.match(self.text, self.offset)
         if fraction is None:
             self.offset += 1
-            raise self.error(f"Floats must have a digit after the '.', but got '{self.char_shown()}' instead.")
+            raise self.error(f"Floats must have a digit after the '.', but got '{self.format_char()}' instead.")
         self.offset = fraction.end()
         address = _ADDRESS.match(self.text, self.offset)
         if address is not None:
@@ -368,7 +380,7 @@ class Scanner:
         text = digits + fraction[0]
         value = float(text)
         if math.isinf(value):
-            raise self.error(f"float '{_word_shown(text, is_secret=is_secret)}' is out of the range", start)
+            raise self.error(f"float '{_format_word(text, is_secret=is_secret)}' is out of the range", start)
         return value
 
     def _date(self, digits: str, start: int, *, is_secret: bool) -> datetime:
@@ -379,9 +391,9 @@ class Scanner:
         try:
             return datetime.strptime(match[0], "%Y-%m-%dT%H:%M:%SZ").replace(tzinfo=UTC)
         except ValueError as error:
-            shown = _word_shown(match[0], is_secret=is_secret)
+            shown = _format_word(match[0], is_secret=is_secret)
             raise self.error(f"expected Zulu formatted DateTime, but got '{shown}'", start) from error
 
 
-def _word_shown(text: str, *, is_secret: bool) -> str:
+def _format_word(text: str, *, is_secret: bool) -> str:
     return _HIDDEN if is_secret else excerpt(text)

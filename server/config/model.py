@@ -1,7 +1,7 @@
-"""Holds the options of a server and checks them (O20-O33, O40, O82-O121).
+"""The server's options as pydantic models, and their validation (O20-O33, O40, O82-O121).
 
-An `Options` object that exists is valid. Times are nanoseconds, sizes bytes, 0 means unlimited where the option says so.
-The texts of refusals are the original's where it had one.
+`Options` is validated on construction. Times are in nanoseconds and sizes in bytes. Error messages are those of the
+original Go server wherever it has the same check.
 """
 
 from collections.abc import Mapping
@@ -27,6 +27,7 @@ from .cluster import ClusterOptions, check_cluster_id
 from .encryption import EncryptionOptions
 from .file_store import FileOptions
 from .jetstream import JetStreamOptions
+from .nats_checks import check_nats_settings, max_payload
 from .nats_urls import ANY_HOST, DEFAULT_PORT, PORT_MAX, PORT_RANDOM, complete
 from .option_error import OptionError
 from .sql import SqlOptions
@@ -38,7 +39,7 @@ _CHANNELS: Final = "store_limits.channels"
 
 
 class StoreLimits(Frozen):
-    """Limits of the store (O23-O28, O174-O177, O500). 0 = unlimited. All but the first are limits of each channel."""
+    """The store limits (O23-O28, O174-O177, O500). 0 means unlimited. All but `max_channels` apply per channel."""
 
     max_channels: int = 100
     max_subs: int = 1000
@@ -50,10 +51,10 @@ class StoreLimits(Frozen):
     dead_letters: str = ""
     redelivery_backoff_ns: tuple[int, ...] = ()
     channels: Mapping[str, ChannelLimits] = Field(default_factory=dict)
-    """Other limits for channels, by name or by pattern with wildcards (O176)."""
+    """Per-channel overrides of the limits, keyed by channel name or wildcard pattern (O176)."""
 
     def rules(self) -> LimitRules:
-        """Which limits each channel has."""
+        """Return the `LimitRules` that look up the effective limits of each channel."""
         everywhere = EffectiveLimits(
             self.max_subs, self.max_msgs, self.max_bytes, self.max_age_ns, self.max_inactivity_ns,
             self.max_deliveries, self.dead_letters, self.redelivery_backoff_ns,
@@ -89,7 +90,7 @@ class StoreLimits(Frozen):
 
     @model_validator(mode="after")
     def _channels_fit(self) -> Self:
-        """The operator's own channels must all be possible; patterns do not count (O472, O507)."""
+        """Check that the channels listed by name do not exceed `max_channels`. Patterns do not count (O472, O507)."""
         count = sum(map(is_literal, self.channels))
         if self.max_channels and count > self.max_channels:
             raise OptionError(
@@ -100,37 +101,37 @@ class StoreLimits(Frozen):
 
 
 class Options(Frozen):
-    """Everything an operator decided, defaults filled in.
+    """The complete configuration of a server, with defaults filled in.
 
-    Construction raises OptionError (a ConfigError) when a value cannot be used.
+    Construction raises OptionError, a ConfigError, if a value is invalid.
     """
 
     cluster_id: str = "test-cluster"
     discover_prefix: str = DEFAULT_DISCOVER_PREFIX
-    """Subject of connect requests, less the cluster id (B11, O155)."""
+    """Prefix of the subject of connect requests. The cluster ID is appended to it (B11, O155)."""
     store: StoreType = "MEMORY"
     dir: str = ""
     host: str = ANY_HOST
     port: int = DEFAULT_PORT
     nats_urls: tuple[str, ...] = Field(default=(), repr=False)
-    """External NATS servers, complete URLs with credentials if given; empty = our own child."""
+    """Full URLs of the external NATS servers, including any credentials. Empty if the embedded server is used."""
     http_host: str = ""
-    """Where monitoring listens; empty = where clients connect."""
+    """The listen address of the monitoring port, or empty to use `host`."""
     http_port: int = 0
-    """Monitoring port; 0 = off, -1 = random."""
+    """The HTTP monitoring port. 0 disables it, and -1 selects a random port."""
     https_port: int = 0
-    """The same with TLS, instead."""
+    """The HTTPS monitoring port, an alternative to `http_port`. 0 disables it, and -1 selects a random port."""
     http_base_path: str = ""
-    """Path below which the pages of the NATS server are (O303)."""
+    """The URL path prefix of the NATS server's monitoring endpoints (O303)."""
     https_cert: str = ""
     https_key: str = ""
     ports_file_dir: str = ""
-    """Directory for the file with our ports (O121); empty = none."""
+    """Directory in which to write the file that lists the ports in use (O121), or empty for no such file."""
     nats_settings: Mapping[str, object] = Field(default_factory=dict, repr=False)
-    """What our NATS server gets beside the fields here, as its configuration file has it: plain values. It holds secrets."""
+    """Further settings for the embedded NATS server, structured like its configuration file. May contain secrets."""
     limits: StoreLimits = StoreLimits()
     partitioning: bool = False
-    """Only the channels with limits of their own are served (O465)."""
+    """Whether the server serves only the channels that are listed in `limits.channels` (O465)."""
     hb_interval_ns: int = 30 * SECOND_NS
     hb_timeout_ns: int = 10 * SECOND_NS
     hb_fail_count: int = 10
@@ -141,9 +142,9 @@ class Options(Frozen):
     nats_trace_verbose: bool = False
     log_file: str = ""
     log_size_limit: int = 0
-    """Bytes at which the log file is rotated; 0 = never (O194)."""
+    """Size in bytes at which the log file is rotated. 0 disables rotation (O194)."""
     log_files_max: int = 0
-    """Log files that are kept, the current one included; 0 = all."""
+    """Maximum number of log files to keep, including the current one. 0 keeps all."""
     logtime: bool = True
     logtime_utc: bool = False
     log_json: bool = False
@@ -154,10 +155,13 @@ class Options(Frozen):
     client_tls: ClientTls = ClientTls()
     encryption: EncryptionOptions = EncryptionOptions()
     credentials: str = ""
-    """File with our NATS credentials (O160)."""
+    """Path of the credentials file with which this server authenticates to NATS (O160)."""
     nkey_seed_file: str = ""
     demands_login: bool = True
-    """Our NATS server demands the login below of everybody; false when it has users of its own (O115)."""
+    """Whether the embedded NATS server is set to require `user` and `password`, or `token`, from all clients.
+
+    False if the credentials come from a configuration file, or if that file defines NATS users (O115).
+    """
     user: str = ""
     password: SecretStr = SecretStr("")
     token: SecretStr = SecretStr("")
@@ -165,16 +169,22 @@ class Options(Frozen):
     jetstream: JetStreamOptions = JetStreamOptions()
     replace_durable: bool = False
     allow_data_requests: bool = False
-    """Requests over NATS may read, change and delete what is stored."""
+    """Whether the data API is enabled, so that NATS requests can read, change and delete stored data."""
     nats_server_binary: str | None = None
     cluster: ClusterOptions | None = None
-    """Not with a MEMORY store; None = standalone (O40, O400)."""
+    """The clustering options, or None for a standalone server. Not allowed with the MEMORY store (O40, O400)."""
     ft_group: str = ""
-    """Fault tolerance group: others of the same name share our store, and one of them serves (O34); empty = none."""
+    """Name of the fault tolerance group: servers that share one store, with one active at a time (O34).
+
+    It is empty if fault tolerance is not used.
+    """
 
     @property
     def cluster_group(self) -> str:
-        """Name of our cluster among those that share its id (O474); empty = it has the id alone."""
+        """Name of the Raft cluster that this server belongs to, if channels are partitioned across several (O474).
+
+        It is empty otherwise.
+        """
         return "" if self.cluster is None else self.cluster.group
 
     @field_validator("store", mode="before")
@@ -201,18 +211,19 @@ class Options(Frozen):
         return port or DEFAULT_PORT  # the NATS server reads 0 as not set
 
     @model_validator(mode="after")
-    def _usable(self) -> Self:
+    def _validate(self) -> Self:
         check_subject(self.cluster_id, "cluster ID", "--cluster_id")
         check_subject(self.discover_prefix, "discover prefix", "discover_prefix")
         if self.cluster is not None:
             self._check_clustered()
         if self.ft_group:
-            self._check_group()
+            self._check_ft_group()
         if self.partitioning and self.cluster is not None and not self.cluster_group:
             raise OptionError("stan: channels partitioning in clustering mode is not supported", option="partitioning")
         if self.cluster_group and not self.partitioning:
             raise OptionError(
-                "option --cluster_group needs partitioning: groups divide the channels", option="--cluster_group"
+                "option --cluster_group requires partitioning, which assigns channels to cluster groups",
+                option="--cluster_group",
             )
         if self.partitioning and not (self.limits.channels or self.cluster_group):
             raise OptionError("stan: no configured channel", option="partitioning")
@@ -225,27 +236,40 @@ class Options(Frozen):
             self.sql.check()
         self._check_monitoring()
         self._check_log()
-        self._check_texts()
+        self._check_utf8()
         check_positive_duration("--hb_interval", self.hb_interval_ns)
         check_positive_duration("--hb_timeout", self.hb_timeout_ns)
         check_count("--hb_fail_count", self.hb_fail_count, 0)
-        self._check_login()
+        self._check_credentials()
+        if not self.nats_urls:
+            self._check_embedded_nats()
         return self
 
+    def _check_embedded_nats(self) -> None:
+        """Raise OptionError if the embedded NATS server's settings cannot work (O622, O623).
+
+        The `max_payload` of an external NATS server is checked when the node connects.
+        """
+        limit = max_payload(self.nats_settings)
+        if self.cluster is not None and limit is not None:
+            self.cluster.check_max_payload(limit, self.cluster.node_id)
+        check_nats_settings(self.nats_settings)
+
     def _check_monitoring(self) -> None:
-        """Raises OptionError (O86, O302)."""
+        """Raise OptionError for invalid or conflicting monitoring ports, or HTTPS without a certificate (O86, O302)."""
         _check_port("--http_port", self.http_port)
         _check_port("--https_port", self.https_port)
         if self.http_port and self.https_port:
             raise OptionError(
-                f"Can't start monitoring: can't specify both HTTP ({self.http_port}) and HTTPs ({self.https_port}) ports",
+                f"Can't start monitoring: can't specify both HTTP ({self.http_port}) "
+                f"and HTTPs ({self.https_port}) ports",
                 option="--https_port",
             )
         if self.https_port and not (self.https_cert and self.https_key):
             raise OptionError("Can't start monitoring: TLS cert and key required for HTTPS", option="--https_port")
 
     def _check_log(self) -> None:
-        """Raises OptionError."""
+        """Raise OptionError if the logging options are out of range or conflict."""
         check_count("--log_size_limit", self.log_size_limit, 0)
         check_count("logfile_max_num", self.log_files_max, 0)
         if self.log_json and not self.log_file and (self.syslog or self.remote_syslog):
@@ -256,27 +280,30 @@ class Options(Frozen):
             raise OptionError("stan: clustering mode not supported with MEMORY store type", option="--store")
         if self.store == "FILE" and self.file.truncate_bad_eof:
             raise OptionError(
-                "option --file_truncate_bad_eof cannot be used in a cluster: a node that drops something would still count as"
-                " one that has it; replace a damaged node by an empty one",
+                "option --file_truncate_bad_eof cannot be used in a cluster: the other nodes would assume that this"
+                " node still has the discarded data; replace a damaged node with an empty one",
                 option="--file_truncate_bad_eof",
             )
         check_cluster_id(self.cluster_id)
         if self.jetstream.is_used and not self.nats_urls and self.cluster is not None and not self.cluster.node_id:
             raise OptionError(
-                "channels are in JetStream: it knows the nodes of a cluster by --cluster_node_id, which is not set",
+                "mirrors and sources require --cluster_node_id in a cluster: JetStream identifies nodes by it",
                 option="--cluster_node_id",
             )
 
-    def _check_group(self) -> None:
-        """Raises OptionError (O400)."""
+    def _check_ft_group(self) -> None:
+        """Raise OptionError if the fault tolerance group name is invalid, or the store or clustering forbids FT.
+
+        The allowed combinations are specified in O400.
+        """
         if self.cluster is not None:
             raise OptionError("stan: fault tolerance in clustering mode is not supported", option="--ft_group")
         if self.store == "MEMORY":
             raise OptionError("ft: only FILE or SQL stores supported in FT mode", option="--ft_group")
         check_subject(self.ft_group, "fault tolerance group", "--ft_group")
 
-    def _check_texts(self) -> None:
-        """What is handed to NATS must be text: bytes of the command line that are not UTF-8 could not be sent."""
+    def _check_utf8(self) -> None:
+        """Raise OptionError if a value that is sent to NATS is not valid UTF-8, since it could not be encoded."""
         texts = (
             ("--addr", self.host),
             ("--nats_server", ",".join(self.nats_urls)),
@@ -288,24 +315,27 @@ class Options(Frozen):
             if not is_utf8(text):
                 raise OptionError(f"option {option} must be valid UTF-8", option=option)
 
-    def _check_login(self) -> None:
+    def _check_credentials(self) -> None:
         if self.password.get_secret_value() and not self.user:
             raise OptionError("option --pass has no effect without --user", option="--pass")
         if self.user and self.token.get_secret_value():
             raise OptionError(
-                "option --auth cannot be combined with --user: a NATS server demands either a token or a user",
+                "option --auth cannot be combined with --user: a NATS server accepts either a token or a user",
                 option="--auth",
             )
 
 
 @dataclass(frozen=True, slots=True)
 class Evaluation:
-    """Checked options, and what the operator should be warned about once the log is open."""
+    """The validated options, and the warnings to log once the log is open."""
 
     options: Options
     warnings: tuple[str, ...]
     empty_file: str = ""
-    """A configuration file without any key, if there is one."""
+    """The path of the configuration file (`-c`) if that file has no settings, otherwise an empty string.
+
+    A reload refuses an empty file, because an editor may be about to write it.
+    """
 
 
 def _check_port(option: str, port: int) -> None:

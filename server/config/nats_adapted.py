@@ -1,7 +1,8 @@
-"""Adapts NATS's settings to the server that we run, and to us as its client. Pure.
+"""Adapts NATS settings that were written for the original Go server to the current nats-server. Pure.
 
-The original had NATS Server 2.9 in it: what that took, and today's refuses or reads otherwise, becomes what it meant. The
-difference was found by starting both with the same files.
+The original Go server embedded NATS Server 2.9. A setting that 2.9 accepted, but that the current version rejects or
+interprets differently, is rewritten to keep its meaning. The differences were found by starting both versions with the
+same files. A short `write_deadline` is also raised, because this server is itself a client of the NATS server.
 """
 
 import re
@@ -14,38 +15,46 @@ from .typed_text import check_path
 from .units import SECOND_NS, parse_duration, parse_size, quote
 
 WRITE_DEADLINE_S: Final = 60
-"""How long the server waits at least for a client that does not read. Its default, 10 s, would cut us off in a long pause."""
+"""Minimum time that the embedded NATS server waits for a client that is not reading, in seconds.
 
-_NAMED: Final = frozenset((("server_name",), ("cluster", "name"), ("gateway", "name"), ("gateway", "gateways", "name")))
-"""Keys of names, which had blanks in them."""
+Its default of 10 s would disconnect this server during a long pause in reading.
+"""
 
-_UNLIMITED: Final = frozenset((("max_connections",), ("max_conn",)))
-"""Keys where 0 and less were no limit. Today nobody gets in."""
+_NAME_KEYS: Final = frozenset(
+    (("server_name",), ("cluster", "name"), ("gateway", "name"), ("gateway", "gateways", "name"))
+)
+"""Paths of the keys whose values are names. NATS Server 2.9 allowed spaces in them, and the current one does not."""
+
+_CONNECTION_LIMIT_KEYS: Final = frozenset((("max_connections",), ("max_conn",)))
+"""Paths of the connection limit keys. 0 or less meant unlimited in NATS Server 2.9, but now rejects all clients."""
 CONNECTIONS_MAX: Final = 2**31 - 1
-"""No limit in today's words."""
+"""The `max_connections` value that is passed to nats-server to mean unlimited."""
 
-_FOLDERS: Final = frozenset(
+_DIRECTORY_KEYS: Final = frozenset(
     (("store_dir",), ("storedir",), ("jetstream", "store_dir"), ("jetstream", "storedir"), ("resolver", "dir"))
 )
-"""Keys of folders that the server would make."""
+"""Paths of the keys that name a directory which nats-server creates."""
 
-_SIZES: Final = frozenset(
+_NUMERIC_KEYS: Final = frozenset(
     ("max_payload", "max_pending", "max_control_line", "max_connections", "max_conn", "max_subscriptions", "max_subs")
 )
-"""Top-level keys of numbers, which templates put in quotes."""
+"""Top-level keys with numeric values, which are also accepted in quotes because templates often add them."""
 
 _CIPHERS: Final = "cipher_suites"
 _ALLOW_WEAK: Final = "allow_insecure_cipher_suites"
 _WEAK: Final = re.compile(r"TLS_RSA_|.*(?:RC4|3DES|CBC_SHA256)", re.IGNORECASE)
 _SHORT_CIPHER: Final = re.compile(r".*_CHACHA20_POLY1305", re.IGNORECASE)
-"""Without the hash at its end, which the name has today."""
+"""Matches the old names of the ChaCha20 cipher suites, which lack the `_SHA256` suffix that is now required."""
 
 
 def adapted(name: str, value: PlainValue) -> tuple[PlainValue, tuple[str, ...]]:
-    """The value of a top-level key as today's server takes it, and what the operator should know. Raises OptionError."""
+    """Return the value of the top-level key `name` as the current nats-server needs it, and any warnings.
+
+    Raises OptionError for an invalid directory path.
+    """
     warnings: list[str] = []
-    if name.lower() in _SIZES and isinstance(value, str):
-        with suppress(ValueError):  # the NATS server says what is wrong
+    if name.lower() in _NUMERIC_KEYS and isinstance(value, str):
+        with suppress(ValueError):  # nats-server reports the invalid value
             value = parse_size(value)
     return _adapted((name.lower(),), value, warnings), tuple(warnings)
 
@@ -53,7 +62,7 @@ def adapted(name: str, value: PlainValue) -> tuple[PlainValue, tuple[str, ...]]:
 def _adapted(  # noqa: PLR0911  a table of cases
     path: tuple[str, ...], value: PlainValue, warnings: list[str]
 ) -> PlainValue:
-    """The value at `path`, which are the keys that lead to it; items of an array have the path of the array."""
+    """Adapt `value` recursively. `path` is the sequence of keys that leads to it, and array items share one path."""
     match value:
         case dict():
             found = {key: _adapted((*path, key.lower()), inner, warnings) for key, inner in value.items()}
@@ -62,37 +71,41 @@ def _adapted(  # noqa: PLR0911  a table of cases
             return [f"{name}_SHA256" if _SHORT_CIPHER.fullmatch(str(name)) else name for name in value]
         case list():
             items = [_adapted(path, item, warnings) for item in value]
-            if path[-1] == "remotes":  # of leaf nodes: the same one twice was one
-                return [item for place, item in enumerate(items) if item not in items[:place]]
+            if path[-1] == "remotes":  # NATS Server 2.9 treated duplicate leaf node remotes as one
+                return [item for index, item in enumerate(items) if item not in items[:index]]
             return items
-        case str() if path in _NAMED and " " in value:
+        case str() if path in _NAME_KEYS and " " in value:
             name = value.replace(" ", "_")
-            warnings.append(f"{'.'.join(path)} {quote(value)} becomes {quote(name)}: NATS servers take no blanks there")
+            warnings.append(f"{'.'.join(path)} {quote(value)} is changed to {quote(name)}: NATS does not allow spaces")
             return name
-        case str() if path in _FOLDERS:
+        case str() if path in _DIRECTORY_KEYS:
             check_path(value, ".".join(path))
-        case int() if path in _UNLIMITED and value <= 0:
+        case int() if path in _CONNECTION_LIMIT_KEYS and value <= 0:
             return CONNECTIONS_MAX
         case int() | str() if path == ("write_deadline",) and _is_short(value):
             longer = f"{WRITE_DEADLINE_S}s"
             warnings.append(
-                f"write_deadline {quote(str(value))} becomes {quote(longer)}: it would cut off this server, too"
+                f"write_deadline {quote(str(value))} is raised to {quote(longer)}: "
+                "a shorter deadline could disconnect this server from NATS"
             )
             return longer
     return value
 
 
 def _is_short(deadline: int | str) -> bool:
-    """Whether it would end before ours. A number is seconds; 0 stands for the default."""
+    """Return whether a `write_deadline` value is shorter than `WRITE_DEADLINE_S`.
+
+    An integer is a number of seconds. 0 selects the NATS default, which is too short.
+    """
     try:
         deadline_ns = deadline * SECOND_NS if isinstance(deadline, int) else parse_duration(deadline)
     except ValueError:
-        return False  # the NATS server says what is wrong
+        return False  # nats-server reports the invalid value
     return deadline_ns < WRITE_DEADLINE_S * SECOND_NS
 
 
 def _weak_ciphers(section: dict[str, PlainValue]) -> Iterator[tuple[str, PlainValue]]:
-    """The permission that weak ciphers need, when the operator names one."""
+    """Yield the setting that allows insecure cipher suites, if `section` lists one and does not have that setting."""
     keys = {key.lower(): value for key, value in section.items()}
     ciphers = keys.get(_CIPHERS)
     if isinstance(ciphers, list) and any(_WEAK.match(str(name)) for name in ciphers) and _ALLOW_WEAK not in keys:

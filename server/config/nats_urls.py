@@ -1,7 +1,8 @@
-"""Decides which addresses of external NATS servers are usable and completes them (O240). Pure.
+"""Validates and normalises the URLs of external NATS servers (O240). Pure.
 
-A single plain URL must have a scheme and a port, as in the original. A list, or a URL with credentials, is taken as it
-is; a missing scheme or port is completed as NATS clients do. Only `tls`, in any case, survives as a scheme besides `nats`.
+As in the original Go server, a single URL without credentials must have a scheme and a port. In a list, or in a URL
+with credentials, a missing scheme or port gets its default, as in NATS clients. The scheme `tls` is matched
+case-insensitively, and any other scheme becomes `nats`.
 """
 
 import ipaddress
@@ -11,17 +12,17 @@ from typing import Final
 from .option_error import OptionError
 
 DEFAULT_PORT: Final = 4222
-"""Port of a NATS server. Source: O83."""
+"""The default client port of a NATS server (O83)."""
 
 PORT_MAX: Final = 65535
 PORT_RANDOM: Final = -1
-"""Asks for any free port, where we listen. Source: O83, O85, O103."""
+"""The port number that makes a listener choose any free port (O83, O85, O103)."""
 
 ANY_HOST: Final = "0.0.0.0"  # noqa: S104  the documented default
-"""Listens on all addresses. Source: O82."""
+"""The host that makes a listener bind to all interfaces (O82)."""
 
 _OPTION: Final = "--nats_server"
-_ALLOWED: Final = "nats://host:port or tls://host:port, several separated by commas"
+
 _AUTHORITY = re.compile(
     r"(?:(?P<login>[^/?#\[\]\x00-\x20\x7f]*)@)?"
     r"(?:\[(?P<ipv6>[^\s/?#@\[\]]+)\]|(?P<host>[^\s\x00-\x1f\x7f:/?#@\[\]]+))"
@@ -29,19 +30,25 @@ _AUTHORITY = re.compile(
 )
 _PORT = re.compile(r"-?[0-9:]*/?")
 
-ESCAPES: Final = "in a login / ? # [ ] and , are written as %2F %3F %23 %5B %5D and %2C"
-"""For operators whose URL is not understood and may have one."""
+ESCAPES: Final = "in credentials, / ? # [ ] and , must be escaped as %2F %3F %23 %5B %5D and %2C"
+"""The hint that is appended to the error for a malformed URL that may contain credentials."""
 
 
 def complete(urls: tuple[str, ...]) -> tuple[str, ...]:
-    """Full URLs, `scheme://[login@]host:port`. Raises OptionError; its texts never show credentials."""
+    """Return `urls` in the full form `scheme://[credentials@]host:port`.
+
+    Raises OptionError, whose message never contains credentials.
+    """
     if len(urls) == 1 and "@" not in urls[0]:
         return (_single(urls[0]),)
     return tuple(_listed(url) for url in urls)
 
 
-def shown(url: str) -> str:
-    """`url` for messages, without what is a login or may be a part of one: its server or a comma may have been forgotten."""
+def redact_url(url: str) -> str:
+    """Return `url` with its credentials removed, for use in messages.
+
+    A non-numeric port is redacted as well. It may be a password in a URL that lacks its host or was split at a comma.
+    """
     login, _, address = url.rpartition("@")
     if login:
         return address
@@ -58,7 +65,7 @@ def _single(url: str) -> str:
     if not separator or match is None:
         raise _malformed(url)
     if match["port"] is None:
-        raise _refusal(f"address {address}: missing port in address")
+        raise _option_error(f"address {address}: missing port in address")
     return _build(scheme, match, url)
 
 
@@ -88,9 +95,9 @@ def _is_ipv6(host: str) -> bool:
 
 
 def _malformed(url: str) -> OptionError:
-    value = shown(url)
-    return _refusal(f"malformed url: {value}" if value == url else f"malformed url: {value}: {ESCAPES}")
+    value = redact_url(url)
+    return _option_error(f"malformed url: {value}" if value == url else f"malformed url: {value}: {ESCAPES}")
 
 
-def _refusal(text: str) -> OptionError:
+def _option_error(text: str) -> OptionError:
     return OptionError(text, option=_OPTION)

@@ -1,10 +1,14 @@
-"""Names an option that cannot be used, in the words that operators know from the original."""
+"""The exception for an invalid command line option or configuration key."""
 
 from server.errors import ConfigError
 
 
 class OptionError(ConfigError):
-    """`text` is the whole message (O5, O20-O29): scripts look for it. `option` is the option or key that it is about."""
+    """An invalid option. `option` is the name of the flag or configuration key.
+
+    `text` is the complete message and gets no prefix, because scripts match the wording of the original Go server (O5,
+    O20-O29).
+    """
 
     def __init__(self, text: str, *, option: str) -> None:
         super().__init__(text)

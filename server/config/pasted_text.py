@@ -1,35 +1,36 @@
-"""Makes plain what web pages, word processors and terminals put into a configuration: it looks right and means something else. Pure.
+"""Normalises characters that web pages, word processors and terminals add to pasted configuration text. Pure.
 
-In a file no-break blanks, marks without width and colours become blanks, and so does what encloses a block of code; curly quotation
-marks, long dashes before a number and wide colons become those that were meant. Places in the file stay the same. What stands in
-straight quotation marks, in a comment or inside of a word is left alone: `odd_character` finds it.
+Such text looks correct but is parsed differently. No-break spaces, zero-width characters, ANSI colour codes and
+Markdown fences become spaces. Curly quotes, long dashes before a number and full-width colons become their ASCII
+equivalents. Positions in the file do not change. Characters inside straight quotes, comments or words are left
+unchanged, and `odd_character` detects them in option values.
 """
 
 import re
 import unicodedata
 from typing import Final
 
-_UNSEEN: Final = r"(?:[\xa0\u2000-\u200f\u202f\u2060\u3000\ufeff]|\x1b\[[0-9;]*m)+"
+_INVISIBLE: Final = r"(?:[\xa0\u2000-\u200f\u202f\u2060\u3000\ufeff]|\x1b\[[0-9;]*m)+"
 _DOUBLE: Final = "\u201c\u201d\u201e\u201f"
 _SINGLE: Final = "\u2018\u2019\u201a\u201b"
 DASHES: Final = "\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
-"""Longer ones than that of a keyboard."""
-_BEGINS: Final = r"(?<![^\s:\uff1a=,;{}\[\]\"'])"
-"""Nothing before that a word could begin with."""
-_ENDS: Final = r"(?![^\s,;{}\[\]\"'#])"
+"""The Unicode dashes that can be mistaken for an ASCII hyphen."""
+_WORD_START: Final = r"(?<![^\s:\uff1a=,;{}\[\]\"'])"
+"""Regex fragment that matches at the start of a word: at the start of the text, or after whitespace or a delimiter."""
+_WORD_END: Final = r"(?![^\s,;{}\[\]\"'#])"
 
 _PASTED: Final = re.compile(
     f"[\xa0\u2000-\u200f\u202f\u2060\u3000\ufeff\x1b\uff1a{_DOUBLE}{_SINGLE}{DASHES}]|```|^---", re.MULTILINE
 )
-_PARTS: Final = re.compile(
+_TOKENS: Final = re.compile(
     rf"""
       (?P<plain> "(?:[^"\\\n]|\\.)*" | '[^'\n]*' | (?<![^\s,;{{}}\[\]\"'])(?:\#|//)[^\r\n]* )
-    | {_BEGINS}[{_DOUBLE}](?P<double>[^{_DOUBLE}"\\\r\n]*)[{_DOUBLE}]
-    | {_BEGINS}[{_SINGLE}](?P<single>[^{_SINGLE}'\r\n]*)[{_SINGLE}]
-    | {_BEGINS}(?P<minus>[{DASHES}])(?=[0-9])
+    | {_WORD_START}[{_DOUBLE}](?P<double>[^{_DOUBLE}"\\\r\n]*)[{_DOUBLE}]
+    | {_WORD_START}[{_SINGLE}](?P<single>[^{_SINGLE}'\r\n]*)[{_SINGLE}]
+    | {_WORD_START}(?P<minus>[{DASHES}])(?=[0-9])
     | ^(?P<key>[ \t]*[A-Za-z_][\w.\-]*[ \t]*)\uff1a
     | \A\s*(?:```\w*|---)(?=[ \t]*\r?\n) | ^[ \t]*```(?=\s*\Z)
-    | {_BEGINS}{_UNSEEN} | {_UNSEEN}{_ENDS}
+    | {_WORD_START}{_INVISIBLE} | {_INVISIBLE}{_WORD_END}
     """,
     re.VERBOSE | re.MULTILINE,
 )
@@ -43,23 +44,29 @@ _ODD: Final = re.compile(
     """,
     re.VERBOSE,
 )
-"""What nobody sees, where it does not join letters of a script that needs it; curly quotation marks and those
-of code around a text, not an apostrophe in it; and letters of a keyboard that was left in full width."""
+"""Matches a character that is probably a copy-and-paste or keyboard mistake in an option value.
+
+These are invisible characters (except joiners between non-ASCII letters, which some scripts need), a space, backtick or
+curly quote at either end of the value, and a value that consists only of full-width characters.
+"""
 
 
 def plain_text(text: str) -> str:
-    """`text` as it would have been typed, as long as before."""
-    return _PARTS.sub(_plain, text) if _PASTED.search(text) else text
+    """Return `text` with pasted characters replaced by their ASCII equivalents. The length does not change."""
+    return _TOKENS.sub(_plain, text) if _PASTED.search(text) else text
 
 
 def odd_character(text: str) -> str:
-    """The first character of a value that looks like nothing or like another one, for messages; empty if there is none."""
+    """Describe the first character in `text` that is probably a copy-and-paste mistake, or return an empty string.
+
+    Examples are invisible characters and curly quotes. The description is the code point and the Unicode name.
+    """
     match = _ODD.search(text)
-    return "" if match is None else named(match[0])
+    return "" if match is None else describe_character(match[0])
 
 
-def named(char: str) -> str:
-    """A character that one cannot tell by its look: `U+2013 EN DASH`."""
+def describe_character(char: str) -> str:
+    """Return the code point and Unicode name of `char`, such as `U+2013 EN DASH`."""
     return f"U+{ord(char):04X} {unicodedata.name(char, 'control character')}"
 
 

@@ -1,9 +1,10 @@
-"""Writes a tree as text of the NATS configuration grammar: what grammar.py reads, the other way round. Pure.
+"""Serialises a tree as a NATS configuration file, the inverse of `grammar`. Pure.
 
-nats-server and our parser read the text as the same tree. Strings are always in double quotes, where `$` starts no
-variable and a word is no number. Values are never shown in errors: they may be secret.
+nats-server and `grammar` both parse the output into the same tree. Strings are always double-quoted, so they cannot be
+mistaken for variables or numbers. Errors never show values, which may be secrets.
 
-A `Variable` stays one: references were replaced by what they mean, and a key that is neither a setting nor used is refused.
+The tree holds the values of references, not the references themselves. nats-server rejects a key that is neither a
+setting nor referenced, so the output includes a dummy reference to each `Variable`.
 """
 
 import math
@@ -19,27 +20,28 @@ from .units import INT64_MAX, INT64_MIN
 Renderable: TypeAlias = "ConfigValue | ConfigBlock | Scalar | Sequence[Renderable] | Mapping[str, Renderable]"
 
 INDENT: Final = "  "
-"""Of what is inside of a map or array."""
+"""The indentation for one nesting level of a map or array."""
 
 _PLAIN_KEY: Final = re.compile(r"(?!include\Z)[a-z_][a-z0-9_.\-]*", re.IGNORECASE | re.ASCII)
 _BARE_KEY: Final = re.compile(r"(?!include\Z)[^\s:=\[\]{}#/,;'\"\x85\xa0][^\s:=\[{\x85\xa0]*", re.IGNORECASE)
-"""Keys that need no quotes, and those that can do without: with both kinds of quotes in them they have to."""
+"""Matches keys that can be written without quotes. This is the only way to write a key with both kinds of quotes."""
 _SPECIAL: Final = re.compile(r'[\x00-\x1f\x7f"\\\ud800-\udfff]')
-_NO_KEY: Final = re.compile(r"[\x00\ud800-\udfff]")
+_INVALID_KEY_CHARACTER: Final = re.compile(r"[\x00\ud800-\udfff]")
 _ESCAPES: Final = {"\t": "\\t", "\n": "\\n", "\r": "\\r", '"': '\\"', "\\": "\\\\"}
 
 
 def render(tree: ConfigBlock | Mapping[str, Renderable]) -> str:
-    """The text of a whole file. Nodes and plain values may be mixed.
+    """Return the text of a configuration file for `tree`, which may mix parsed nodes and plain values.
 
-    Raises ValueError, without the value, for what the grammar has no words for: integers beyond 64 bits, floats that
-    are no numbers, times without zone or with parts of a second, text that is no UTF-8, too deep nesting.
+    Raises ValueError, without showing the value, if the syntax cannot represent it: an integer beyond 64 bits, an
+    infinite or NaN float, a datetime without a time zone or with fractional seconds, a string with a lone surrogate, or
+    excessive nesting.
     """
     return "".join(f"{line}\n" for line in _entries(_mapping(tree), 0))
 
 
 def quoted(text: str) -> str:
-    """`text` as a double-quoted string. Bytes that are no UTF-8, as surrogate escapes, are kept."""
+    """Return `text` as a double-quoted string. Surrogate escapes are written as hexadecimal escapes of their bytes."""
     return '"' + _SPECIAL.sub(_escape, text) + '"'
 
 
@@ -49,17 +51,18 @@ def _escape(match: re.Match[str]) -> str:
     if 0xDC80 <= code <= 0xDCFF:
         code -= 0xDC00
     elif code > 0x7F:
-        raise ValueError("a string is no UTF-8: it holds a lone surrogate")
+        raise ValueError("a string is not valid UTF-8: it contains a lone surrogate")
     return _ESCAPES.get(char) or f"\\x{code:02X}"
 
 
 def _entries(entries: Mapping[str, Renderable], depth: int) -> Iterator[str]:
-    """Lines of a map without its braces. `depth` counts the maps and arrays around them."""
+    """Yield the lines of a map's entries, without its braces. `depth` is the nesting level of the entries."""
     indent = INDENT * depth
     variables = [key for key in entries if isinstance(key, Variable)]
     others = [key for key in entries if not isinstance(key, Variable)]
     for key in (*variables, *others):
-        if others and key is others[0]:  # uses them, and is replaced by its own value: the last one counts (O143)
+        # Reference each variable under the first ordinary key. Its real value follows and overrides them (O143).
+        if others and key is others[0]:
             yield from (f"{indent}{_key(key)}: ${name}" for name in variables)
         value = entries[key]
         inner = value.value if isinstance(value, ConfigValue) else value
@@ -70,7 +73,7 @@ def _entries(entries: Mapping[str, Renderable], depth: int) -> Iterator[str]:
 
 
 def _lines(value: Renderable, depth: int) -> Iterator[str]:
-    """Lines of a value; the first one without its indent."""
+    """Yield the lines of a value. The first line is not indented, because it may follow a key."""
     if isinstance(value, ConfigValue):
         value = value.value
     if isinstance(value, ConfigBlock | Mapping):
@@ -101,7 +104,7 @@ def _items(items: Sequence[Renderable], depth: int) -> Iterator[str]:
 
 
 def _array(items: Sequence[Renderable]) -> str:
-    """An array of scalars, in one line."""
+    """Format an array of scalars on one line."""
     text = ", ".join(line for item in items for line in _lines(item, 0))
     # nats-server reads `1]` as the beginning of a string.
     return f"[{text} ]" if text[-1:].isdigit() else f"[{text}]"
@@ -113,28 +116,30 @@ def _scalar(value: Scalar) -> str:
             return "true" if value else "false"
         case int():
             if not INT64_MIN <= value <= INT64_MAX:
-                raise ValueError("an integer does not fit into 64 bits")
+                raise ValueError("an integer that does not fit into 64 bits cannot be written to a configuration file")
             return str(value)
         case float():
             if not math.isfinite(value):
-                raise ValueError("a float is infinite or no number")
+                raise ValueError("an infinite or NaN float cannot be written to a configuration file")
             text = format(Decimal(repr(value)), "f")
             return text if "." in text else f"{text}.0"
         case str():
             return quoted(value)
         case datetime():
             if value.tzinfo is None or value.microsecond:
-                raise ValueError("a time has no zone or parts of a second")
+                raise ValueError(
+                    "a configuration file cannot hold a time that lacks a time zone or has fractional seconds"
+                )
             return f"{value.astimezone(UTC).replace(tzinfo=None).isoformat()}Z"
         case _:
-            raise ValueError(f"a {type(value).__name__} is no value of a configuration")
+            raise ValueError(f"a {type(value).__name__} is not a valid configuration value")
 
 
 def _key(key: str) -> str:
     if _PLAIN_KEY.fullmatch(key):
         return key
-    if _NO_KEY.search(key):
-        raise ValueError(f"a key cannot hold NUL or what is no UTF-8: {key!r}")
+    if _INVALID_KEY_CHARACTER.search(key):
+        raise ValueError(f"a key cannot contain NUL or invalid UTF-8: {key!r}")
     for mark in ('"', "'"):
         if mark not in key:
             return f"{mark}{key}{mark}"
@@ -155,5 +160,5 @@ def _is_container(value: Renderable) -> bool:
 
 def _deeper(depth: int) -> int:
     if depth == NESTING_MAX:
-        raise ValueError(f"more than {NESTING_MAX} maps and arrays within one another")
+        raise ValueError(f"more than {NESTING_MAX} levels of nested maps and arrays")
     return depth + 1

@@ -1,7 +1,7 @@
-"""Decides which addresses of NATS routes are usable: where our NATS server takes them, and which ones it makes (O102, O103). Pure.
+"""Validates the route URLs of the embedded NATS server: `--cluster` and `--routes` (O102, O103). Pure.
 
-A NATS server accepts a malformed route and never gets through; here it is refused. Logins are percent-encoded, as in all
-URLs; no text shows one.
+nats-server accepts a malformed route and then never connects, so such routes are rejected here. Credentials are
+percent-encoded, as in any URL, and never appear in error messages.
 """
 
 import re
@@ -11,7 +11,7 @@ from urllib.parse import quote, unquote
 
 from .checks import is_utf8
 from .grammar import PlainValue
-from .nats_urls import ESCAPES, PORT_MAX, PORT_RANDOM, shown
+from .nats_urls import ESCAPES, PORT_MAX, PORT_RANDOM, redact_url
 from .option_error import OptionError
 
 LISTEN_OPTION: Final = "--cluster"
@@ -24,12 +24,12 @@ _URL: Final = re.compile(
     r"nats(?:-route)?://(?:(?P<login>[^/?#]*)@)?"
     r"(?P<host>\[[0-9A-Fa-f:.%\w]+\]|[^\s:/?#@\[\]]*):(?P<port>-1|[0-9]{1,5})/?"
 )
-"""The scheme says nothing about encryption: `tls` would promise what does not happen, and is refused."""
+"""Matches a route URL. The scheme does not control encryption, so `tls://` would be misleading and is rejected."""
 
 
 @dataclass(frozen=True, slots=True)
 class _RouteUrl:
-    """What a URL says. `address` is host and port; `login` is decoded, and empty without a user."""
+    """A parsed route URL. `address` is `host:port`. `login` holds the decoded user and password, or is empty."""
 
     host: str
     port: int
@@ -38,22 +38,25 @@ class _RouteUrl:
 
 
 def parse_listen(url: str) -> tuple[str, dict[str, PlainValue]]:
-    """The address where other NATS servers reach ours, and the login that they need, empty for none. Raises OptionError."""
+    """Parse `--cluster` into the route listen address and the credentials that incoming routes must present.
+
+    The credentials are empty if the URL has none. Raises OptionError.
+    """
     found = _parse(url, LISTEN_OPTION, _LISTEN_ALLOWED)
     if found.port == 0 or found.port > PORT_MAX:
-        raise _refusal(url, LISTEN_OPTION, _LISTEN_ALLOWED)
+        raise _option_error(url, LISTEN_OPTION, _LISTEN_ALLOWED)
     return found.address, found.login
 
 
 def complete_routes(urls: tuple[str, ...]) -> tuple[str, ...]:
-    """Full URLs of the NATS servers that ours connects to. Raises OptionError."""
+    """Validate the URLs of `--routes` and return them in normalised form. Raises OptionError."""
     return tuple(map(_complete, urls))
 
 
 def _complete(url: str) -> str:
     found = _parse(url, ROUTES_OPTION, _ROUTE_ALLOWED)
     if not found.host or not 0 < found.port <= PORT_MAX:
-        raise _refusal(url, ROUTES_OPTION, _ROUTE_ALLOWED)
+        raise _option_error(url, ROUTES_OPTION, _ROUTE_ALLOWED)
     login = ":".join(quote(str(part), safe="") for part in found.login.values())
     return f"nats://{login}{'@' if login else ''}{found.address}"
 
@@ -61,22 +64,22 @@ def _complete(url: str) -> str:
 def _parse(url: str, option: str, allowed: str) -> _RouteUrl:
     match = _URL.fullmatch(url)
     if match is None or not is_utf8(url):
-        raise _refusal(url, option, allowed)
+        raise _option_error(url, option, allowed)
     login: dict[str, PlainValue] = {}
     if match["login"] is not None:
         user, _, password = match["login"].partition(":")
         try:
             login = {"user": unquote(user, errors="strict"), "password": unquote(password, errors="strict")}
         except UnicodeDecodeError:
-            raise _refusal(url, option, allowed) from None  # the cause would show the login
+            raise _option_error(url, option, allowed) from None  # the cause would show the credentials
         if not user:
-            raise _refusal(url, option, allowed)
+            raise _option_error(url, option, allowed)
         if not password:
             raise OptionError("expected cluster password to be set", option=option)
     return _RouteUrl(match["host"], int(match["port"]), f"{match['host']}:{match['port']}", login)
 
 
-def _refusal(url: str, option: str, allowed: str) -> OptionError:
-    value = shown(url)
+def _option_error(url: str, option: str, allowed: str) -> OptionError:
+    value = redact_url(url)
     text = f"option {option} must be {allowed}, got {value!r}"
     return OptionError(text if value == url else f"{text}: {ESCAPES}", option=option)

@@ -1,4 +1,4 @@
-"""Holds the options of the SQL store and checks them (O68-O72)."""
+"""The options of the SQL store, and their validation (O68-O72)."""
 
 from typing import Final
 
@@ -11,26 +11,26 @@ from .checks import Frozen
 from .option_error import OptionError
 
 SOURCE_VARIABLE: Final = "STAN_SQL_SOURCE"
-"""Holds the data source for commands: other users must not see it in the list of processes."""
+"""The environment variable that passes the SQL data source to tools, keeping its password out of the process list."""
 
 _DRIVERS: Final = {"postgres": "postgres", "postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql"}
-"""What operators call them, in any case of letters."""
+"""Maps each accepted driver name, in lower case, to its canonical name."""
 
 BULK_INSERT_LIMIT_MIN: Final = 5
-"""Smaller limits count as none. Source: O568."""
+"""Minimum effective `bulk_insert_limit`. Smaller values mean no limit (O568)."""
 
 
 class SqlOptions(Frozen):
-    """What an operator decided about the SQL store. Checked only when the store is of that type: see `check`."""
+    """The options of the SQL store. They are validated by `check`, which is called only if the store type is SQL."""
 
     driver: str = ""
     source: SecretStr = SecretStr("")
-    """Holds a password."""
+    """The data source name (connection string), which may contain a password."""
     no_caching: bool = False
     max_open_conns: int = 0
-    """Others wait; 0 or less: no bound."""
+    """Maximum number of database connections. Operations wait when all are in use. 0 or less means unlimited."""
     bulk_insert_limit: int = 0
-    """As it was given; `insert_rows_max` is what counts."""
+    """The configured maximum number of rows per INSERT. `insert_rows_max` is the effective value."""
 
     @field_validator("driver", mode="after")
     @classmethod
@@ -39,13 +39,13 @@ class SqlOptions(Frozen):
 
     @property
     def insert_rows_max(self) -> int:
-        """Most rows of one INSERT; 0 = no bound (O568)."""
+        """The effective maximum number of rows per INSERT, or 0 for unlimited (O568)."""
         is_used = self.bulk_insert_limit >= BULK_INSERT_LIMIT_MIN and not self.no_caching
         return self.bulk_insert_limit if is_used else 0
 
     def data_source(self) -> Source:
-        """Where the database is. Raises OptionError, with the words of the original's drivers."""
-        text = self.source.get_secret_value().strip("\r\n")  # files of secrets end with a new line as a rule
+        """Parse and return the connection string. Raises OptionError, worded as in the original Go server."""
+        text = self.source.get_secret_value().strip("\r\n")  # secret files usually end with a newline
         if self.driver in DRIVERS and not text:
             raise OptionError("for SQL stores, a data source must be specified", option="--sql_source")
         try:
@@ -55,11 +55,11 @@ class SqlOptions(Frozen):
             raise OptionError(str(error), option="--sql_source" if is_known else "--sql_driver") from None
 
     def check(self) -> None:
-        """Raises OptionError."""
+        """Raise OptionError if the driver or the data source is invalid."""
         self.data_source()
 
     def warnings(self) -> tuple[str, ...]:
-        """What the operator should know."""
+        """Return a startup warning if `bulk_insert_limit` is set but has no effect."""
         if self.bulk_insert_limit == self.insert_rows_max:
             return ()
         reason = "without caching" if self.no_caching else f"below {BULK_INSERT_LIMIT_MIN}"

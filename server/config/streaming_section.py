@@ -1,7 +1,8 @@
-"""Reads the `streaming` section of a configuration file into values by target (O150-O179). Pure.
+"""Reads the `streaming` section of a configuration file into values keyed by setting (O150-O179). Pure.
 
-Unknown keys are warned about and left out (O152), a wrong type ends the reading with the original's text (O153). Texts begin
-with the place in the file.
+Unknown keys are ignored with a warning (O152). A value of the wrong type raises an error with the original Go server's
+message (O153). Errors and warnings begin with the position in the file. `file_keys` defines the keys and the settings
+that they set.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -10,6 +11,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 
+from . import unknown_keys
 from .file_keys import (
     CHANNEL_KEYS,
     CHANNELS_NAMES,
@@ -41,62 +43,69 @@ _TYPES: Final[Mapping[type, str]] = {
     tuple: "slice",
 }
 
-_DURATION_HINT: Final = ': a duration is a string with units, and in quotes, such as "1h30m"'
-"""Behind the original's text for a number: without quotes `1m` is a million (O136)."""
-_TEXT_HINT: Final = ": in quotes it is text"
-_NUMBER_HINT: Final = ": a number is written like 500, 10k or 10MB"
+_DURATION_HINT: Final = ': expected a quoted duration with units, such as "1h30m"'
+"""A hint appended to the type error when a duration is given as a number. Unquoted, `1m` is one million (O136)."""
+_DURATIONS_HINT: Final = ': expected a list of durations such as ["1m", "10m"]'
+_TEXT_HINT: Final = ": put the value in quotes"
+_NUMBER_HINT: Final = ": expected a number such as 500, 10k or 10MB"
 _SCALARS: Final = ("int64", "float64", "bool")
 
 _AMBIGUOUS: Final = (CLUSTER, TLS, JETSTREAM)
-"""Sections that in a file without `streaming` may be NATS's own (O151)."""
+"""The sections whose names NATS also uses, so that they are ambiguous in a file without `streaming` (O151)."""
 
 
 @dataclass(slots=True)
 class Settings:
-    """What was found: values by target, where each stands, and warnings for the operator."""
+    """The values read from a configuration file and their positions, both keyed by setting name, and any warnings."""
 
     values: dict[str, object] = field(default_factory=dict)
     positions: dict[str, Position] = field(default_factory=dict)
     names: dict[str, str] = field(default_factory=dict)
-    """The key as it was written, by target."""
+    """For each setting, the key that set it, as spelled in the configuration file."""
     warnings: list[str] = field(default_factory=list)
     ineffective: list[str] = field(default_factory=list)
-    """Keys that were given and have no effect, as written."""
+    """The keys in the file that have no effect, spelled as in the file."""
+    is_flat: bool = False
+    """Whether the file has no `streaming` section, so that streaming keys are read from the top level."""
 
     def put(self, target: str, value: object, position: Position, name: str) -> None:
-        """The last one given wins (O143)."""
+        """Record the value of the setting `target`, replacing any earlier one (O143)."""
         self.values[target] = value
         self.positions[target] = position
         self.names[target] = name
 
+    def remove(self, target: str) -> None:
+        """Remove the value of the setting `target`, together with its file position and key name."""
+        del self.values[target], self.positions[target], self.names[target]
+
 
 def find_section(root: ConfigBlock) -> ConfigValue | None:
-    """The `streaming` entry of a file, in any case of letters; None without one."""
+    """Return the file's last `streaming` entry, matched case-insensitively, or None if it has none."""
     found = [node for name, node in root.entries.items() if name.lower() == STREAMING_NAME]
     return found[-1] if found else None
 
 
 def read(root: ConfigBlock) -> Settings:
-    """The streaming settings of a whole file. Raises OptionError."""
-    settings = Settings()
+    """Return the streaming settings of a parsed file. Raises OptionError."""
     section = find_section(root)
+    settings = Settings(is_flat=section is None)
     if section is None:
-        _read_block(root, settings, is_flat=True)
+        _read_block(root, settings)
     elif isinstance(section.value, ConfigBlock):
-        _read_block(section.value, settings, is_flat=False)
+        _read_block(section.value, settings)
     else:
         text = f"expected streaming section to be a map/struct, got {type_of(section)}"
-        raise _refusal(section.position, text, STREAMING_NAME)
+        raise _option_error(section.position, text, STREAMING_NAME)
     return settings
 
 
-def takes(section: Section, block: ConfigBlock) -> bool:
-    """Whether any key of `block` is one of `section`."""
+def has_keys_of(section: Section, block: ConfigBlock) -> bool:
+    """Return whether `block` contains any key that `section` defines."""
     known = {name for key in section.keys for name in key.names}
     return any(name.lower() in known for name in block.entries)
 
 
-def _read_block(block: ConfigBlock, settings: Settings, *, is_flat: bool) -> None:
+def _read_block(block: ConfigBlock, settings: Settings) -> None:
     keys = {name: key for key in KEYS for name in key.names}
     sections = {name: section for section in SECTIONS for name in section.names}
     for name, node in block.entries.items():
@@ -104,15 +113,19 @@ def _read_block(block: ConfigBlock, settings: Settings, *, is_flat: bool) -> Non
         if lower in keys:
             _read_key(keys[lower], name, node, settings)
         elif lower in sections:
-            _read_section(sections[lower], name, node, settings, is_flat=is_flat)
-        elif not is_flat:
-            _unknown(block, name, node, "streaming", settings)
+            _read_section(sections[lower], name, node, settings)
+        elif not settings.is_flat:
+            _unknown(block, name, "streaming", unknown_keys.STREAMING, settings)
 
 
-def _read_section(section: Section, name: str, node: ConfigValue, settings: Settings, *, is_flat: bool) -> None:
+def _read_section(section: Section, name: str, node: ConfigValue, settings: Settings) -> None:
     block = node.value
-    if is_flat and section in _AMBIGUOUS and not (isinstance(block, ConfigBlock) and takes(section, block)):
-        return  # NATS's (O151)
+    if (
+        settings.is_flat
+        and section in _AMBIGUOUS
+        and not (isinstance(block, ConfigBlock) and has_keys_of(section, block))
+    ):
+        return  # the section belongs to the NATS server (O151)
     if not isinstance(block, ConfigBlock):
         raise _wrong_type(name, "map", node)
     if section is CLUSTER:
@@ -124,8 +137,8 @@ def _read_section(section: Section, name: str, node: ConfigValue, settings: Sett
             _read_key(keys[lower], inner, value, settings)
         elif section is LIMITS and lower in CHANNELS_NAMES:
             settings.put(CHANNELS_TARGET, _channels(inner, value, settings), value.position, inner)
-        elif not (is_flat and section in _AMBIGUOUS):
-            _unknown(block, inner, value, name, settings)
+        elif not (settings.is_flat and section in _AMBIGUOUS):
+            _unknown(block, inner, name, unknown_keys.place_of(section), settings)
 
 
 def _read_key(key: Key, name: str, node: ConfigValue, settings: Settings) -> None:
@@ -137,7 +150,7 @@ def _read_key(key: Key, name: str, node: ConfigValue, settings: Settings) -> Non
 
 
 def _channels(name: str, node: ConfigValue, settings: Settings) -> Mapping[str, Mapping[str, object]]:
-    """Limits by channel name or pattern, each with what it sets (O176)."""
+    """Return the limits that each entry of the `channels` map sets, keyed by channel name or pattern (O176)."""
     if not isinstance(node.value, ConfigBlock):
         raise _wrong_type(name, "map", node)
     keys = {one: key for key in CHANNEL_KEYS for one in key.names}
@@ -149,7 +162,7 @@ def _channels(name: str, node: ConfigValue, settings: Settings) -> Mapping[str, 
         for inner, value in entry.value.entries.items():
             key = keys.get(inner.lower())
             if key is None:
-                _unknown(entry.value, inner, value, channel, settings)
+                _unknown(entry.value, inner, channel, unknown_keys.CHANNEL, settings)
             else:
                 limits[key.target] = converted(key, inner, value)
         channels[channel] = limits
@@ -157,7 +170,10 @@ def _channels(name: str, node: ConfigValue, settings: Settings) -> Mapping[str, 
 
 
 def converted(key: Key, name: str, node: ConfigValue) -> object:
-    """What a value means for a key. Numbers and booleans may be in quotes, as templates write them. Raises OptionError."""
+    """Convert a parsed value to the type of `key`, or raise OptionError.
+
+    Numbers and booleans may be quoted, because templates often quote them.
+    """
     unquoted = _unquoted(key.type, node.value)
     if unquoted is not None:
         return unquoted
@@ -173,8 +189,8 @@ def converted(key: Key, name: str, node: ConfigValue) -> object:
                 is_number = type_of(item) in ("int64", "float64")
                 raise _wrong_type(name, KeyType.STRING, item, _DURATION_HINT if is_number else "")
         return tuple(_duration(name, item) for item in value)
-    if key.type is KeyType.STORE and str(value).upper() not in STORE_TYPES:  # also when the command line names another
-        raise _refusal(node.position, f"unknown store type: {value}", name)
+    if key.type is KeyType.STORE and str(value).upper() not in STORE_TYPES:  # even if a flag overrides it
+        raise _option_error(node.position, f"unknown store type: {value}", name)
     if key.type is KeyType.STRINGS:
         assert isinstance(value, tuple)
         return tuple(_strings(name, value))
@@ -182,7 +198,7 @@ def converted(key: Key, name: str, node: ConfigValue) -> object:
 
 
 def _unquoted(wanted: KeyType, value: object) -> int | None:
-    """The boolean or number that is wanted and stands in quotes; None if there is none."""
+    """Parse a boolean or integer that was written in quotes. Return None unless `value` is one of type `wanted`."""
     if not isinstance(value, str):
         return None
     if wanted is KeyType.BOOL:
@@ -194,9 +210,11 @@ def _unquoted(wanted: KeyType, value: object) -> int | None:
 
 
 def _hint(wanted: KeyType, found: str) -> str:
-    """What to write instead of a value of another type, where that is certain."""
+    """Return the hint to append to a type error, or an empty string if the fix is not obvious."""
     if wanted is KeyType.DURATION and found in ("int64", "float64"):
         return _DURATION_HINT
+    if wanted is KeyType.DURATIONS:
+        return _DURATIONS_HINT
     if wanted is KeyType.INTEGER and found in ("string", "float64"):
         return _NUMBER_HINT
     return _TEXT_HINT if wanted is KeyType.STRING and found in _SCALARS else ""
@@ -206,7 +224,7 @@ def _duration(name: str, node: ConfigValue) -> int:
     try:
         return parse_duration(str(node.value))
     except ValueError as error:
-        raise _refusal(node.position, f"{error}: {DURATION_ALLOWED}", name) from error
+        raise _option_error(node.position, f"{error}: {DURATION_ALLOWED}", name) from error
 
 
 def _strings(name: str, items: Sequence[ConfigValue]) -> Iterator[str]:
@@ -217,21 +235,34 @@ def _strings(name: str, items: Sequence[ConfigValue]) -> Iterator[str]:
 
 
 def type_of(node: ConfigValue) -> str:
-    """The type of a value in Go's words (O153)."""
+    """Return the Go name of the value's type, as it appears in the original Go server's error messages (O153)."""
     return _TYPES.get(type(node.value), "map")
 
 
-def _unknown(block: ConfigBlock, name: str, node: ConfigValue, where: str, settings: Settings) -> None:
-    """Ignored by the original in silence; a key that serves as a variable is no mistake."""
-    if not node.is_referenced:
-        settings.warnings.append(f"{block.key_positions[name]}: unknown key {quote(name)} in {where} is ignored")
+def _unknown(block: ConfigBlock, name: str, where: str, place: unknown_keys.Place, settings: Settings) -> None:
+    """Add a warning about the unknown configuration key `name`, unless the file uses it as a variable.
+
+    The original Go server ignores such keys silently.
+    """
+    node = block.entries[name]
+    if node.is_referenced:
+        return
+    hint = unknown_keys.suggestion(name, place, is_flat=settings.is_flat)
+    if (
+        place == unknown_keys.place_of(LIMITS)
+        and isinstance(node.value, ConfigBlock)
+        and has_keys_of(LIMITS, node.value)
+    ):
+        channels = unknown_keys.describe_place(unknown_keys.CHANNELS, is_flat=settings.is_flat)
+        hint = f": limits of a channel belong {channels}"
+    settings.warnings.append(f"{block.key_positions[name]}: unknown key {quote(name)} in {where} is ignored{hint}")
 
 
 def _wrong_type(name: str, expected: str, node: ConfigValue, hint: str = "") -> OptionError:
     found = type_of(node)
     text = f'parameter "{name}" value is expected to be {expected}, got {found}{hint}'
-    return _refusal(node.position, text, name)
+    return _option_error(node.position, text, name)
 
 
-def _refusal(position: Position, text: str, option: str) -> OptionError:
+def _option_error(position: Position, text: str, option: str) -> OptionError:
     return OptionError(f"{position}: {text}", option=option)

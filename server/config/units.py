@@ -1,7 +1,7 @@
-"""Reads and prints durations, sizes and integers the way Go does, and some that people write and Go refuses. Pure.
+"""Parses and formats durations, sizes and integers as Go does, and also accepts a few forms that Go rejects. Pure.
 
-Sources: O3 (integers), O4 (durations), O5 and O131 (sizes), O212 (friendly bytes). Durations are ints in nanoseconds.
-Every value fits into 64 bits, as it did in the original.
+The formats are specified in O3 (integers), O4 (durations), O5 and O131 (sizes) and O212 (human-readable bytes).
+Durations are integers in nanoseconds. As in the original Go server, every value fits in 64 bits.
 """
 
 import re
@@ -48,17 +48,17 @@ _INTEGER = re.compile(
 _SIZE = re.compile(r"(-?[0-9]+)(?: *([kmgtpe])(b|i|ib)?)?", re.IGNORECASE)
 PREFIXES: Final = "kmgtpe"
 OUT_OF_RANGE: Final = "value out of range"
-SIZE_ALLOWED: Final = "a size is written like 500, 10k or 10MB"
+SIZE_ALLOWED: Final = "expected a size such as 500, 10k or 10MB"
 
-DURATION_ALLOWED: Final = "a duration is written like 30s, 1h30m or 7d"
+DURATION_ALLOWED: Final = "expected a duration such as 30s, 1h30m or 7d"
 _GAP = re.compile(r"(?<=[0-9]) +(?=[^\W\d])|(?<=[^\W\d]) +(?=[0-9])")
 _DAYS = re.compile(r"([0-9]+(?:\.[0-9]+)?)d")
 
 
 def parse_integer(text: str) -> int:
-    """The 64-bit integer `text` stands for (O3).
+    """Parse a signed 64-bit integer in Go syntax (O3).
 
-    Raises ValueError with Go's words: `parse error` or `value out of range`.
+    Raises ValueError with Go's message, either `parse error` or `value out of range`.
     """
     match = _INTEGER.fullmatch(text)
     if match is None:
@@ -75,9 +75,9 @@ def parse_integer(text: str) -> int:
 
 
 def parse_duration(text: str) -> int:
-    """Nanoseconds of a duration (O4). Days have 24 hours, and blanks may stand around units.
+    """Parse a duration into nanoseconds (O4). Raises ValueError with Go's message (O153).
 
-    Raises ValueError with Go's words (O153).
+    Unlike Go, this function accepts the unit `d` (24 hours) and spaces around units.
     """
     hours = _DAYS.sub(lambda match: f"{Decimal(match[1]) * 24:f}h", _GAP.sub("", text))
     try:
@@ -87,7 +87,7 @@ def parse_duration(text: str) -> int:
 
 
 def format_duration(value_ns: int) -> str:
-    """A duration as Go prints it (O4): `1h0m0s`, `2m0s`, `1.5s`, `100ms`, `0s`."""
+    """Format a duration as Go does (O4): `1h0m0s`, `2m0s`, `1.5s`, `100ms`, `0s`."""
     sign, rest_ns = ("-", -value_ns) if value_ns < 0 else ("", value_ns)
     if rest_ns == 0:
         return "0s"
@@ -104,9 +104,9 @@ def format_duration(value_ns: int) -> str:
 
 
 def parse_size(text: str) -> int:
-    """Bytes of a size (O5): an integer with an optional suffix; `1k` = 1000, `1KB` = 1024, any case.
+    """Parse a size into bytes (O5). The optional suffix is case-insensitive: `1k` is 1000 and `1KB` is 1024.
 
-    Raises ValueError without a useful text: the message names the option as it was typed, which only the caller knows.
+    Raises ValueError. Its message is not meant for users, because only the caller knows the option name to report.
     """
     match = _SIZE.fullmatch(text)
     if match is None or not text.isascii():
@@ -123,7 +123,7 @@ def parse_size(text: str) -> int:
 
 
 def format_size(value: int) -> str:
-    """The shortest size that reads back as `value` bytes: binary suffixes first, then decimal ones, else plain."""
+    """Format `value` bytes exactly, with the largest binary suffix that divides it, else a decimal one, else none."""
     for factor, ending in ((1024, "B"), (1000, "")):
         for exponent in range(len(PREFIXES), 0, -1):
             unit = factor**exponent
@@ -133,7 +133,7 @@ def format_size(value: int) -> str:
 
 
 def friendly_bytes(value: int) -> str:
-    """Bytes for humans (O212): `500 B`, else two decimals and `KB MB GB TB PB EB` in powers of 1024."""
+    """Format a byte count for display (O212): `500 B`, or two decimals with a 1024-based unit from `KB` to `EB`."""
     if value < 1024:
         return f"{value} B"
     exponent = min((value.bit_length() - 1) // 10, len(PREFIXES))
@@ -141,7 +141,7 @@ def friendly_bytes(value: int) -> str:
 
 
 def _decimal(value: int, unit: int) -> str:
-    """`value / unit` exactly, without trailing zeros. `unit` is a power of ten."""
+    """Format `value / unit` as an exact decimal without trailing zeros. `unit` must be a power of ten."""
     whole, part = divmod(value, unit)
     digits = str(part).zfill(len(str(unit)) - 1).rstrip("0")
     return f"{whole}.{digits}" if part else str(whole)

@@ -1,5 +1,6 @@
-"""What operators can look at while the server runs: pages, metrics, health and the console, over HTTP.
+"""The monitoring port: JSON endpoints, Prometheus metrics, health checks and the web console, served over HTTP.
 
-Figures come from the port in `source`, channels and subscriptions from the replicated state, so every node shows the same. The
-NATS server's own pages are on a random loopback port, and passed on. Nothing here changes a server.
+Statistics come from the `MonitoringSource` interface in `source`. Channels and subscriptions come from the replicated
+state, so every node reports the same ones. The embedded NATS server serves its own endpoints on a random loopback port,
+and this package proxies them. All endpoints are read-only.
 """

@@ -1,30 +1,37 @@
-"""Counts what limits removed before a subscriber had it (O342). Pure.
+"""Counts the messages that retention limits removed before a subscriber received them (O342). Pure.
 
-Only a leader knows how far it is with an online subscription. The replicated place follows later: judged by that, each busy
-one would seem to lose messages on the other nodes.
+Only the leader knows the current position of an online subscription. The replicated position lags, so by that measure
+every busy subscription would seem to lose messages. Followers therefore report only the total that the leader has
+replicated.
 """
 
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
-from server.delivery.stream import Stream
+from server.broker.delivery.dispatcher import Dispatcher
 from store.machine.state import Channel, Group, Subscription
 
-Streams = Mapping[int, Stream]
-"""What a leader sends, by id of the subscription or queue group."""
+Dispatchers = Mapping[int, Dispatcher]
+"""The objects that deliver messages on the leader (dispatchers), keyed by subscription ID or queue group ID."""
 
-NO_STREAMS: Final[Streams] = MappingProxyType({})
-"""Of a node that does not lead."""
+NO_DISPATCHERS: Final[Dispatchers] = MappingProxyType({})
+"""The empty mapping for a node that is not the leader, and so has no dispatchers delivering messages."""
 
 
-def lost_count(record: Subscription | Group, channel: Channel | None, streams: Streams) -> int:
-    """Messages that this subscription will never get, or its queue group. `channel` is None when it was deleted meanwhile."""
+def lost_count(record: Subscription | Group, channel: Channel | None, dispatchers: Dispatchers) -> int:
+    """Return the number of messages that a plain subscription or a queue group will never receive.
+
+    `channel` is None if the channel was deleted after the record was looked up.
+    """
     if isinstance(record, Group):
         key, is_online, last_sent = record.group_id, bool(record.members), record.holders.last
     else:
-        key, is_online, last_sent = record.group_id or record.subscription_id, record.is_online, record.last_sent
-    if is_online:
-        stream = streams.get(key)
-        return 0 if stream is None else stream.lost + max(stream.channel.first_seq - stream.next_seq, 0)
-    return 0 if channel is None else max(channel.first_seq - 1 - last_sent, 0)
+        key, is_online, last_sent = record.subscription_id, record.is_online, record.last_sent
+    if not is_online:
+        return record.lost + (0 if channel is None else max(channel.first_seq - 1 - last_sent, 0))
+    dispatcher = dispatchers.get(key)
+    if dispatcher is None:
+        return record.lost
+    # `dispatcher.lost` already includes `record.lost`.
+    return dispatcher.lost + max(dispatcher.channel.first_seq - dispatcher.next_seq, 0)

@@ -1,7 +1,8 @@
-"""Decides which page a request means, and who answers it (O303-O305). Pure.
+"""Maps a request target to the component that handles it (O303-O305). Pure.
 
-Our own pages stay where they are, whatever `http_base_path` is (O305); the NATS server puts its own below it. Ours are
-matched by the decoded path, as in the original; what the child gets is what the client wrote.
+`http_base_path` moves the embedded NATS server's endpoints, but not this server's (O305). This server's endpoints are
+matched against the decoded path, as in the original Go server. Requests for the embedded NATS server (the child
+process) keep the path as the client sent it.
 """
 
 import re
@@ -16,16 +17,16 @@ EVENTS: Final = "/streaming/events"
 METRICS: Final = "/metrics"
 HEALTH: Final = "/healthz"
 KIND: Final = "kind"
-"""Parameter by which `/healthz` is asked for our health. The NATS server's page has none of this name."""
+"""Query parameter that selects this server's `/healthz`. The NATS server's `/healthz` has no such parameter."""
 
 _TARGET: Final = re.compile(r"(?:https?://[^/?#]*)?(/[^?]*)(?:\?(.*))?", re.DOTALL | re.IGNORECASE)
-"""Path and query of a request target: `/path?query`, or the same behind `http://host`, which proxies send."""
+"""Captures the path and query of a request target: `/path?query`, or `http://host/path?query` as proxies send it."""
 
 _PRINTABLE: Final = "".join(map(chr, range(0x21, 0x7F)))
 
 
 class Responder(Enum):
-    """Who answers."""
+    """The component that handles a request."""
 
     STREAMING = auto()
     CONSOLE = auto()
@@ -34,45 +35,45 @@ class Responder(Enum):
     HEALTH = auto()
     CHILD = auto()
     EXTERNAL = auto()
-    """A page of the NATS server, which is not ours (O304)."""
+    """The path would belong to the NATS server, but that server is external and is not proxied (O304)."""
 
 
-_SINGLE: Final = {CONSOLE: Responder.CONSOLE, EVENTS: Responder.EVENTS, METRICS: Responder.METRICS}
-"""Pages whose path alone says who answers."""
+_EXACT_PATHS: Final = {CONSOLE: Responder.CONSOLE, EVENTS: Responder.EVENTS, METRICS: Responder.METRICS}
+"""Endpoints that are selected by an exact match of the path, regardless of the query."""
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """`path` is decoded for our pages and, for the child, percent-encoded; `query` is never decoded."""
+    """A routed request. `path` is decoded unless it is proxied to the embedded NATS server; `query` never is."""
 
-    place: Responder
+    responder: Responder
     path: str
     query: str
 
 
-def normal_base(base_path: str) -> str:
-    """`http_base_path` as it stands in a URL: `` or `/a/b`, however the operator put the slashes."""
-    parts = [part for part in base_path.split("/") if part]
-    return "".join(f"/{part}" for part in parts)
+def normalize_base_path(base_path: str) -> str:
+    """Return `http_base_path` in the form `/a/b`, or an empty string, regardless of extra or missing slashes."""
+    segments = [segment for segment in base_path.split("/") if segment]
+    return "".join(f"/{segment}" for segment in segments)
 
 
 def route(target: str, *, base_path: str, has_child: bool) -> Route | None:
-    """Where `target`, the request line's, leads; None if it is no path. `base_path` is a normal one."""
+    """Return the route for the target of a request line, or None if it has no path. `base_path` must be normalized."""
     match = _TARGET.fullmatch(target)
     if match is None:
         return None
-    raw_path, query = _encoded(match[1]), _encoded(match[2] or "")
+    raw_path, query = _percent_encode(match[1]), _percent_encode(match[2] or "")
     path = unquote(raw_path)
-    own = _own_place(path, query, base_path=base_path, has_child=has_child)
+    own = _own_responder(path, query, base_path=base_path, has_child=has_child)
     if own is not None:
         return Route(own, path, query)
     return Route(Responder.CHILD, raw_path, query)
 
 
-def _own_place(path: str, query: str, *, base_path: str, has_child: bool) -> Responder | None:
-    """Who answers for `path`, decoded, if not the child."""
-    if path in _SINGLE:
-        return _SINGLE[path]
+def _own_responder(path: str, query: str, *, base_path: str, has_child: bool) -> Responder | None:
+    """Return the responder for a decoded `path`, or None if the request is proxied to the embedded NATS server."""
+    if path in _EXACT_PATHS:
+        return _EXACT_PATHS[path]
     if path == STREAMING or path.startswith(STREAMING + "/"):
         return Responder.STREAMING
     if path in (HEALTH, base_path + HEALTH) and (not has_child or KIND in parameters(query)):
@@ -81,10 +82,10 @@ def _own_place(path: str, query: str, *, base_path: str, has_child: bool) -> Res
 
 
 def parameters(query: str) -> dict[str, str]:
-    """The first value of each parameter; one without a value is empty."""
+    """Return the first value of each query parameter. A parameter without a value maps to an empty string."""
     return {name: values[0] for name, values in parse_qs(query, keep_blank_values=True).items()}
 
 
-def _encoded(text: str) -> str:
-    """`text` with everything percent-encoded that a request line cannot hold; escapes stay as they are."""
+def _percent_encode(text: str) -> str:
+    """Percent-encode the characters that are not allowed in a request line. Existing escapes are kept."""
     return quote(text.encode(errors="surrogateescape"), safe=_PRINTABLE)

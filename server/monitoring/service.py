@@ -1,77 +1,62 @@
-"""Puts the monitoring port together: which pages there are, on which port, over which NATS server's (O300-O304).
+"""Assembles the monitoring service from its endpoints, the HTTP server and the NATS server proxy (O300-O304).
 
-The libraries are loaded only when there is such a port.
+This module, and aiohttp with it, is imported only if a monitoring port is configured.
 """
 
+import asyncio
 from collections.abc import Mapping
 
 from server.clock import monotonic_ns
 from server.config.model import Options
-from server.natsd.command import LOOPBACK, join
-from server.natsd.supervisor import Supervisor
-from server.process import descriptors
+from server.nats.embedded.command import LOOPBACK
+from server.nats.embedded.supervisor import Supervisor
+from server.runtime import descriptors
 
-from .answer import Answer
-from .http import MonitoringServer
-from .listener import tls_context
-from .overview import Overview
-from .pages import Pages
-from .process import read_process
-from .prometheus import metrics
-from .routes import normal_base
+from .console.overview import Overview
+from .endpoints.streaming import StreamingEndpoints
+from .http.listener import MonitoringPort
+from .http.server import MonitoringServer
+from .http.varz_client import fetch_varz
+from .metrics.process import read_process
+from .metrics.prometheus import metrics
+from .response import EndpointResponse
+from .routes import normalize_base_path
 from .source import MonitoringSource
-from .varz import fetch_varz
 
 
 class Monitoring:
-    """The port of one node. `start` opens it, `stop` closes it."""
+    """The monitoring endpoints of one node."""
 
     def __init__(self, options: Options, source: MonitoringSource, child: Supervisor | None) -> None:
         self._options = options
         self._source = source
         self._child = child
-        self._host = options.http_host or options.host
-        is_secure = bool(options.https_port)
-        self._scheme = "https" if is_secure else "http"
         self._server = MonitoringServer(
-            host=self._host,
-            port=options.https_port or options.http_port,
-            ssl_context=tls_context(options.https_cert, options.https_key) if is_secure else None,
-            respond=Pages(source, _descriptors).respond,
+            respond=StreamingEndpoints(source, _descriptors).respond,
             metrics=self._metrics,
             health=source.health,
-            event=Overview(source, monotonic_ns).pieces,
+            event=Overview(source, monotonic_ns).chunks,
             has_child=child is not None,
             child_port=lambda: 0 if child is None else child.http_port,
             child_host=LOOPBACK,
             base_path=options.http_base_path,
         )
 
-    @property
-    def url(self) -> str:
-        """Where the port is."""
-        return f"{self._scheme}://{join(self._host, self._server.port)}"
-
-    @property
-    def line(self) -> str:
-        """What the log says about it, in the words of the NATS server (O204)."""
-        return f"Starting {self._scheme} monitor on {join(self._host, self._server.port)}"
-
-    async def start(self) -> None:
-        """Open the port. Raises MonitorPortError."""
-        await self._server.start()
+    def start(self, port: MonitoringPort, accepting: asyncio.Event) -> None:
+        """Serve on `port` as soon as `accepting` is set."""
+        self._server.start(port, accepting)
 
     async def stop(self) -> None:
-        """Close it, within about a second."""
+        """Close the port and its connections. This takes at most about a second."""
         await self._server.stop()
 
-    async def _metrics(self, query: str) -> Answer:
+    async def _metrics(self, query: str) -> EndpointResponse:
         varz: Mapping[str, object] | None = None
         if self._child is not None:
-            varz = await fetch_varz(LOOPBACK, self._child.http_port, normal_base(self._options.http_base_path))
+            varz = await fetch_varz(LOOPBACK, self._child.http_port, normalize_base_path(self._options.http_base_path))
         return metrics(self._source, query, read_process(), varz)
 
 
 def _descriptors() -> tuple[int, int]:
-    """Those of this process (O317)."""
+    """Return the number of open file descriptors of this process, and their limit (O317)."""
     return descriptors.open_count(), descriptors.soft_limit()

@@ -1,7 +1,8 @@
-"""What monitoring may know of the node: one port, and frozen figures of one moment (O317-O322). Pure.
+"""The read-only interface from monitoring to the node, and the statistics that it returns (O317-O322). Pure.
 
-Everything is read on the event loop's thread, between two turns, so figures of one call fit together. `state` is the live
-replicated state: whoever walks it in pieces keeps the records it began with, and not the dictionaries (O311).
+All methods run on the event loop's thread without yielding, so the values from one call are consistent with each other.
+`state` returns the live replicated state. Code that iterates over it across several time slices must first copy the
+records into a list, because the dictionaries can change in between (O311).
 """
 
 from collections.abc import Sequence
@@ -11,163 +12,178 @@ from typing import Final, Protocol
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
+from server.broker.delivery.engine import DeliveryStatistics
 from server.config.model import Options
-from server.delivery.engine import DeliveryStatistics
-from server.jetstream.way import Member
-from server.natsd.supervisor import Statistics as ChildStatistics
+from server.extensions.jetstream.status import MirrorOrSource
+from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from store.machine.state import State
 
-from .losses import Streams
+from .losses import Dispatchers
 
 ROLES: Final = {Role.LEADER: "Leader", Role.FOLLOWER: "Follower", Role.CANDIDATE: "Candidate"}
-"""Names of what a node of a cluster can be (O319)."""
+"""Display names of the Raft roles (O319)."""
 
 
 class ServerState(StrEnum):
-    """What the server is, in the words of the original (O318)."""
+    """The `state` field of `/streaming/serverz`, with the same values as in the original Go server (O318)."""
 
     STANDALONE = "STANDALONE"
     CLUSTERED = "CLUSTERED"
     FT_STANDBY = "FT_STANDBY"
-    """Waits for the store of its fault tolerance group."""
+    """The server is a standby that waits to take over the store of its FT group."""
     FT_ACTIVE = "FT_ACTIVE"
     FAILED = "FAILED"
     SHUTDOWN = "SHUTDOWN"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServerFigures:
-    """The process. Times are wall-clock nanoseconds since the Unix epoch."""
+class ServerSummary:
+    """Identity, state and start time of the server. Times are wall-clock nanoseconds since the Unix epoch."""
 
     server_id: str
     state: ServerState
     role: str
-    """`Leader`, `Follower` or `Candidate`; empty unless clustered (O319)."""
+    """The Raft role: `Leader`, `Follower` or `Candidate`. Empty unless the server is clustered (O319)."""
     node_id: str
-    """Empty unless clustered, and before recovery."""
+    """The node's ID in its cluster. Empty before recovery, and if the server is not clustered."""
     now_ns: int
     started_ns: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Traffic:
-    """Counters of this run of this node; followers have no client traffic (O322)."""
+    """Message counters of this node since the process started. Followers have no client traffic (O322)."""
 
     in_msgs: int = 0
     in_bytes: int = 0
     out_msgs: int = 0
-    """Messages sent to subscribers, redeliveries included."""
+    """Messages sent to subscribers, including redeliveries."""
     out_bytes: int = 0
     redelivered_msgs: int = 0
     lost_msgs: int = 0
-    """Messages that limits removed before a subscription had acknowledged them, counted when it comes to their place."""
+    """Messages that limits removed before a subscription acknowledged them, counted when delivery reaches the gap."""
     dead_letters: int = 0
-    """Messages that were delivered as often as is allowed, and moved to another channel."""
+    """Messages that reached `max_deliveries` and were copied to a dead-letter channel."""
     dropped_msgs: int = 0
-    """The same where there is no such channel."""
+    """Messages that reached `max_deliveries` and were dropped because no dead-letter channel is configured."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StorageFigures:
-    """Journal and store. Indexes are of the log."""
+class StorageStatistics:
+    """Statistics of the journal and the store. Indexes are Raft log indexes."""
 
     durable_index: int
-    """Up to here the store has everything on disk."""
+    """Index of the last entry whose changes the store has written to disk."""
     pending_bytes: int
-    """Applied, and not yet in the store's file."""
+    """Size of the changes that have been applied but not yet written to the store's file."""
     file_bytes: int
-    """Of the store's file; 0 with the MEMORY store."""
+    """Size of the store's file; 0 with the MEMORY store."""
     map_bytes: int
-    """Size up to which the store's file can grow before it is mapped anew."""
+    """Size of the memory map, and therefore the maximum size of the store's file."""
     disk_free_bytes: int
-    """On the file system of the data directory; -1 = unknown."""
+    """Free space on the file system of the data directory; -1 if unknown."""
     is_disk_low: bool
     journal_first_index: int
     journal_bytes: int
-    """Of the journal's files; 0 with the MEMORY store."""
+    """Total size of the journal's files; 0 with the MEMORY store."""
     journal_sync_count: int
     journal_sync_ns: int
-    """Time spent in these syncs, nanoseconds."""
+    """Total time spent writing and fsyncing the journal, in nanoseconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Internals:
-    """What only `/metrics` shows. None = there is no such part, or not now."""
+    """Statistics of the node's components, mainly for `/metrics`. A field is None if its component is not running."""
 
     raft: NodeStatistics | None
     delivery: DeliveryStatistics | None
-    """Of the node that leads."""
-    storage: StorageFigures | None
+    """Delivery statistics; None unless this node is the leader."""
+    storage: StorageStatistics | None
     child: ChildStatistics | None
-    """Our own NATS server."""
+    """Statistics of the embedded NATS server; None with an external one."""
     is_nats_connected: bool
     nats_reconnects: int
     silent_subscriptions: int
-    """Subscriptions that the watchdog found silent, since the start."""
+    """Number of times since startup that delivery to a subscription was found stuck, which indicates a bug.
+
+    Stuck means that the subscription received nothing although it had messages due.
+    """
     last_loop_lag_ns: int
-    """How late the event loop's last regular timer was."""
-    longest_turn_s: float
-    """The longest turn of the event loop in the last one to two minutes."""
+    """Delay with which the event loop ran its most recent periodic timer, in nanoseconds."""
+    longest_iteration_s: float
+    """Duration of the longest loop iteration in the last one to two minutes, in seconds."""
     loop_load: float
-    """Share of the last minute in which the event loop did not wait for something to do, from 0 to 1."""
+    """Fraction of the last minute in which the event loop was busy, from 0 to 1."""
     is_caught_up: bool = True
-    """Since its start this node has heard of a leader, or led, and applied all that was committed then. Before that, figures
-    of channels may be smaller than those it showed in its last run."""
-    jetstream: Sequence[Member] = ()
-    """Channels in JetStream, of the node that leads."""
+    """True once this node has had a leader, or been the leader, and has applied all entries committed by then.
+
+    Until then, channel counts can be lower than those that the node reported before it restarted.
+    """
+    jetstream: Sequence[MirrorOrSource] = ()
+    """The JetStream mirrors and sources; empty unless this node is the leader."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Health:
-    """Facts that probes judge by; see `server.monitoring.health`."""
+    """The inputs of the health checks in `server.monitoring.endpoints.health`."""
 
     is_failed: bool
-    """A fatal error ended the server, or it is shutting down."""
+    """True if the server has had a fatal error or is shutting down."""
     is_recovered: bool
-    """The store was read."""
+    """True once the channels, clients and subscriptions have been loaded from the store at startup."""
     is_serving: bool
-    """This node serves clients now: it leads, and a majority confirms it."""
+    """True if this node is serving clients: it is the leader, and a quorum confirms that."""
     is_clustered: bool
     is_leader_known: bool
-    """There is a leader that this node hears of; itself, if a majority confirms it."""
+    """True if this node is in contact with a leader, or is itself a leader confirmed by a quorum."""
     lag_entries: int
-    """Committed log entries that this node knows of and has not applied."""
+    """Number of log entries that this node knows to be committed but has not applied."""
     is_nats_connected: bool
     nats_refusal: str = ""
-    """Why the NATS server does not let us hear or answer clients or other nodes; empty if it does."""
+    """The error with which the NATS server denies traffic to or from clients or other nodes; empty if none."""
     is_standby: bool = False
-    """Another server of its fault tolerance group is to serve; this one is to be there."""
-    store_trouble: str = ""
-    """Why the store cannot be written now, though it is being tried (O565); empty if it can."""
+    """True if this server is a standby in an FT group, and so is not expected to serve clients."""
+    is_member: bool = True
+    """False if the node was removed from its cluster or is still joining it (O640)."""
+    store_error: str = ""
+    """The error that blocks writes to the store while they are being retried (O565); empty if writes succeed."""
+    space_shortage: str = ""
+    """A message that names the nearly full disk or store and the consequence (O602); empty if there is enough space."""
 
 
 class MonitoringSource(Protocol):
-    """The node, as monitoring sees it. No method blocks, waits or changes anything."""
+    """The interface through which monitoring reads the node. No method blocks, waits or changes anything."""
 
     def options(self) -> Options:
-        """What counts now: after a reload, that."""
+        """Return the options now in effect, including changes from a configuration reload."""
         ...
 
-    def server(self) -> ServerFigures:
-        """The process."""
+    def server(self) -> ServerSummary:
+        """Return the identity, state and start time of the server."""
         ...
 
     def state(self) -> State | None:
-        """The replicated state; None before it is recovered. Another object after a snapshot was installed."""
+        """Return the replicated data (channels, clients and subscriptions), or None until it is loaded at startup.
+
+        Installing a snapshot replaces the object.
+        """
         ...
 
-    def streams(self) -> Streams:
-        """What this node sends, while it leads: live, as the state."""
+    def dispatchers(self) -> Dispatchers:
+        """Return the objects that deliver messages to subscriptions and queue groups (dispatchers), not a copy.
+
+        The mapping is empty unless this node is the leader.
+        """
         ...
 
     def traffic(self) -> Traffic:
-        """Messages in and out."""
+        """Return the counters of received and sent messages."""
         ...
 
     def internals(self) -> Internals:
-        """The rest, for `/metrics`."""
+        """Return the statistics of Raft, delivery, storage, NATS and the event loop."""
         ...
 
     def health(self) -> Health:
-        """For probes."""
+        """Return the inputs of the health checks."""
         ...

@@ -1,1 +1,1 @@
-"""The connection to NATS, which is kept for ever: dialling, logins, TLS, and requests over it."""
+"""Connections to NATS: dialling, authentication, TLS, reconnecting, protocol parsing and requests."""

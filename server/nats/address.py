@@ -1,7 +1,7 @@
-"""Reads the addresses of NATS servers and decides which login goes to which server. Pure.
+"""Parses the addresses of NATS servers and decides which credentials are sent to which server. Pure.
 
-A login in a URL belongs to that server and to the servers it announces; without one the configured login is used
-(O245). What is shown never holds a login (O243).
+Credentials in a URL apply to that server and to the servers that it announces. A URL without credentials uses the
+configured ones (O245). Log lines and error messages never contain credentials (O243).
 """
 
 import ipaddress
@@ -10,18 +10,18 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from server.config.nats_urls import DEFAULT_PORT, shown
+from server.config.nats_urls import DEFAULT_PORT, redact_url
 from server.errors import ConfigError
 
 DISCOVERED_MAX: Final = 64
-"""Announced servers that are remembered; further ones of the same announcement are ignored."""
+"""Maximum number of announced servers that are remembered. Further servers in the same announcement are ignored."""
 
 ALLOWED: Final = "nats://host:port or tls://host:port"
 
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """Who we are by name: a user with password, or a token, or nobody. A key of ours is not here (`credentials`)."""
+    """NATS credentials: a user and password, a token, or neither. JWTs and NKeys are in the `credentials` module."""
 
     user: str | None = None
     password: str = field(default="", repr=False)
@@ -30,7 +30,7 @@ class Login:
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """One NATS server. `tls_name` is the name its certificate must have, when that is not `host`."""
+    """The address of one NATS server. `tls_name` is the name that its certificate must have, if that is not `host`."""
 
     host: str
     port: int
@@ -40,12 +40,12 @@ class Address:
 
     @property
     def url(self) -> str:
-        """The URL without login."""
+        """The URL without credentials."""
         return f"{self._scheme}://{self._netloc}"
 
     @property
     def shown(self) -> str:
-        """The URL for logs (O243)."""
+        """The URL for log lines, with credentials redacted (O243)."""
         return f"{self._scheme}://{'[REDACTED]@' if self.login else ''}{self._netloc}"
 
     @property
@@ -58,7 +58,7 @@ class Address:
 
 
 class AddressError(ConfigError):
-    """`url`, shown without its login, leads to no NATS server."""
+    """A URL is not a valid NATS server address. `url` has its credentials redacted."""
 
     def __init__(self, url: str) -> None:
         super().__init__(f"option --nats_server cannot be {url!r}, allowed: {ALLOWED}")
@@ -66,9 +66,9 @@ class AddressError(ConfigError):
 
 
 def parse(url: str) -> Address:
-    """The address in `url`: `nats` or `tls` as scheme, login percent-encoded; a user without password is a token.
+    """Parse a `nats://` or `tls://` URL. Credentials are percent-encoded, and a user without a password is a token.
 
-    Raises AddressError, whose text does not show the login.
+    Raises AddressError, whose message does not contain the credentials.
     """
     try:
         parts = urlsplit(url)
@@ -76,9 +76,10 @@ def parse(url: str) -> Address:
     except ValueError:
         host, port = None, None
         parts = urlsplit("")
-    is_cut = "@" in parts.path + parts.query + parts.fragment  # by a character of the login
+    # An unescaped "/", "?" or "#" in the credentials ends the host part early.
+    is_cut = "@" in parts.path + parts.query + parts.fragment
     if parts.scheme not in ("nats", "tls") or not host or port == 0 or is_cut:
-        raise AddressError(shown(url))
+        raise AddressError(redact_url(url))
     login = None
     if parts.username is not None and parts.password is not None:
         login = Login(user=unquote(parts.username), password=unquote(parts.password))
@@ -88,10 +89,10 @@ def parse(url: str) -> Address:
 
 
 def discovered(announced: Iterable[object], source: Address) -> tuple[Address, ...]:
-    """The servers that `source` announced (`connect_urls` of INFO), reached with the login of `source`.
+    """Return the servers that `source` announced in the `connect_urls` of its INFO, with the credentials of `source`.
 
-    Unreadable ones are left out: they are another program's business. A server announced by number must have the
-    certificate of `source`.
+    Malformed entries are skipped, since they come from another program. A server that is announced by IP address must
+    present a certificate for the host name of `source`.
     """
     found = []
     for netloc in announced:
@@ -109,7 +110,7 @@ def discovered(announced: Iterable[object], source: Address) -> tuple[Address, .
 
 
 def candidates(configured: Iterable[Address], announced: Iterable[Address]) -> list[Address]:
-    """Configured servers, then announced ones that are not among them."""
+    """Return the configured servers, followed by the announced servers that are not among them."""
     known: dict[tuple[str, int], Address] = {}
     for address in (*configured, *announced):
         known.setdefault((address.host, address.port), address)

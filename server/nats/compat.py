@@ -1,11 +1,13 @@
-"""Makes asyncio-nats-client run on the Python we run on, and checks that it is the release we know.
+"""Makes asyncio-nats-client run on current Python versions, and checks that the supported version is installed.
 
-The library passes `loop=` to functions of asyncio that lost this parameter in Python 3.10. Its client module gets an
-`asyncio` of its own, which forwards everything and drops `loop=` there; nobody else's asyncio is touched. The library
-is used for one thing only, to get a connection (TCP, TLS); the private names this takes are listed here.
+The library passes `loop=` to asyncio functions that lost this parameter in Python 3.10. Its client module therefore
+gets a proxy for `asyncio`, which forwards everything and drops `loop=`. The real asyncio module is not modified. The
+library is used only to establish a connection (TCP and TLS). This module lists the private names that are needed for
+that.
 """
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable
 from types import ModuleType
 from typing import Any, Final
@@ -13,34 +15,34 @@ from typing import Any, Final
 from server.errors import SelfCheckError
 
 ALLOWED_VERSION: Final = "0.11.5"
-"""The only release that was tried; it is also the last one. Source: the pin in pyproject.toml."""
+"""The only version of the library that is tested, and its final one. It must match the pin in pyproject.toml."""
 
-LOOP_TAKERS: Final = ("Queue", "open_connection", "sleep", "wait_for")
-"""Members of asyncio to which the library passes `loop=` and which no longer take it."""
+LOOP_FUNCTIONS: Final = ("Queue", "open_connection", "sleep", "wait_for")
+"""Names in asyncio to which the library passes `loop=`, although they do not accept it since Python 3.10."""
 
 OVERRIDDEN_METHODS: Final = ("_connect_command", "_process_info", "_read_loop", "_select_next_server")
-"""Methods of the library's Client that `dial.py` replaces. A renamed one would leave the stock behaviour in place."""
+"""Methods of the library's Client that `dial.py` overrides. If one were renamed, the override would have no effect."""
 
 READ_ATTRIBUTES: Final = ("_bare_io_writer", "_io_reader", "_io_writer", "_server_info", "options")
-"""Attributes that the library's `Client.__init__` must name, because `dial.py` reads them."""
+"""Attributes that the library's `Client.__init__` must set, because `dial.py` reads them."""
 
 PROXY_NAME: Final = "asyncio without loop parameters"
 
 
 def install(client_module: ModuleType) -> None:
-    """Give `client_module` (`nats.aio.client`) its own asyncio. Harmless when it has it already.
+    """Replace `asyncio` in `client_module` (`nats.aio.client`) with the proxy. Idempotent.
 
-    Raises SelfCheckError when the module is not what we know; then nothing is changed.
+    Raises SelfCheckError, and changes nothing, if the module is not the supported version of the library.
     """
     current = getattr(client_module, "asyncio", None)
     if isinstance(current, ModuleType) and current.__name__ == PROXY_NAME:
         return
     check(client_module)
-    client_module.asyncio = proxy()  # type: ignore[attr-defined]  # the point of this module
+    client_module.asyncio = proxy()  # type: ignore[attr-defined]  # deliberate monkey patch
 
 
 def check(client_module: ModuleType) -> None:
-    """Raise SelfCheckError unless the library has the allowed version and every name that we touch."""
+    """Raise SelfCheckError unless the library has the allowed version and every private name that this server uses."""
     version = getattr(client_module, "__version__", None)
     if version != ALLOWED_VERSION:
         raise SelfCheckError(f"asyncio-nats-client {version} is installed; allowed: exactly {ALLOWED_VERSION}")
@@ -58,22 +60,24 @@ def check(client_module: ModuleType) -> None:
 
 
 def proxy() -> ModuleType:
-    """A module that is asyncio except that `LOOP_TAKERS` accept and ignore `loop=`."""
+    """Return a module that behaves like asyncio, except that `LOOP_FUNCTIONS` accept and ignore `loop=`."""
     module = ModuleType(PROXY_NAME)
-    for name in LOOP_TAKERS:
+    for name in LOOP_FUNCTIONS:
         setattr(module, name, _without_loop(_wait_for if name == "wait_for" else getattr(asyncio, name)))
+    # Python 3.14 deprecates asyncio.iscoroutinefunction, and 3.16 removes it.
+    module.__dict__["iscoroutinefunction"] = inspect.iscoroutinefunction
     module.__dict__["__getattr__"] = lambda name: getattr(asyncio, name)
     return module
 
 
 async def _wait_for(awaitable: Awaitable[Any], timeout_s: float | None) -> Any:
-    """As in Python 3.12. That of 3.11 forgets that it was cancelled if the result has just come, and goes on."""
+    """Behave like `asyncio.wait_for` in Python 3.12. In 3.11 it loses a cancellation that coincides with the result."""
     async with asyncio.timeout(timeout_s):
         return await awaitable
 
 
 def _without_loop(function: Callable[..., Any]) -> Callable[..., Any]:
-    def call(*args: Any, loop: object = None, **options: Any) -> Any:  # noqa: ARG001  dropping it is the purpose
+    def call(*args: Any, loop: object = None, **options: Any) -> Any:  # noqa: ARG001  `loop` is discarded
         return function(*args, **options)
 
     return call

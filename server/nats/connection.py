@@ -1,10 +1,12 @@
-"""Keeps one connection to NATS for ever: reconnects, subscribes again, and drops what is written while it is down.
+"""Maintains one connection to NATS: reconnects indefinitely, resubscribes, and drops writes while disconnected.
 
-State: the transport (None while disconnected), the subscription table, what of it the NATS server refuses, barriers that
-wait for a PONG. Received bytes go to `on_data` unparsed; the parser gives control lines back to `on_control`.
+The state consists of the transport (None while disconnected), the subscription table, the subjects that the NATS server
+refuses, and the barriers that wait for a PONG. Received bytes go to `on_data` unparsed, and the parser passes control
+lines back to `on_control`.
 
-Order of events: `on_connected` comes after our SUB lines were written and before the first `on_data` of that
-transport; `on_disconnected` after its last `on_data`; `on_closed` once, as the very last one. Callbacks must not block.
+`on_connected` is called after the SUB lines were written and before the first `on_data` of that transport.
+`on_disconnected` is called after its last `on_data`. `on_closed` is called once, as the very last callback. Callbacks
+must not block.
 """
 
 import asyncio
@@ -17,39 +19,46 @@ from typing import Any, Final, TypedDict
 
 from server.clock import monotonic_ns
 from server.errors import NatsUnavailableError
-from server.logs.output import RateLimit
+from server.runtime.logs.output import RateLimit
 
 from . import control
 from .address import Address, candidates, discovered, parse
-from .dial import NO_SERVERS, DialError, Dialled, Security, dial
+from .dial import NO_SERVERS, DialError, DialResult, Security, dial
 from .wire import Wire
 
 RECONNECT_WAIT_S: Final = 0.25
-"""Pause before every round of attempts, seconds. Source: O243."""
+"""Delay before each round of reconnection attempts, in seconds (O243)."""
 
 WRITE_HIGH_WATER: Final = 8 * 1024 * 1024
-"""Bytes in the write buffer above which we are not writable. asyncio's default, 64 KiB, would pause all the time."""
+"""High-water mark of the write buffer, in bytes. With asyncio's default of 64 KiB, writing would pause constantly."""
 
 WRITE_BUFFER_MAX: Final = 256 * 1024 * 1024
-"""Bytes in the write buffer above which writes are dropped: the NATS server does not read any more."""
+"""Size of the write buffer above which writes are dropped, in bytes.
+
+At this point the NATS server has stopped reading.
+"""
 
 PING_INTERVAL_S: Final = 20.0
-"""Pause between two pings, seconds."""
+"""Interval between pings to the NATS server, in seconds."""
 
-SILENCES_MAX: Final = 2
-"""Ping intervals without a byte from the NATS server after which the connection is given up."""
+MISSED_PINGS_MAX: Final = 2
+"""Number of consecutive ping intervals without any received byte after which the connection is dropped as stale."""
 
 FIRST_PONG_S: Final = 5.0
-"""Time within which the NATS server must speak after the handshake, seconds: its end may have come before our protocol."""
+"""Timeout for the first bytes from the NATS server after the handshake, in seconds.
+
+It detects a connection that the server closed just after the handshake, before this side had installed its asyncio
+protocol. That close would otherwise go unnoticed.
+"""
 
 CLOSE_TIMEOUT_S: Final = 2.0
-"""Time for the write buffer to drain at `close`, seconds."""
+"""Time that `close` allows for the write buffer to drain, in seconds."""
 
 DEFAULT_MAX_PAYLOAD: Final = 1024 * 1024
-"""Largest message in bytes until a NATS server tells its own limit. Source: NATS's default."""
+"""Maximum message size until a NATS server announces its own limit, in bytes. This is the NATS default."""
 
 REPEAT_INTERVAL_NS: Final = 10_000_000_000
-"""At most one log line per kind of fault in this time, ns."""
+"""Minimum interval between log lines about the same kind of error, in nanoseconds."""
 
 PING: Final = b"PING\r\n"
 PONG: Final = b"PONG\r\n"
@@ -57,8 +66,8 @@ PONG: Final = b"PONG\r\n"
 logger = logging.getLogger(__name__)
 
 
-class Dialling(TypedDict):
-    """What all connections of a process are told, as keyword arguments."""
+class ConnectOptions(TypedDict):
+    """The keyword arguments that all NATS connections of a process have in common."""
 
     servers: Sequence[str]
     security: Security
@@ -67,12 +76,12 @@ class Dialling(TypedDict):
 
 
 class NatsConnection:
-    """The connection `name` to any of `servers` (URLs). All methods belong to the event loop's thread.
+    """A connection called `name` to any one of `servers` (URLs). All methods must run on the event loop's thread.
 
-    Raises ConfigError when a URL cannot be used.
+    The constructor raises ConfigError if a URL is invalid.
     """
 
-    def __init__(  # noqa: PLR0913  # each a fact or a callback of its own
+    def __init__(  # noqa: PLR0913  # independent settings and callbacks
         self,
         *,
         name: str,
@@ -84,13 +93,16 @@ class NatsConnection:
         on_writable: Callable[[], None],
         security: Security | None = None,
         follows_announced: bool = True,
-        answers_on: str = "",
+        reply_probe_subject: str = "",
     ) -> None:
-        """With `follows_announced` it goes to servers that the configured ones tell of, when those are lost.
+        """Create the connection without connecting.
 
-        Not with one's own server: that comes back, and nodes that hang on each other's servers would fail together.
+        With `follows_announced`, the connection also reconnects to servers that the configured ones announce. This is
+        turned off for the embedded server, because it is restarted anyway, and nodes that depend on each other's
+        embedded servers would fail together.
 
-        Whoever may not publish to `answers_on`, a subject like those on which we answer, is refused as with a subscription.
+        `reply_probe_subject` is a sample of the subjects on which this server sends replies. If publishing to it is not
+        permitted, that is treated like a refused subscription.
         """
         self.name = name
         self._configured = tuple(parse(url) for url in servers)
@@ -104,102 +116,119 @@ class NatsConnection:
         self._discovered: tuple[Address, ...] = ()
         self._subscriptions: dict[int, str] = {}
         self._last_sid = 0
-        self._answers_on = answers_on
+        self._answers_on = reply_probe_subject
         self._refused: dict[str, str] = {}
-        """Subjects that the NATS server refuses, with its words; an empty one stands for some of ours that it does not name."""
-        self._asked: set[str] = set()
-        """Of these, what it has not refused again since we asked again."""
-        self._news = asyncio.Event()
-        """Set when less may be refused than before."""
-        self._dialled: Dialled | None = None
+        """The NATS server's error for each subject that it denies to this connection.
+
+        The key "" is used if the error does not say which subscription was refused.
+        """
+        self._retried: set[str] = set()
+        """The subjects that the NATS server denied to this connection and that are being retried.
+
+        A subject is removed when it is denied again. One that remains at the next PONG is permitted now.
+        """
+        self._permissions_changed = asyncio.Event()
+        """Set when the NATS server may have started to permit a subject that it denied. It wakes `wait_permitted`."""
+        self._dial_result: DialResult | None = None
         self._transport: asyncio.Transport | None = None
         self._wire: Wire | None = None
         self._lost: asyncio.Future[None] | None = None
-        self._pongs: deque[asyncio.Future[None] | None] = deque()  # one per PING sent; None: a ping nobody waits for
+        self._pongs: deque[asyncio.Future[None] | None] = deque()  # one per PING sent; None if it has no waiter
         self._timer: asyncio.TimerHandle | None = None
         self._ping_interval_s = PING_INTERVAL_S
-        self._silences = 0
+        self._missed_pings = 0
         self._writing_paused = False
         self._reading_paused = False
         self._max_payload = DEFAULT_MAX_PAYLOAD
-        self._keeper: asyncio.Task[None] | None = None
+        self._reconnect_task: asyncio.Task[None] | None = None
         self._closing = False
-        self._repeats = RateLimit(REPEAT_INTERVAL_NS)
+        self._log_limit = RateLimit(REPEAT_INTERVAL_NS)
 
     @property
     def is_connected(self) -> bool:
-        """Whether `write` goes out."""
+        """Whether the connection is up, so that `write` can send."""
         return self._transport is not None
 
     @property
     def is_writable(self) -> bool:
-        """Connected, and the write buffer is not above its high-water mark."""
+        """Whether the connection is up and its write buffer is not above the high-water mark."""
         return self._transport is not None and not self._writing_paused
 
     @property
     def max_payload(self) -> int:
-        """Largest message the NATS server takes, bytes. It may change with every (re)connect and INFO."""
+        """The largest message that the NATS server accepts, in bytes. It can change with every connect and INFO."""
         return self._max_payload
 
     @property
     def connected_url(self) -> str:
-        """URL of the server we are connected to, without login; empty while disconnected."""
-        return self._dialled.address.shown if self._dialled is not None and self.is_connected else ""
+        """The URL of the current NATS server, with credentials redacted. Empty while disconnected."""
+        return self._dial_result.address.shown if self._dial_result is not None and self.is_connected else ""
 
     @property
     def client(self) -> str:
-        """Number and address of this connection as the NATS server has them in its pages and log; empty while disconnected."""
-        info = self._dialled.info if self._dialled is not None and self.is_connected else {}
+        """This connection's client ID and IP address in the NATS server's monitoring and log.
+
+        Empty while disconnected.
+        """
+        info = self._dial_result.info if self._dial_result is not None and self.is_connected else {}
         return " ".join(f"{name}={info[name]}" for name in ("client_id", "client_ip") if name in info)
 
     @property
     def refusal(self) -> str:
-        """Why we do not get all that we subscribe to, or cannot answer; empty = we do, as far as the NATS server has told."""
+        """The NATS server's error for a refused subscription or reply subject. Empty if no refusal is in effect."""
         return next(iter(self._refused.values()), "")
 
-    def adopt(self, security: Security) -> None:
-        """Prove who we are in this way from the next dialling on. What we may has changed, perhaps: ask for what was refused."""
+    def set_security(self, security: Security) -> None:
+        """Use new credentials and TLS settings from the next reconnect on.
+
+        Subjects that the NATS server has denied are retried now, because its permissions may have changed too.
+        """
         self._security = security
         if self._transport is not None:
-            self._ping(self._ask_again())
+            self._ping(self._retry_refused())
 
     async def connect(self) -> None:
-        """Connect for the first time; from then on the connection is kept until `close`.
+        """Connect for the first time. From then on, the connection reconnects by itself until `close`.
 
-        Raises NatsUnavailableError with the text of O241, or with the server's reason, and does not try again.
+        This first attempt is not retried. If it fails, it raises NatsUnavailableError with the message of O241 or the
+        NATS server's reason.
         """
-        assert self._keeper is None, "connect only once"
+        assert self._reconnect_task is None, "connect only once"
         await self._dial_any()
-        self._keeper = asyncio.get_running_loop().create_task(self._keep(), name=f"nats {self.name}")
+        self._reconnect_task = asyncio.get_running_loop().create_task(self._keep_connected(), name=f"nats {self.name}")
 
-    def hurry(self) -> None:
-        """We are about to end: give up a NATS server that is silent for `CLOSE_TIMEOUT_S`, so that nobody waits for it longer."""
-        self._ping_interval_s = CLOSE_TIMEOUT_S / SILENCES_MAX
+    def shorten_timeouts(self) -> None:
+        """Prepare for shutdown: drop the connection if the NATS server sends nothing for `CLOSE_TIMEOUT_S`.
+
+        This limits how long any task waits for an unresponsive NATS server.
+        """
+        self._ping_interval_s = CLOSE_TIMEOUT_S / MISSED_PINGS_MAX
         if self._transport is not None and self._wire is not None and self._timer is not None:
             self._timer.cancel()
-            self._wire.heard = True  # it counts from here on
+            self._wire.has_received = True  # the timeout starts now
             self._tick()
 
     async def close(self) -> None:
-        """Write what waits in the buffer, within `CLOSE_TIMEOUT_S`, and end. Calling it again is harmless.
+        """Flush the write buffer, waiting at most `CLOSE_TIMEOUT_S`, and disconnect. Idempotent.
 
-        The NATS server's PONG is awaited as long: a socket that is closed with anything unread in it is reset, and what the
-        other side has not read by then is lost.
+        It first waits up to the same time for a PONG. Closing a socket with unread data resets the connection, and the
+        NATS server then loses any data that it has not read yet.
         """
         if self._transport is not None and not self._closing:
             self.resume_reading()
             with suppress(TimeoutError, NatsUnavailableError):
                 async with asyncio.timeout(CLOSE_TIMEOUT_S):
                     await self.barrier()
-        if self._keeper is not None and not self._keeper.done():
-            self._keeper.cancel()
-            await asyncio.wait((self._keeper,))
+        if self._reconnect_task is not None and not self._reconnect_task.done():
+            self._reconnect_task.cancel()
+            await asyncio.wait((self._reconnect_task,))
         await self._shut_down("closed")
 
     def write(self, parts: Sequence[bytes | memoryview]) -> bool:
-        """Send the joined `parts` in one write. False: nothing was sent, because we are disconnected (B236).
+        """Send the concatenated `parts` in one write. Return False, and send nothing, while disconnected (B236).
 
-        Also False, nothing sent, while more than `WRITE_BUFFER_MAX` bytes wait: `is_writable` said no long before.
+        The same happens while more than `WRITE_BUFFER_MAX` bytes are buffered. `is_writable` turns false long before
+        that.
         """
         transport = self._transport
         if transport is None or transport.is_closing() or transport.get_write_buffer_size() > WRITE_BUFFER_MAX:
@@ -208,9 +237,9 @@ class NatsConnection:
         return True
 
     def subscribe(self, subject: str) -> int:
-        """Subscribe now and after every reconnect. Returns the subscription id found in MSG lines.
+        """Subscribe now and after every reconnect. Return the subscription ID that appears in MSG lines.
 
-        Nothing is awaited: the NATS server knows it when a later `barrier` returns.
+        This does not wait. The subscription is in effect on the NATS server once a later `barrier` returns.
         """
         assert subject, "a subscription needs a subject"
         assert not any(char.isspace() for char in subject), subject
@@ -220,15 +249,15 @@ class NatsConnection:
         return self._last_sid
 
     def unsubscribe(self, sid: int) -> None:
-        """End a subscription; messages under way may still arrive. Raises KeyError for an unknown id."""
+        """Remove a subscription. Messages in flight may still arrive. Raises KeyError for an unknown ID."""
         self._refused.pop(self._subscriptions.pop(sid), None)
-        self._news.set()
+        self._permissions_changed.set()
         self.write((b"UNSUB %d\r\n" % sid,))
 
     async def barrier(self) -> None:
-        """Return when the NATS server has processed everything written before the call.
+        """Wait until the NATS server has processed everything that was written before the call. There is no timeout.
 
-        Raises NatsUnavailableError when we are disconnected or get disconnected meanwhile. There is no deadline here.
+        Raises NatsUnavailableError if the connection is down or is lost during the wait.
         """
         if self._transport is None:
             raise NatsUnavailableError(f"connection {self.name!r} is down")
@@ -236,32 +265,32 @@ class NatsConnection:
         self._ping(waiter)
         await waiter
 
-    async def permitted(self) -> None:
-        """Return when the NATS server refuses nothing of what was written before, however often it is away until then."""
+    async def wait_permitted(self) -> None:
+        """Wait until the NATS server permits all subscriptions and replies. The wait continues across reconnects."""
         while True:
-            self._news.clear()
+            self._permissions_changed.clear()
             with suppress(NatsUnavailableError):
                 await self.barrier()
                 if not self._refused:
                     return
-            await self._news.wait()
+            await self._permissions_changed.wait()
 
     def pause_reading(self) -> None:
-        """Receive nothing until `resume_reading`, also after a reconnect."""
+        """Stop reading from the socket until `resume_reading`. The pause also applies after a reconnect."""
         self._reading_paused = True
         if self._wire is not None:
             self._wire.pause_reading()
 
     def resume_reading(self) -> None:
-        """Receive again."""
         self._reading_paused = False
         if self._wire is not None:
             self._wire.resume_reading()
 
     def on_control(self, line: bytes) -> None:
-        """Obey a control line, which is what the parser found that is no message; without its CRLF.
+        """Handle a control line, which is any protocol line other than a message. `line` has no CRLF.
 
-        Raises ProtocolError when it is no line of a NATS server. Out of `on_data` this makes the connection anew.
+        Raises ProtocolError if the line is not valid NATS protocol. If that error propagates out of `on_data`, the
+        connection is dropped and reconnects.
         """
         match control.verb(line):
             case control.Verb.PING:
@@ -271,29 +300,29 @@ class NatsConnection:
                 if waiter is not None and not waiter.done():
                     waiter.set_result(None)
             case control.Verb.INFO:
-                self._adopt_info(control.info(line))
+                self._apply_info(control.info(line))
             case control.Verb.ERROR:
-                self._server_fault(control.fault(line))
+                self._on_server_error(control.fault(line))
             case control.Verb.OK:
-                pass  # nobody asked for it, and it says nothing
+                pass  # not requested, and carries no information
 
-    # What the wire tells.
+    # Callbacks for Wire.
 
     def writing_paused(self) -> None:
-        """Not for callers: the write buffer is above its high-water mark."""
+        """Callback for `Wire`: the write buffer has risen above its high-water mark."""
         self._writing_paused = True
 
     def writing_resumed(self) -> None:
-        """Not for callers: the write buffer is below its low-water mark again."""
+        """Callback for `Wire`: the write buffer has drained below its low-water mark."""
         self._writing_paused = False
         if self._transport is not None:
             self._on_writable()
 
     def transport_lost(self, reason: str) -> None:
-        """Not for callers: the transport is gone."""
+        """Callback for `Wire`: the transport is closed. Calls that are waiting for a PONG (`barrier`) fail."""
         assert self._lost is not None
         self._transport = self._wire = None
-        self._refused.clear()  # all are asked for anew
+        self._refused.clear()  # all subjects are requested again after the reconnect
         if self._timer is not None:
             self._timer.cancel()
         while self._pongs:
@@ -309,17 +338,17 @@ class NatsConnection:
 
     # Connecting.
 
-    async def _keep(self) -> None:
-        """Task: whenever the transport is lost, get another one. Ends by cancellation, or by a bug, which is reported."""
+    async def _keep_connected(self) -> None:
+        """Reconnect whenever the transport is lost. This task runs until it is cancelled, or logs a bug and closes."""
         try:
             while True:
                 assert self._lost is not None
-                assert self._dialled is not None
+                assert self._dial_result is not None
                 await asyncio.shield(self._lost)
-                await self._dialled.close()
+                await self._dial_result.close()
                 await self._reconnect()
         except Exception as error:
-            logger.exception('connection "%s" cannot be kept', self.name)
+            logger.exception('connection "%s" failed with an internal error and will not reconnect', self.name)
             await self._shut_down(f"{type(error).__name__}: {error}")
 
     async def _reconnect(self) -> None:
@@ -328,58 +357,58 @@ class NatsConnection:
             try:
                 await self._dial_any()
             except NatsUnavailableError as error:
-                if self._repeats.admit("reconnect", monotonic_ns()) is not None:
+                if self._log_limit.admit("reconnect", monotonic_ns()) is not None:
                     logger.warning('connection "%s" is still down: %s', self.name, "; ".join(error.reasons))
             else:
                 logger.info('connection "%s" reconnected to NATS Server at "%s"', self.name, self.connected_url)
                 return
 
     async def _dial_any(self) -> None:
-        """Connect to any server, in random order. Raises NatsUnavailableError when all fail."""
+        """Try the known servers in random order until one connects. Raises NatsUnavailableError if all fail."""
         servers = candidates(self._configured, self._discovered)
         random.shuffle(servers)
         text, reasons = NO_SERVERS, []
         for address in servers:
             try:
-                dialled = await dial(address, self.name, self._security)
+                result = await dial(address, self.name, self._security)
             except DialError as error:
                 reasons.append(f"{address.shown}: {error}")
                 if not error.is_refused:
                     text = str(error)
             else:
-                await self._take_over(dialled)
+                await self._take_over(result)
                 return
         raise NatsUnavailableError(text, reasons=reasons)
 
-    async def _take_over(self, dialled: Dialled) -> None:
-        transport = dialled.transport
+    async def _take_over(self, result: DialResult) -> None:
+        transport = result.transport
         wire = Wire(transport, self._on_data, self)
-        rest = await dialled.take_over(wire)  # does not yield: no byte comes before on_connected
+        rest = await result.take_over(wire)  # does not yield, so no data arrives before on_connected
         loop = asyncio.get_running_loop()
         transport.set_write_buffer_limits(high=WRITE_HIGH_WATER)
         if self._reading_paused:
             wire.pause_reading()
         self._lost = loop.create_future()
-        self._dialled, self._wire, self._transport = dialled, wire, transport
+        self._dial_result, self._wire, self._transport = result, wire, transport
         self._writing_paused = False
-        self._adopt_info(dialled.info)
-        self._demand(self._subscriptions.items())
+        self._apply_info(result.info)
+        self._send_subscriptions(self._subscriptions.items())
         self._ping(None)
-        self._silences = SILENCES_MAX - 1
+        self._missed_pings = MISSED_PINGS_MAX - 1
         self._timer = loop.call_later(FIRST_PONG_S, self._tick)
-        self._news.set()
+        self._permissions_changed.set()
         self._on_connected()
         if rest:
             wire.data_received(rest)
-        wire.heard = False
+        wire.has_received = False
 
-    def _adopt_info(self, info: Mapping[str, Any]) -> None:
+    def _apply_info(self, info: Mapping[str, Any]) -> None:
         max_payload = info.get("max_payload")
         if isinstance(max_payload, int) and max_payload > 0:
             self._max_payload = max_payload
         urls = info.get("connect_urls")
-        if isinstance(urls, list) and self._dialled is not None and self._follows_announced:
-            self._discovered = discovered(urls, self._dialled.address)
+        if isinstance(urls, list) and self._dial_result is not None and self._follows_announced:
+            self._discovered = discovered(urls, self._dial_result.address)
 
     async def _shut_down(self, reason: str) -> None:
         if self._closing:
@@ -392,8 +421,8 @@ class NatsConnection:
                     await asyncio.shield(self._lost)
         if self._wire is not None:
             self._wire.abort(reason)
-        if self._dialled is not None:
-            await self._dialled.close()
+        if self._dial_result is not None:
+            await self._dial_result.close()
         self._on_closed(reason)
 
     # While connected.
@@ -404,17 +433,18 @@ class NatsConnection:
         self._transport.write(PING)
 
     def _tick(self) -> None:
-        """Timer: give up a server that is silent, ping the others."""
+        """Run once per ping interval: drop the connection if it is stale, and otherwise send a ping."""
         assert self._wire is not None
-        self._silences = 0 if self._wire.heard or self._reading_paused else self._silences + 1
-        if self._silences >= SILENCES_MAX:
+        self._missed_pings = 0 if self._wire.has_received or self._reading_paused else self._missed_pings + 1
+        if self._missed_pings >= MISSED_PINGS_MAX:
             self._wire.abort("nats: stale connection")
             return
-        self._wire.heard = False
-        self._ping(self._ask_again())  # also while reading is paused: writing is then the only way to notice the end
+        self._wire.has_received = False
+        # Ping even while reading is paused: a write is then the only way to detect a closed connection.
+        self._ping(self._retry_refused())
         self._timer = asyncio.get_running_loop().call_later(self._ping_interval_s, self._tick)
 
-    def _server_fault(self, fault: control.ServerFault) -> None:
+    def _on_server_error(self, fault: control.ErrorLine) -> None:
         assert self._wire is not None
         suppressed = self._admit(fault)
         if suppressed is not None:
@@ -428,46 +458,63 @@ class NatsConnection:
         if not fault.is_harmless:
             self._wire.abort(f"nats: {fault.text}")
 
-    def _admit(self, fault: control.ServerFault) -> int | None:
-        """Whether to log it, as `RateLimit.admit`. Each subject that is refused is told once, and remembered."""
+    def _admit(self, fault: control.ErrorLine) -> int | None:
+        """Decide whether to log an error from the NATS server, and record the subject if it is a permission error.
+
+        Returns None if the error must not be logged, and otherwise the number of similar errors that were suppressed. A
+        denied subscription or reply subject is logged only once. Other errors are rate limited.
+        """
         subject = fault.subject
-        is_ours = not subject or subject in self._subscriptions.values()
-        if not (fault.denies_subscription and is_ours) and not (fault.denies_publish and subject == self._answers_on):
-            return self._repeats.admit(fault.kind, monotonic_ns())
-        is_known = subject in self._refused or _gist(fault.text) in map(_gist, self._refused.values())
+        is_subscribed = not subject or subject in self._subscriptions.values()
+        if not (fault.denies_subscription and is_subscribed) and not (
+            fault.denies_publish and subject == self._answers_on
+        ):
+            return self._log_limit.admit(fault.kind, monotonic_ns())
+        is_known = subject in self._refused or _without_inbox(fault.text) in map(_without_inbox, self._refused.values())
         self._refused[subject] = fault.text
-        self._asked.discard(subject)
+        self._retried.discard(subject)
         return None if is_known else 0
 
-    def _ask_again(self) -> asyncio.Future[None] | None:
-        """Ask for what was refused: it may be permitted meanwhile, and the NATS server does not tell. The PONG behind it does."""
+    def _retry_refused(self) -> asyncio.Future[None] | None:
+        """Retry the subjects that the NATS server denied, since it does not announce changes of permissions.
+
+        Return a future for the next PONG, or None if nothing is refused. A subject is permitted if no new error for it
+        precedes that PONG.
+        """
         if not self._refused:
             return None
-        self._asked = set(self._refused)
-        self._demand((sid, one) for sid, one in self._subscriptions.items() if not self._asked.isdisjoint((one, "")))
+        self._retried = set(self._refused)
+        self._send_subscriptions(
+            (sid, subject)
+            for sid, subject in self._subscriptions.items()
+            if not self._retried.isdisjoint((subject, ""))
+        )
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        waiter.add_done_callback(self._answered)
+        waiter.add_done_callback(self._on_retry_confirmed)
         return waiter
 
-    def _answered(self, waiter: asyncio.Future[None]) -> None:
-        if waiter.exception() is not None:  # the connection was lost before
+    def _on_retry_confirmed(self, waiter: asyncio.Future[None]) -> None:
+        if waiter.exception() is not None:  # the connection was lost before the PONG
             return
-        for subject in self._asked & self._refused.keys():
+        for subject in self._retried & self._refused.keys():
             del self._refused[subject]
             verb = "publish" if subject == self._answers_on else "subscribe"
             logger.info('connection "%s" may now %s to "%s"', self.name, verb, subject or ">")
-        self._news.set()
+        self._permissions_changed.set()
 
-    def _demand(self, subscriptions: Iterable[tuple[int, str]]) -> None:
-        """Ask for these, and whether we may answer."""
+    def _send_subscriptions(self, subscriptions: Iterable[tuple[int, str]]) -> None:
+        """Send SUB lines for `subscriptions`, and check that this connection may publish replies to clients.
+
+        The check is an empty message to a sample reply subject. The NATS server returns an error if that is denied.
+        """
         lines = [_sub_line(subject, sid) for sid, subject in subscriptions]
         if self._answers_on:
             lines.append(b"PUB %b 0\r\n\r\n" % self._answers_on.encode())
         self.write(lines)
 
 
-def _gist(refusal: str) -> str:
-    """The same for all inboxes: each question has one of its own."""
+def _without_inbox(refusal: str) -> str:
+    """Cut an error message off at the inbox subject, which differs for each request, so that repeats compare equal."""
     return refusal.partition("_INBOX.")[0]
 
 

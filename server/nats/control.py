@@ -1,4 +1,4 @@
-"""Reads the control lines of a NATS server and decides what an error of it means. Pure."""
+"""Parses the control lines of a NATS server and classifies its errors. Pure."""
 
 import json
 import re
@@ -15,13 +15,13 @@ HARMLESS_ERRORS: Final = (
     "maximum subscriptions exceeded",
     "slow consumer",
 )
-"""Beginnings of errors after which the NATS server keeps the connection open (O244). Any other one ends it."""
+"""Prefixes of the errors after which the NATS server keeps the connection open (O244). Any other error closes it."""
 
 _QUOTED: Final = re.compile(r'"([^"]*)"')
 
 
 class Verb(Enum):
-    """Kinds of control lines."""
+    """The kinds of control line that a NATS server sends."""
 
     PING = auto()
     PONG = auto()
@@ -31,8 +31,8 @@ class Verb(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class ServerFault:
-    """An error of the NATS server. `subject` is empty when it names none."""
+class ErrorLine:
+    """An `-ERR` line from the NATS server. `subject` is empty if the error does not name one."""
 
     text: str
     subject: str
@@ -40,24 +40,27 @@ class ServerFault:
 
     @property
     def kind(self) -> str:
-        """The text up to what it quotes, for counting repeats."""
+        """The error text before its first quoted value, used to group similar errors for rate-limited logging."""
         return self.text.partition('"')[0]
 
     @property
     def denies_subscription(self) -> bool:
-        """Whether we receive nothing from `subject`, until we ask again and may. An empty one: from some of ours."""
+        """Whether NATS refused the subscription to `subject`, which then receives nothing until a retry is accepted.
+
+        If `subject` is empty, the NATS server did not name the refused subscription.
+        """
         return self.text.lower().startswith(
             ("permissions violation for subscription", "maximum subscriptions exceeded")
         )
 
     @property
     def denies_publish(self) -> bool:
-        """Whether nobody receives what we send to `subject`."""
+        """Whether the NATS server refused a publish to `subject`."""
         return self.text.lower().startswith("permissions violation for publish")
 
 
 def verb(line: bytes) -> Verb:
-    """What `line`, without its CRLF, is. Raises ProtocolError when it is nothing that a NATS server sends."""
+    """Return the kind of a control line, given without its CRLF. Raises ProtocolError if the kind is unknown."""
     match line.partition(b" ")[0].rstrip():
         case b"PING":
             return Verb.PING
@@ -74,21 +77,21 @@ def verb(line: bytes) -> Verb:
 
 
 def info(line: bytes) -> dict[str, Any]:
-    """The object in `INFO {...}`. Raises ProtocolError when it is none."""
+    """Return the JSON object of an `INFO {...}` line. Raises ProtocolError if there is none."""
     try:
         found = json.loads(line[len(b"INFO ") :])
     except ValueError:
         found = None
     if not isinstance(found, dict):
-        raise ProtocolError("INFO without an object", line=line)
+        raise ProtocolError("INFO line does not contain a JSON object", line=line)
     return found
 
 
-def fault(line: bytes) -> ServerFault:
-    """The error in `-ERR 'text'`."""
+def fault(line: bytes) -> ErrorLine:
+    """Parse an `-ERR 'message'` line."""
     text = line[len(b"-ERR") :].decode(errors="backslashreplace").strip().strip("'")
     quoted = _QUOTED.search(text)
-    return ServerFault(
+    return ErrorLine(
         text=text,
         subject=quoted[1] if quoted is not None else "",
         is_harmless=text.lower().startswith(HARMLESS_ERRORS),

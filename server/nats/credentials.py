@@ -1,8 +1,8 @@
-"""Proves who we are with a key of ours: a file with NATS credentials, or one with an NKey seed (O160, O162).
+"""Authenticates to NATS with a credentials file or an NKey seed file (O160, O162).
 
-The NATS server sends a nonce, we sign it; the seed goes nowhere. Files are read at each dial, since operators renew them
-while we run. As NATS clients do, `~` and `$VARIABLE` in a name are replaced, and everything in a file but the lines with
-the JWT and the seed is decoration.
+The NATS server sends a nonce, and this server signs it. The seed is never transmitted. The file is read for every
+connection attempt, because operators rotate it while the server runs. As in NATS clients, `~` and `$VARIABLE` are
+expanded in the path, and all lines except the JWT and the seed are ignored.
 """
 
 import base64
@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-import nkeys  # type: ignore[import-untyped]  # it has no types
+import nkeys  # type: ignore[import-untyped]  # nkeys has no type hints
 
 from server.config.option_error import OptionError
 
@@ -28,51 +28,54 @@ _SEED: Final = re.compile(rb"^[ \t]*(SU[A-Z2-7]*)[ \t]*\r?$", re.MULTILINE)
 
 @dataclass(frozen=True, slots=True)
 class UserKey:
-    """One user's key, and the JWT that says whose it is; without one, the NATS server knows the public key."""
+    """A user's NKey and optional JWT. Without a JWT, the NATS server must be configured with the public key."""
 
     public_key: str
     seed: bytes = field(repr=False)
     jwt: str = field(default="", repr=False)
 
     def proof(self, nonce: str) -> Mapping[str, str]:
-        """What CONNECT says to a server that sent `nonce`, which is empty if it sent none."""
+        """Return the CONNECT fields that authenticate this user. `nonce` is empty if the NATS server sent none."""
         signature = nkeys.from_seed(self.seed).sign(nonce.encode())
-        who = {"jwt": self.jwt} if self.jwt else {"nkey": self.public_key}
-        return {**who, "sig": base64.urlsafe_b64encode(signature).rstrip(b"=").decode()}
+        identity = {"jwt": self.jwt} if self.jwt else {"nkey": self.public_key}
+        return {**identity, "sig": base64.urlsafe_b64encode(signature).rstrip(b"=").decode()}
 
 
 @dataclass(frozen=True, slots=True)
 class KeyFile:
-    """A file that the operator named under `key`, which is `CREDENTIALS_KEY` or `SEED_KEY`."""
+    """A credentials or seed file. `key` is the configuration key that names it: `CREDENTIALS_KEY` or `SEED_KEY`."""
 
     path: str
     key: str
 
     def read(self) -> UserKey:
-        """What the file holds now. Raises OptionError, whose text does not show it."""
-        content = files.read(os.path.expanduser(os.path.expandvars(self.path)), self._kind, self.key)  # noqa: PTH111  names, not paths, are expanded
-        if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # what a shell of Windows wrote
+        """Read and parse the file. Raises OptionError, whose message never contains the file's content."""
+        content = files.read(os.path.expanduser(os.path.expandvars(self.path)), self._kind, self.key)  # noqa: PTH111
+        if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):  # as written by Windows PowerShell
             content = content.decode("utf-16", "replace").encode()
         content = content.removeprefix(codecs.BOM_UTF8)
         jwt = None
         if self.key == CREDENTIALS_KEY:
             jwt = _JWT.search(content)
             if jwt is None:
-                raise self._refusal("holds no JWT of a user")
+                raise self._error("contains no user JWT")
         seed = _SEED.search(content)
         if seed is None:
-            raise self._refusal("holds no NKey seed of a user, which is a line that begins with SU")
+            raise self._error("contains no user NKey seed (a line that begins with SU)")
         return UserKey(public_key=self._public_key(seed[1]), seed=seed[1], jwt=jwt[1].decode() if jwt else "")
 
     def _public_key(self, seed: bytes) -> str:
-        """Raises OptionError for a seed that was not copied in full: the library does not look at its checksum."""
+        """Return the seed's public key.
+
+        Raises OptionError for a corrupt seed, since nkeys does not verify the checksum.
+        """
         try:
             prefix, raw = nkeys.decode_seed(seed)
-            is_whole = nkeys.encode_seed(raw, prefix) == seed
+            is_intact = nkeys.encode_seed(raw, prefix) == seed
         except (nkeys.NkeysError, ValueError):
-            is_whole = False
-        if not is_whole:
-            raise self._refusal("holds a damaged NKey seed")  # nothing chained: the cause could show it
+            is_intact = False
+        if not is_intact:
+            raise self._error("contains a corrupt NKey seed")  # not chained: the cause could reveal the seed
         public_key: str = nkeys.from_seed(seed).public_key.decode()
         return public_key
 
@@ -80,5 +83,5 @@ class KeyFile:
     def _kind(self) -> str:
         return "NATS credentials" if self.key == CREDENTIALS_KEY else "NKey seed"
 
-    def _refusal(self, reason: str) -> OptionError:
-        return files.refusal(self.path, self._kind, self.key, reason)
+    def _error(self, reason: str) -> OptionError:
+        return files.file_error(self.path, self._kind, self.key, reason)

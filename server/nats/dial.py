@@ -1,8 +1,8 @@
-"""Gets one connection to one NATS server, using asyncio-nats-client for TCP and TLS. Who we are is said by us.
+"""Establishes one connection to one NATS server. asyncio-nats-client sets up TCP and TLS; this module adds credentials.
 
-One library client per attempt, told not to reconnect: its own reconnecting gives up for good on most errors of the
-server and would replay what it had buffered (B236). After the handshake its read loop, flusher and pings have nothing
-to do; the caller's protocol takes the transport.
+Each attempt uses a new library client with reconnecting turned off, because the library gives up permanently on most
+server errors and would replay its buffered writes (B236). After the handshake the caller's protocol takes over the
+transport, and the library's read loop, flusher and pings stay idle.
 """
 
 import asyncio
@@ -21,86 +21,90 @@ from server.errors import ConfigError, NatsUnavailableError
 from . import compat, tls
 from .address import Address, Login
 from .credentials import KeyFile, UserKey
+from .handshake import STEP_TIMEOUT_S, connect_line
 
 NO_SERVERS: Final = "nats: no servers available for connection"
-"""Text when nobody listens at the addresses. Source: O241."""
+"""Error message for when every address refuses the connection (O241)."""
 
 NO_TLS: Final = "nats: secure connection not available"
-"""Text when TLS is demanded of a server without it. Source: O73."""
+"""Error message for when TLS is required and the NATS server does not offer it (O73)."""
 
-NO_CLIENT_CERTIFICATE: Final = "nats: the NATS server demands a client certificate that it trusts"
-"""Beginning of the text when a server that demands one ends the handshake. Often only a reset of the connection is seen."""
+NO_CLIENT_CERTIFICATE: Final = "nats: the NATS server requires a trusted client certificate"
+"""Prefix of the error message for a failed handshake with a NATS server that requires a client certificate.
 
-SPOKE_FIRST: Final = "WRONG_VERSION_NUMBER"
-"""What OpenSSL calls the answer to a handshake that is no TLS."""
+The underlying error is often just a connection reset.
+"""
 
-STEP_TIMEOUT_S: Final = 5.0
-"""Time for each step of the handshake (TCP, INFO, TLS, PONG), seconds."""
+NOT_TLS_REASON: Final = "WRONG_VERSION_NUMBER"
+"""OpenSSL's error reason when the peer answers a TLS handshake in plain text."""
 
 NEVER_S: Final = 365 * 86400
-"""Interval of the library's own pings, seconds: they would mix with ours on the same transport."""
+"""Ping interval in seconds for the NATS client library, so long that it never pings. This server sends its own."""
 
 
 @dataclass(frozen=True, slots=True)
 class Security:
-    """How we prove who we are and whom we trust. Without more the system's authorities are trusted (O246)."""
+    """Credentials and TLS settings for connections to NATS. By default, the system's CAs are trusted (O246)."""
 
     login: Login = field(default_factory=Login)
     key_file: KeyFile | None = None
-    """Whose key signs what the server asks for, in addition to the login (O245)."""
+    """The key file whose NKey signs the NATS server's nonce. It is used in addition to the credentials in `login`
+    (O245)."""
     tls_context: Callable[[], ssl.SSLContext] = tls.system_trust
-    """Makes the context for one dial. May raise OptionError, when files have become unusable."""
+    """Returns the TLS context for one connection attempt. Raises OptionError if a file has become unusable."""
     tls_required: bool = False
-    """Refuse a server without TLS (O73). A server that demands TLS gets it anyway."""
+    """Whether to reject a NATS server without TLS (O73). TLS is always used with a server that requires it."""
     server_name: str = ""
-    """Name that the server's certificate must have; empty = that of its address (O171)."""
+    """The name that the NATS server's certificate must have. If empty, the name comes from its address (O171)."""
     tls_first: bool = False
-    """The server waits for the TLS handshake before it says anything."""
+    """Whether the NATS server expects the TLS handshake before it sends INFO."""
 
 
 class DialError(NatsUnavailableError):
-    """One server could not be connected. `is_refused`: nobody listens there."""
+    """Connecting to one NATS server failed. `is_refused` is true if the TCP connection was refused."""
 
     def __init__(self, text: str, *, is_refused: bool) -> None:
         super().__init__(text)
         self.is_refused = is_refused
 
 
-class Dialled:
-    """A connection after its handshake. The library's client must live as long: it holds the socket below TLS."""
+class DialResult:
+    """A NATS connection after its handshake. It keeps the library's client alive, since that owns the TCP socket."""
 
     def __init__(self, client: "_Client", address: Address) -> None:
         self._client = client
         self.address = address
-        self.transport: asyncio.Transport = client._io_writer.transport  # noqa: SLF001  no public name for it
-        self.info: Mapping[str, Any] = client._server_info  # noqa: SLF001  no public name for it
+        self.transport: asyncio.Transport = client._io_writer.transport  # noqa: SLF001  no public API
+        self.info: Mapping[str, Any] = client._server_info  # noqa: SLF001  no public API
 
     async def take_over(self, protocol: asyncio.Protocol) -> bytes:
-        """Make `protocol` the receiver. Returns what arrived since the PONG; does not yield to the loop.
+        """Attach `protocol` to the transport, and return the bytes received after the handshake. Does not yield.
 
-        nats-server sends a second INFO right behind the first PONG, which is then in the library's reader.
+        nats-server sends a second INFO right after the first PONG, and that line may already be in the library's
+        reader.
         """
         self.transport.set_protocol(protocol)
-        reader: asyncio.StreamReader = self._client._io_reader  # noqa: SLF001  no public name for it
+        reader: asyncio.StreamReader = self._client._io_reader  # noqa: SLF001  no public API
         reader.feed_eof()  # so that read() returns what it has instead of waiting
         return await reader.read()
 
     async def close(self) -> None:
-        """Free what the library holds. Closes the transport if it is open."""
+        """Release the library's resources, and close the transport if it is open."""
         await _close(self._client)
 
 
-async def dial(address: Address, name: str, security: Security) -> Dialled:
-    """Connect to `address` under the connection name `name`. Raises DialError, whose text shows no login.
+async def dial(address: Address, name: str, security: Security) -> DialResult:
+    """Connect to `address` with the connection name `name`. Raises DialError, whose message has no credentials.
 
-    Raises SelfCheckError when the installed library is not the one we know.
+    Raises SelfCheckError if the installed library is not the supported version.
     """
     compat.install(nats.aio.client)
     try:
         key = security.key_file.read() if security.key_file is not None else None
         context = security.tls_context()
-    except ConfigError as error:  # a file that was good at the start: it may be again
+    except ConfigError as error:  # the file was valid at startup, and may be valid again later
         raise DialError(str(error), is_refused=False) from error
+    was_loaded = tls.is_loaded(context)
     client = _Client(
         login=address.login or security.login,
         key=key,
@@ -111,7 +115,7 @@ async def dial(address: Address, name: str, security: Security) -> Dialled:
         await client.connect(
             servers=[address.url],
             name=name,
-            error_cb=_give_up,
+            error_cb=_reraise,
             allow_reconnect=False,
             connect_timeout=STEP_TIMEOUT_S,
             ping_interval=NEVER_S,
@@ -124,19 +128,23 @@ async def dial(address: Address, name: str, security: Security) -> Dialled:
         raise
     except ssl.SSLError as error:
         await _close(client)
-        if security.tls_first and error.reason == SPOKE_FIRST:  # with "auto" it waits for the handshake for 50 ms
+        if security.tls_first and error.reason == NOT_TLS_REASON:
+            # With handshake_first set to "auto", the NATS server falls back to sending INFO after 50 ms.
             return await dial(address, name, replace(security, tls_first=False))
-        raise DialError(_text(error, client), is_refused=False) from error
+        raise DialError(_error_message(error, client), is_refused=False) from error
     except socket.gaierror as error:
         await _close(client)
         raise DialError(f'nats: host "{address.host}" cannot be found: {error.strerror}', is_refused=False) from error
-    except Exception as error:  # whatever a broken server provokes in the library is a failed attempt
+    except Exception as error:  # any error that a broken server causes in the library is a failed attempt
         await _close(client)
-        raise DialError(_text(error, client), is_refused=isinstance(error, ConnectionRefusedError)) from error
+        if not was_loaded and tls.is_loaded(context):
+            # On a busy machine, loading the system's CAs can outlast the NATS server's handshake timeout (2 s).
+            return await dial(address, name, replace(security, tls_context=lambda: context))
+        raise DialError(_error_message(error, client), is_refused=isinstance(error, ConnectionRefusedError)) from error
 
 
 class _Client(nats.aio.client.Client):  # type: ignore[misc]  # the library is not typed
-    """The library's client, which announces what we need and leaves the transport alone after the handshake."""
+    """The library's client, modified to send this server's CONNECT line and to stop reading after the handshake."""
 
     _io_reader: Any
     _io_writer: Any
@@ -149,9 +157,9 @@ class _Client(nats.aio.client.Client):  # type: ignore[misc]  # the library is n
         self._tls_first = tls_first
 
     async def _select_next_server(self) -> None:
-        """The next TCP connection, with TLS when the server waits for that."""
+        """Open the TCP connection, and start TLS at once if the NATS server expects the handshake first."""
         await super()._select_next_server()
-        self._tls_first = self._tls_first and not self._io_reader._buffer  # noqa: SLF001  it has not spoken yet
+        self._tls_first = self._tls_first and not self._io_reader._buffer  # noqa: SLF001  no INFO received yet
         if not self._tls_first:
             return
         loop = asyncio.get_running_loop()
@@ -168,9 +176,12 @@ class _Client(nats.aio.client.Client):  # type: ignore[misc]  # the library is n
         self._io_reader, self._io_writer = reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
     def _process_info(self, info: dict[str, Any], initial_connection: bool = False) -> None:
-        """Before anything is sent: TLS where we demand it, also of a server that leaves the choice to its clients."""
+        """Decide whether to start TLS before anything is sent.
+
+        Required TLS is also used where the server only offers it.
+        """
         if self._tls_first:
-            info["tls_required"] = False  # it is done, and the library would do it again
+            info["tls_required"] = False  # TLS is already up, and the library would start it again
         elif self._must_be_secure and not info.get("tls_required"):
             if not info.get("tls_available"):
                 raise NatsError(NO_TLS)
@@ -178,59 +189,53 @@ class _Client(nats.aio.client.Client):  # type: ignore[misc]  # the library is n
         super()._process_info(info, initial_connection)
 
     def _connect_command(self) -> bytes:
-        verb, _, options = super()._connect_command().partition(b" ")
-        # Without these the NATS server would not tell us that a client is gone (B51). One without headers refuses them.
-        has_headers = bool(self._server_info.get("headers"))
-        announced = json.loads(options) | {"headers": has_headers, "no_responders": has_headers}
-        # The library says who we are only when it is asked; one with a default user never asks, and would take us for it.
-        if self._login.user is not None:
-            announced |= {"user": self._login.user, "pass": self._login.password}
-        if self._login.token is not None:
-            announced["auth_token"] = self._login.token
-        if self._key is not None:
-            announced |= self._key.proof(str(self._server_info.get("nonce") or ""))
-        return b"%b %b\r\n" % (verb, json.dumps(announced, sort_keys=True).encode())
+        # The library sends credentials only if INFO requires them. A NATS server with a default user never does, and
+        # would treat this connection as that user.
+        _, _, options = super()._connect_command().partition(b" ")
+        return connect_line(self._login, self._key, self._server_info, json.loads(options))
 
     async def _read_loop(self) -> None:
-        """Nothing: the bytes go to the protocol that takes over."""
+        """Do nothing, because the protocol that takes over the transport receives the data."""
 
 
 async def _close(client: _Client) -> None:
-    """Close the client and the socket below TLS, which would else stay open until the TLS shutdown was answered."""
+    """Close the client and the socket underneath TLS, which would stay open until the peer answers the TLS shutdown."""
     await client.close()
-    if client._bare_io_writer is not None:  # noqa: SLF001  no public name for it
-        client._bare_io_writer.close()  # noqa: SLF001  no public name for it
+    if client._bare_io_writer is not None:  # noqa: SLF001  no public API
+        client._bare_io_writer.close()  # noqa: SLF001  no public API
 
 
-def _ready(client: _Client, address: Address) -> Dialled:
-    if not client.is_connected:  # the library takes any line that is not -ERR for the end of the handshake
+def _ready(client: _Client, address: Address) -> DialResult:
+    if not client.is_connected:  # the library accepts any line other than -ERR as the end of the handshake
         raise NatsError("nats: the server did not answer PING")
-    dialled = Dialled(client, address)
-    if dialled.transport.is_closing():
+    result = DialResult(client, address)
+    if result.transport.is_closing():
         raise ConnectionResetError("nats: connection closed by the server")
-    return dialled
+    return result
 
 
-async def _give_up(error: Exception | type[Exception]) -> None:
-    """Error callback of the library: ends the attempt, which would otherwise start again inside the library."""
+async def _reraise(error: Exception | type[Exception]) -> None:
+    """Abort the attempt from the library's error callback. Otherwise the library would retry by itself."""
     raise error
 
 
-def _text(error: Exception, client: _Client) -> str:
+def _error_message(error: Exception, client: _Client) -> str:
     if isinstance(error, ErrAuthorization):
         return "nats: Authorization Violation"
     if isinstance(error, ssl.SSLCertVerificationError):
         return tls.failure(error)
     if isinstance(error, (ssl.SSLError, ConnectionError)):
-        text = tls.failure(error) if isinstance(error, ssl.SSLError) else _plain(error)
-        demands = client._server_info.get("tls_verify")  # noqa: SLF001  no public name for it
+        text = tls.failure(error) if isinstance(error, ssl.SSLError) else _generic_message(error)
+        demands = client._server_info.get("tls_verify")  # noqa: SLF001  no public API
         return f"{NO_CLIENT_CERTIFICATE} ({text})" if demands else text
     if isinstance(error, NatsError):
-        return str(error).replace("'", "")  # the reason of -ERR comes with its quotes
+        return str(error).replace("'", "")  # the library keeps the quotes of the -ERR line
     if isinstance(error, TimeoutError):
         return "nats: timeout"
-    return _plain(error)
+    return _generic_message(error)
 
 
-def _plain(error: Exception) -> str:
+def _generic_message(error: Exception) -> str:
+    if isinstance(error, ConnectionResetError) and not error.args:  # asyncio's report of EOF in a TLS handshake
+        return "nats: the NATS server closed the connection during the TLS handshake"
     return str(error) or type(error).__name__

@@ -1,6 +1,7 @@
-"""Joins one connection to NATS with whoever waits for messages on it, and asks questions.
+"""Adds message handlers and request-reply to a NATS connection.
 
-For all connections but that of the clients' requests, which has a parser of its own (server/hot/core.py).
+All long-lived connections use this, except the one for client requests, which has its own parser
+(server/broker/ingest/core.py).
 """
 
 import asyncio
@@ -13,20 +14,20 @@ from .dial import Security
 from .reader import Reader, Received
 
 OnRead = Callable[[Received], None]
-"""Gets what one read brought for one subscription. It must not block, and not raise."""
+"""Callback for the messages of one subscription that arrived in one socket read. It must not block or raise."""
 
 OnMessage = Callable[[bytes, bytes], None]
-"""The same for one message: its payload and its reply subject, which may be empty."""
+"""Callback for one message: its payload and its reply subject, which may be empty. It must not block or raise."""
 
 
-class NobodyError(TimeoutError):
-    """Nobody listens: there will be no answer."""
+class NoRespondersError(TimeoutError):
+    """NATS reported that a request has no responders (status 503)."""
 
 
 class Link:
-    """The connection `name`. It is kept: when NATS comes back, subscriptions are there again and `on_connected` is called.
+    """A NATS connection that dispatches messages to handlers. It resubscribes and calls `on_connected` on each connect.
 
-    `on_control` gets each control line before it is obeyed.
+    `on_control` is called with each control line before the connection handles it.
     """
 
     def __init__(
@@ -42,16 +43,16 @@ class Link:
         on_control: Callable[[bytes], None] = lambda _line: None,
     ) -> None:
         self.sent_count = 0
-        """Messages that were written."""
+        """Number of messages written to the connection."""
         self.received_count = 0
         self._on_connected = on_connected
         self._on_control = on_control
         self._reader = Reader()
         self._handlers: dict[int, OnRead] = {}
-        self._answers: set[asyncio.Future[bytes]] = set()
-        """Whoever asked waits for them."""
-        self._news = asyncio.Event()
-        """Set with each connection."""
+        self._pending_replies: set[asyncio.Future[bytes]] = set()
+        """The futures of the requests that are waiting for a reply."""
+        self._connected_event = asyncio.Event()
+        """Set each time the connection is established."""
         self.connection = NatsConnection(
             name=name,
             servers=servers,
@@ -65,99 +66,118 @@ class Link:
         )
 
     async def connect(self) -> None:
-        """Connect for the first time; raises NatsUnavailableError."""
+        """Connect for the first time. Raises NatsUnavailableError."""
         await self.connection.connect()
 
     async def connected(self) -> None:
-        """Return when what is sent goes out, at once if it does now."""
+        """Wait until the connection is up. Return at once if it already is."""
         while not self.connection.is_connected:
-            self._news.clear()
-            await self._news.wait()
+            self._connected_event.clear()
+            await self._connected_event.wait()
 
     async def close(self) -> None:
-        """Write what waits, and end."""
+        """Flush pending writes and disconnect."""
         await self.connection.close()
 
     def listen(self, subject: str, handler: OnMessage) -> int:
-        """Have each message on `subject` handled; the id for `unlisten`."""
+        """Subscribe to `subject` and call `handler` for each message. Return the subscription ID."""
 
-        def each(received: Received) -> None:
+        def dispatch(received: Received) -> None:
             for payload, reply in zip_longest(received.payloads, received.replies, fillvalue=b""):
                 handler(payload, reply)
 
-        return self.listen_to_reads(subject, each)
+        return self.listen_to_reads(subject, dispatch)
 
     def listen_to_reads(self, subject: str, handler: OnRead) -> int:
-        """Have all messages on `subject` that came with one read handled at once; the id for `unlisten`."""
+        """Subscribe to `subject` and call `handler` once per socket read with its messages.
+
+        Return the subscription ID.
+        """
         sid = self.connection.subscribe(subject)
         self._handlers[sid] = handler
         return sid
 
-    def unlisten(self, sid: int) -> None:
-        """Handle them no more."""
+    def unsubscribe(self, sid: int) -> None:
+        """Remove the subscription `sid`. Its messages that are still in flight are dropped."""
         del self._handlers[sid]
         self.connection.unsubscribe(sid)
 
     def write(self, frames: Sequence[bytes]) -> bool:
-        """Send whole messages in one write. False: nothing was sent, NATS is away."""
+        """Send complete protocol frames in one write. Return False if nothing was sent, as while disconnected."""
         if not self.connection.write(frames):
             return False
         self.sent_count += len(frames)
         return True
 
     def publish(self, subject: str | bytes, payload: bytes, reply: str = "") -> bool:
-        """Send one message, none without a subject; False as for `write`."""
+        """Publish one message. Return False if nothing was sent, because `subject` is empty or `write` failed."""
         target = subject.encode() if isinstance(subject, str) else subject
         return bool(target) and self.write(
             (b"PUB %b %b %d\r\n%b\r\n" % (target, reply.encode(), len(payload), payload),)
         )
 
     async def request(self, subject: str, payload: bytes, timeout_s: float) -> bytes | None:
-        """The first answer; None when nobody answered in time, or nobody listens."""
+        """Send a request and return the first reply, or None after a timeout or if there are no responders."""
         try:
-            return await self.ask(subject, payload, timeout_s)
+            return await self.request_or_raise(subject, payload, timeout_s)
         except TimeoutError:
             return None
 
-    async def ask(self, subject: str, payload: bytes, timeout_s: float) -> bytes:
-        """The first answer. Raises NobodyError, or TimeoutError when somebody listens and has not answered in time."""
-        answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+    async def request_or_raise(self, subject: str, payload: bytes, timeout_s: float) -> bytes:
+        """Send a request and return the first reply.
 
-        def take(received: Received) -> None:
-            if answer.done():
+        Raises NoRespondersError after a 503, and TimeoutError after `timeout_s`. A timeout does not show that a
+        responder exists: a wildcard subscriber suppresses the 503, and NATS before 2.2 sends none.
+        """
+        response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+
+        def on_reply(received: Received) -> None:
+            if response.done():
                 return
             if received.payloads:
-                answer.set_result(received.payloads[0])
+                response.set_result(received.payloads[0])
             else:
-                answer.set_exception(NobodyError(f"nobody listens on {subject}"))
+                response.set_exception(NoRespondersError(f"no responders on {subject}"))
 
         inbox = new_inbox()
-        sid = self.listen_to_reads(inbox, take)
-        self._answers.add(answer)
+        sid = self.listen_to_reads(inbox, on_reply)
+        self._pending_replies.add(response)
         try:
             async with asyncio.timeout(timeout_s):
                 self.publish(subject, payload, inbox)
-                return await answer
+                return await response
         finally:
-            self._answers.discard(answer)
-            self.unlisten(sid)
+            self._pending_replies.discard(response)
+            self.unsubscribe(sid)
 
-    def fail(self, error: Exception) -> None:
-        """Whoever waits for an answer gets `error` instead."""
-        for answer in self._answers:
-            if not answer.done():
-                answer.set_exception(error)
+    async def has_no_subscribers(self, subject: str) -> bool:
+        """Return whether NATS reports "no responders" (503) for a request to `subject`. Raises NatsUnavailableError."""
+        replies: list[Received] = []
+        inbox = new_inbox()
+        sid = self.listen_to_reads(inbox, replies.append)
+        try:
+            self.publish(subject, b"", inbox)
+            await self.connection.barrier()  # the 503 precedes the PONG
+        finally:
+            self.unsubscribe(sid)
+        return any(received.no_responders for received in replies)
+
+    def fail_requests(self, error: Exception) -> None:
+        """Make every request that is waiting for a reply raise `error`."""
+        for response in self._pending_replies:
+            if not response.done():
+                response.set_exception(error)
 
     def _connected(self) -> None:
         self._reader.reset()
-        self._news.set()
+        self._connected_event.set()
         self._on_connected()
 
     def _received(self, data: bytes) -> None:
         for sid, received in self._reader.feed(data).items():
             self.received_count += len(received.payloads)
             handler = self._handlers.get(sid)
-            if handler is not None:  # else it was under way when we unsubscribed
+            if handler is not None:  # otherwise the messages were in flight during the unsubscribe
                 handler(received)
         if self._reader.control:
             lines, self._reader.control = self._reader.control, []
@@ -167,5 +187,5 @@ class Link:
 
 
 def new_inbox() -> str:
-    """A subject that nobody else knows."""
+    """Return a new, random inbox subject."""
     return f"_INBOX.{secrets.token_hex(11)}"

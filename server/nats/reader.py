@@ -1,7 +1,7 @@
-"""Splits what a NATS server sends, one socket read at a time. Pure.
+"""Parses the data from a NATS server into messages and control lines, one socket read at a time. Pure.
 
-Everything that one read brought for one subscription is handed on together, so that nothing is done per message but to cut
-it out.
+The messages of one read are grouped by subscription and returned together, so that the only work per message is to
+slice out its payload.
 """
 
 from dataclasses import dataclass, field
@@ -10,51 +10,60 @@ from typing import Final
 from server.errors import ProtocolError
 
 LINE_MAX_BYTES: Final = 64 * 1024
-"""Longest control line, bytes: INFO with many cluster URLs. NATS itself sends 4 KiB."""
+"""Maximum length of a control line, in bytes.
 
-LINES_MAX: Final = 1024
-"""Remembered beginnings of message lines; all are forgotten when there would be more."""
+It allows for an INFO with many cluster URLs; NATS's own limit is 4 KiB.
+"""
+
+LINE_CACHE_MAX: Final = 1024
+"""Maximum number of parsed MSG line prefixes in the cache. The cache is cleared when it is full."""
 
 _NO_RESPONDERS: Final = b"NATS/1.0 503"
 
 
 @dataclass(slots=True)
 class Received:
-    """What one read brought for one subscription."""
+    """The messages of one subscription that arrived in one socket read."""
 
     payloads: list[bytes] = field(default_factory=list)
     replies: list[bytes] = field(default_factory=list)
-    """Subjects on which an answer to the payload of the same place is expected, up to the last one that is there."""
-    refusals: int = 0
-    """How often NATS said that nobody listens where we sent something. These are not among the payloads."""
+    """The reply subject of each received message, at the same index as its payload.
+
+    The list can be shorter than `payloads`, because it ends with the last message that has a reply subject.
+    """
+    subjects: list[bytes] = field(default_factory=list)
+    """The subject of each message that has a reply subject."""
+    no_responders: int = 0
+    """Number of "no responders" statuses (503) that were received. They are not included in `payloads`."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Line:
-    """A message line without its last word, the size."""
+    """A parsed MSG or HMSG line, without its last field, the size."""
 
     sid: int
     reply: bytes
     header_bytes: int
+    subject: bytes
 
 
 class Reader:
-    """Holds the message that is not complete yet. `control` has the other lines, for whoever reads to take."""
+    """An incremental NATS protocol parser. Control lines accumulate in `control` until the caller removes them."""
 
     def __init__(self) -> None:
         self.control: list[bytes] = []
-        self._lines: dict[bytes, _Line] = {}
+        self._line_cache: dict[bytes, _Line] = {}
         self._chunks: list[bytes] = []
         self._missing_bytes = 0
 
     def reset(self) -> None:
-        """Forget what is half-read or was not taken: the connection is a new one."""
+        """Discard any partial message and unconsumed control lines. Call this for each new connection."""
         self.control = []
         self._chunks = []
         self._missing_bytes = 0
 
     def feed(self, data: bytes) -> dict[int, Received]:
-        """What is complete with `data`, by subscription id. Raises ProtocolError."""
+        """Return the messages that `data` completes, by subscription ID. Raises ProtocolError."""
         found: dict[int, Received] = {}
         data = self._joined(data)
         pos, end = 0, len(data)
@@ -63,8 +72,8 @@ class Reader:
             if line_end < 0:
                 self._keep(data[pos:], 1)
                 break
-            known, _, digits = data[pos:line_end].rpartition(b" ")
-            line = self._lines.get(known) or self._parse(data[pos:line_end])
+            prefix, _, digits = data[pos:line_end].rpartition(b" ")
+            line = self._line_cache.get(prefix) or self._parse(data[pos:line_end])
             start = line_end + 2
             if line is None:
                 pos = start
@@ -78,15 +87,16 @@ class Reader:
             if received is None:
                 received = found[line.sid] = Received()
             if line.header_bytes and start + line.header_bytes == stop and data.startswith(_NO_RESPONDERS, start):
-                received.refusals += 1
+                received.no_responders += 1
                 continue
             received.payloads.append(data[start + line.header_bytes : stop])
             if line.reply:
                 received.replies += [b""] * (len(received.payloads) - len(received.replies) - 1) + [line.reply]
+                received.subjects.append(line.subject)
         return found
 
     def _joined(self, data: bytes) -> bytes:
-        """What was kept and `data`; nothing while that is no whole message."""
+        """Return the buffered bytes followed by `data`, or b"" while the buffered message is still incomplete."""
         if not self._chunks:
             return data
         self._chunks.append(data)
@@ -98,32 +108,32 @@ class Reader:
 
     def _keep(self, rest: bytes, missing_bytes: int) -> None:
         if missing_bytes == 1 and len(rest) > LINE_MAX_BYTES and b"\r\n" not in rest:
-            raise ProtocolError("control line without end", line=rest)
+            raise ProtocolError("control line is not terminated", line=rest)
         self._chunks = [rest]
         self._missing_bytes = missing_bytes
 
     def _parse(self, text: bytes) -> _Line | None:
-        """Read `MSG <subject> <sid> [reply] <size>` or `HMSG … <header size> <size>`; others are control lines."""
+        """Parse `MSG <subject> <sid> [reply] <size>` or `HMSG … <header size> <size>`. Other lines go to `control`."""
         if not text.startswith((b"MSG ", b"HMSG ")):
             self.control.append(text)
             return None
-        words = text.split(b" ")
-        has_headers = words[0] == b"HMSG"
+        tokens = text.split(b" ")
+        has_headers = tokens[0] == b"HMSG"
         fixed = 5 if has_headers else 4
-        if len(words) not in (fixed, fixed + 1):
+        if len(tokens) not in (fixed, fixed + 1):
             raise ProtocolError("malformed message line", line=text)
-        header_bytes = _number(words[-2]) if has_headers else 0
-        if header_bytes > _number(words[-1]):
+        header_bytes = _number(tokens[-2]) if has_headers else 0
+        if header_bytes > _number(tokens[-1]):
             raise ProtocolError("header longer than message", line=text)
-        line = _Line(_number(words[2]), words[3] if len(words) > fixed else b"", header_bytes)
-        if not line.reply and not has_headers:  # others do not repeat
-            if len(self._lines) >= LINES_MAX:
-                self._lines.clear()
-            self._lines[text.rpartition(b" ")[0]] = line
+        line = _Line(_number(tokens[2]), tokens[3] if len(tokens) > fixed else b"", header_bytes, tokens[1])
+        if not line.reply and not has_headers:  # other lines rarely repeat
+            if len(self._line_cache) >= LINE_CACHE_MAX:
+                self._line_cache.clear()
+            self._line_cache[text.rpartition(b" ")[0]] = line
         return line
 
 
 def _number(digits: bytes) -> int:
     if not digits.isdigit() or len(digits) > 20:
-        raise ProtocolError("not a number", line=digits)
+        raise ProtocolError("a size or subscription ID in a NATS MSG line is not a number", line=digits)
     return int(digits)

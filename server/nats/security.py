@@ -1,6 +1,7 @@
-"""Decides how our connections prove who they are and whom they trust (O73-O76, O160-O163, O171, O240-O246).
+"""Builds the credentials and TLS settings for connections to NATS (O73-O76, O160-O163, O171, O240-O246).
 
-Every file is read once at the start, so that a wrong one keeps the server from starting (O162), and again when we dial.
+Every file is read once at startup, so that an invalid one prevents the server from starting (O162). Changes are picked
+up at each connection attempt.
 """
 
 from server.config.client_tls import ClientTls
@@ -9,19 +10,24 @@ from server.config.option_error import OptionError
 from .address import Login
 from .credentials import CREDENTIALS_KEY, SEED_KEY, KeyFile
 from .dial import Security
-from .tls import OwnServer, TlsFiles
+from .tls import EmbeddedServerTls, TlsFiles
 
 
 def build_security(
-    *, login: Login, client_tls: ClientTls, credentials_file: str, nkey_seed_file: str, own_server: OwnServer | None
+    *,
+    login: Login,
+    client_tls: ClientTls,
+    credentials_file: str,
+    nkey_seed_file: str,
+    own_server: EmbeddedServerTls | None,
 ) -> Security:
-    """For all connections of this process. Empty names are files not given.
+    """Return the settings for all NATS connections of this process. An empty file name means "not configured".
 
-    Raises OptionError for a file that cannot be used; no text holds what is in one.
+    Raises OptionError for an unusable file. The message never contains the file's content.
     """
     if credentials_file and nkey_seed_file:
         raise OptionError(
-            f"{CREDENTIALS_KEY} cannot be combined with {SEED_KEY}: a NATS server wants one key of one user",
+            f"{CREDENTIALS_KEY} cannot be combined with {SEED_KEY}: a connection authenticates with only one key",
             option=SEED_KEY,
         )
     key_file = None

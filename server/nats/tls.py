@@ -1,7 +1,8 @@
-"""Decides whom our connections to NATS believe, and builds the TLS context for it (O73-O76, O171, O246).
+"""Builds the TLS context for connections to NATS, and decides which certificates it trusts (O73-O76, O171, O246).
 
-Trust is as in NATS clients: any certificate that the operator names is an anchor, whether it signed itself or not. The
-files are looked at for each dial and read again when one of them has changed: certificates are renewed while we run.
+As in NATS clients, every certificate that the operator configures is a trust anchor, even if it is not self-signed.
+Certificates are renewed while the server runs, so the files are checked at each connection attempt and reloaded if one
+has changed.
 """
 
 import functools
@@ -14,7 +15,7 @@ from typing import Final, NoReturn
 
 from server.config.client_tls import CA_OPTION, CERT_OPTION, KEY_OPTION, ClientTls
 from server.config.units import quote
-from server.nats import weak_certificates
+from store.tls import client_context, load_certificate
 
 from . import files
 
@@ -28,48 +29,52 @@ _OWN_KEY: Final = ("TLS key", "tls.key_file")
 
 
 @dataclass(frozen=True, slots=True)
-class OwnServer:
-    """The NATS server that we run ourselves, when its client port demands TLS.
+class EmbeddedServerTls:
+    """The TLS settings of the embedded NATS server, if its client port requires TLS.
 
-    We reach it on loopback, where its host name cannot match, and know which certificates it has: exactly these are
-    believed, and no name is asked for, unless the operator says whom to believe (`ClientTls.ca`) or which name it must be
-    (`server_name`). One that demands certificates of clients is shown its own, unless we have one of our own.
+    This server connects to it over loopback, where the host name cannot match. The embedded server's certificates are
+    therefore pinned, unless the operator sets a CA (`ClientTls.ca`), and the name is not checked, unless the operator
+    sets `server_name`. If the embedded server requires a client certificate and none is configured, its own certificate
+    is presented.
     """
 
     certificates: tuple[tuple[str, str], ...]
-    """Files with a certificate and with its key, at least one pair."""
+    """Pairs of certificate file and key file. There is at least one."""
     demands_certificate: bool = False
     awaits_tls: bool = False
-    """It says nothing before the TLS handshake, at first at least."""
+    """Whether the embedded NATS server expects the TLS handshake before it sends INFO (`handshake_first`).
+
+    This is also true if it falls back to sending INFO first after a delay.
+    """
 
 
-def own_server(settings: Mapping[str, object]) -> OwnServer | None:
-    """The NATS server with these `settings` of its configuration file; None when it has no certificate from a file."""
+def own_server(settings: Mapping[str, object]) -> EmbeddedServerTls | None:
+    """Return the TLS settings in the embedded server's configuration, or None if it names no certificate file."""
     tls = _lower(settings).get("tls")
     if not isinstance(tls, Mapping):
         return None
     keys = _lower(tls)
-    several = keys.get("certs") or keys.get("certificates")
-    sections = [keys, *(map(_lower, several) if isinstance(several, (list, tuple)) else ())]
+    extra_certificates = keys.get("certs") or keys.get("certificates")
+    sections = [keys, *(map(_lower, extra_certificates) if isinstance(extra_certificates, (list, tuple)) else ())]
     pairs = [(section.get("cert_file"), section.get("key_file")) for section in sections]
     certificates = tuple((cert, key) for cert, key in pairs if isinstance(cert, str) and isinstance(key, str))
     demands = any(keys.get(key) is True for key in ("verify", "verify_and_map", "verify_cert_and_check_known_urls"))
     awaits = any(_is_on(keys.get(key)) for key in ("handshake_first", "first", "immediate"))
-    return OwnServer(certificates, demands_certificate=demands, awaits_tls=awaits) if certificates else None
+    return EmbeddedServerTls(certificates, demands_certificate=demands, awaits_tls=awaits) if certificates else None
 
 
 class TlsFiles:
-    """The TLS context that the operator's files make."""
+    """Builds a TLS context from the configured files, and rebuilds it when they change."""
 
-    def __init__(self, options: ClientTls, server: OwnServer | None = None) -> None:
+    def __init__(self, options: ClientTls, server: EmbeddedServerTls | None = None) -> None:
         self._options = options
         self._server = server
-        self._pins: dict[bytes, None] = {}  # certificates that our own server has or had
+        self._pins: dict[bytes, None] = {}  # the embedded server's current and earlier certificates
         self._context: ssl.SSLContext | None = None
         self._built_from: tuple[object, ...] = ()
 
     def context(self) -> ssl.SSLContext:
-        """The context for the files as they are now. Raises OptionError."""
+        """Return the context for the current content of the files. Raises OptionError."""
         now = tuple(map(_version, self._paths()))
         if self._context is None or now != self._built_from:
             self._context, self._built_from = self._build(), now
@@ -82,43 +87,48 @@ class TlsFiles:
 
     def _build(self) -> ssl.SSLContext:
         options, server = self._options, self._server
-        believes_system = not (options.skip_verify or options.ca or server is not None)
-        context = (_SystemTrust if believes_system else ssl.SSLContext)(ssl.PROTOCOL_TLS_CLIENT)
+        trusts_system = not (options.skip_verify or options.ca or server is not None)
+        context = client_context(
+            verifies=not options.skip_verify, kind=_SystemTrust if trusts_system else ssl.SSLContext
+        )
         context.check_hostname = not options.skip_verify and (server is None or bool(options.server_name))
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        weak_certificates.accept(context, weak_certificates.SHORT_KEYS)
-        if options.skip_verify:
-            context.verify_mode = ssl.CERT_NONE
-        elif options.ca:
-            _trust(context, options.ca)
-        elif server is not None:
-            self._pin(context, server)
+        if not options.skip_verify:
+            if options.ca:
+                _trust(context, options.ca)
+            elif server is not None:
+                self._pin(context, server)
         if options.cert:
-            _show(context, options.cert, options.key, _CERT, _KEY)
+            _load_client_certificate(context, options.cert, options.key, _CERT, _KEY)
         elif server is not None and server.demands_certificate:
-            _show(context, *server.certificates[0], _OWN_CERT, _OWN_KEY)
+            _load_client_certificate(context, *server.certificates[0], _OWN_CERT, _OWN_KEY)
         return context
 
-    def _pin(self, context: ssl.SSLContext, server: OwnServer) -> None:
-        """Believe the server's certificates, and those it had before: it takes a new one up only when told to reload."""
+    def _pin(self, context: ssl.SSLContext, server: EmbeddedServerTls) -> None:
+        """Make `context` trust the embedded NATS server's certificates, including ones that were since replaced.
+
+        The embedded server keeps presenting an old certificate until it reloads its configuration.
+        """
         for path, _ in server.certificates:
             leaf = _CERTIFICATE.search(files.read(path, *_OWN_CERT))
             if leaf is None:
-                raise files.refusal(path, *_OWN_CERT, "holds no certificate in PEM form")
+                raise files.file_error(path, *_OWN_CERT, "contains no PEM certificate")
             try:
                 certificate = ssl.PEM_cert_to_DER_cert(leaf[0].decode("ascii"))
                 context.load_verify_locations(cadata=certificate)
             except (ssl.SSLError, ValueError) as error:
-                raise files.refusal(path, *_OWN_CERT, "holds a damaged certificate") from error
+                raise files.file_error(path, *_OWN_CERT, "contains a corrupt certificate") from error
             self._pins[certificate] = None
         for certificate in self._pins:
             context.load_verify_locations(cadata=certificate)
 
 
 class _SystemTrust(ssl.SSLContext):
-    """Believes the system's authorities. Reading them takes longer than all else of a start, and most NATS servers want no TLS."""
+    """A context that loads the system's CAs on first use.
 
-    _has_read = False
+    Loading them takes longer than the rest of startup, and most NATS servers do not use TLS.
+    """
+
+    is_loaded = False
 
     def wrap_bio(
         self,
@@ -128,21 +138,26 @@ class _SystemTrust(ssl.SSLContext):
         server_hostname: str | bytes | None = None,
         session: ssl.SSLSession | None = None,
     ) -> ssl.SSLObject:
-        """What asyncio begins a handshake with."""
-        if not self._has_read:
+        """Load the system's CAs if necessary. asyncio calls this method to begin a handshake."""
+        if not self.is_loaded:
             self.load_default_certs()
-            self._has_read = True
+            self.is_loaded = True
         return super().wrap_bio(incoming, outgoing, server_side, server_hostname, session)
+
+
+def is_loaded(context: ssl.SSLContext) -> bool:
+    """Return whether `context` has loaded its CA certificates. System CAs are loaded only at the first handshake."""
+    return not isinstance(context, _SystemTrust) or context.is_loaded
 
 
 @functools.cache
 def system_trust() -> ssl.SSLContext:
-    """The context that believes the system's authorities, for connections without options (O246)."""
+    """Return the context that trusts the system's CAs. It is used when no TLS option is set (O246)."""
     return TlsFiles(ClientTls()).context()
 
 
 def failure(error: ssl.SSLError) -> str:
-    """Why a handshake failed, for operators."""
+    """Return the error message for a failed TLS handshake."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"nats: TLS certificate of the NATS server cannot be verified: {error.verify_message.rstrip('.')}"
     reason = (error.reason or str(error)).replace("_", " ").lower()
@@ -154,45 +169,47 @@ def _trust(context: ssl.SSLContext, path: str) -> None:
     try:
         context.load_verify_locations(cafile=path)
     except ssl.SSLError as error:
-        raise files.refusal(path, *_CA, "holds no certificate in PEM form") from error
+        raise files.file_error(path, *_CA, "contains no PEM certificate") from error
 
 
-def _show(context: ssl.SSLContext, cert: str, key: str, cert_kind: tuple[str, str], key_kind: tuple[str, str]) -> None:
-    """Present a certificate to servers that demand one. Raises OptionError; a key with a password is of no use to us."""
+def _load_client_certificate(
+    context: ssl.SSLContext, cert: str, key: str, cert_kind: tuple[str, str], key_kind: tuple[str, str]
+) -> None:
+    """Load the certificate for servers that require one. Raises OptionError, also if the key is encrypted."""
     has_certificate = b"-----BEGIN CERTIFICATE-----" in files.read(cert, *cert_kind)
     files.read(key, *key_kind)
     if not has_certificate:
-        raise files.refusal(cert, *cert_kind, "holds no certificate in PEM form")
+        raise files.file_error(cert, *cert_kind, "contains no PEM certificate")
     try:
-        weak_certificates.load(context, cert, key, _ask_nobody)
+        load_certificate(context, cert, key, _refuse_password)
     except _PasswordError:
-        raise files.refusal(key, *key_kind, "is encrypted: it must be readable without a password") from None
+        raise files.file_error(key, *key_kind, "is encrypted: it must be readable without a password") from None
     except ssl.SSLError as error:
         if error.reason == "KEY_VALUES_MISMATCH":
-            raise files.refusal(key, *key_kind, f"does not belong to the certificate in {quote(cert)}") from error
-        raise files.refusal(key, *key_kind, f"holds no private key in PEM form for {quote(cert)}") from error
+            raise files.file_error(key, *key_kind, f"does not belong to the certificate in {quote(cert)}") from error
+        raise files.file_error(key, *key_kind, f"contains no PEM private key for {quote(cert)}") from error
 
 
 class _PasswordError(Exception):
     pass
 
 
-def _ask_nobody() -> NoReturn:
-    """OpenSSL would ask at the terminal, and the server would hang."""
+def _refuse_password() -> NoReturn:
+    """Fail when OpenSSL needs a password. By default it would prompt on the terminal, and the server would hang."""
     raise _PasswordError
 
 
 def _version(path: str) -> tuple[int, ...] | None:
-    """Differs when the file has been replaced or written; None while it cannot be looked at."""
+    """Return a value that changes when the file is modified or replaced, or None if stat fails."""
     try:
-        found = os.stat(path)  # noqa: PTH116  a Path would make "" the working directory
+        found = os.stat(path)  # noqa: PTH116  a Path would turn "" into the working directory
     except (OSError, ValueError):
         return None
     return found.st_mtime_ns, found.st_size, found.st_ino, found.st_dev
 
 
 def _is_on(value: object) -> bool:
-    """Of `handshake_first`: true, "auto" and how long to wait for a client that does so."""
+    """Return whether a `handshake_first` value enables the option: true, "auto" or a duration."""
     return value.lower() not in ("false", "off") if isinstance(value, str) else value is True
 
 

@@ -1,1 +1,1 @@
-"""The STAN wire protocol: message classes, names and exact answer texts."""
+"""The STAN wire protocol: protobuf messages, subjects, naming rules and the exact error texts."""

@@ -1,4 +1,4 @@
-"""Says in the reply field of a dead letter where it comes from, so that any STAN client can read it. Pure."""
+"""Encodes the origin of a dead letter in the message's reply field, where any STAN client can read it. Pure."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -7,25 +7,25 @@ from urllib.parse import parse_qsl, urlencode
 PREFIX: Final = "_STAN.dead?"
 
 NUMBER_DIGITS_MAX: Final = 20
-"""Digits of a 64 bit number."""
+"""Maximum number of decimal digits in a 64-bit number."""
 
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """A message that a subscription or queue group did not acknowledge, however often it came."""
+    """The origin of a message that a subscription or queue group did not acknowledge within `max_deliveries`."""
 
     channel: str
-    """Where it was published."""
+    """The channel to which the message was originally published."""
     sequence: int
     durable: str = ""
     group: str = ""
-    """Of a queue group."""
+    """The name of the queue group, or empty for a plain subscription."""
     deliveries: int = 1
     reply: str = ""
-    """That of the message itself."""
+    """The reply field of the original message."""
 
     def encode(self) -> str:
-        """The reply field. What is empty is left out."""
+        """Return the reply field for the dead letter: PREFIX and a URL query string without the empty fields."""
         fields = {
             "channel": self.channel,
             "sequence": self.sequence,
@@ -38,7 +38,7 @@ class DeadLetter:
 
     @classmethod
     def decode(cls, text: str) -> "DeadLetter | None":
-        """What `encode` wrote; None for any other reply. Fields that later releases add are ignored."""
+        """Parse a reply field that `encode` produced, or return None for any other. Unknown fields are ignored."""
         if not text.startswith(PREFIX):
             return None
         fields = dict(parse_qsl(text.removeprefix(PREFIX)))
@@ -55,6 +55,6 @@ class DeadLetter:
 
 
 def _number(fields: dict[str, str], name: str) -> int:
-    """0 if it is none."""
+    """Return the named field as an integer, or 0 if it is missing or not a valid number."""
     text = fields.get(name, "")
     return int(text) if text.isascii() and text.isdigit() and len(text) <= NUMBER_DIGITS_MAX else 0

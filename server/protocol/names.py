@@ -1,30 +1,35 @@
-"""Decides which names clients may use: client ids, channels, inboxes. Pure.
+"""Validates the names that clients choose: client IDs, channels, inboxes, durables and queue groups. Pure.
 
-Rules: B60 (client id), B61 and B62 (channel), B41 and B85 (inboxes must be publishable NATS subjects), B66 (lengths).
+The rules are B60 (client ID), B61 and B62 (channel), B41 and B85 (an inbox must be a NATS subject that can be published
+to) and B66 (lengths).
 """
 
 import re
 from typing import Final
 
 NAME_MAX_BYTES: Final = 255
-"""Longest channel, durable or queue group name, bytes of UTF-8. Source: B62, B66."""
+"""Maximum length of a channel, durable or queue group name, in bytes of UTF-8 (B62, B66)."""
 
 SUBJECT_MAX_BYTES: Final = 1024
-"""Longest inbox, bytes. A NATS control line holds 4096 bytes and carries at most two subjects and two numbers."""
+"""Maximum length of an inbox, in bytes. A NATS control line is limited to 4096 bytes and carries at most two subjects
+and two numbers."""
 
 _CLIENT_ID = re.compile(r"[A-Za-z0-9_-]+", re.ASCII)
 _CHANNEL_REFUSED = re.compile(r"[/*>\x00-\x20\x7f-\x9f\ud800-\udfff]|\s")
 _INBOX = re.compile(r"[^\s.*>\x00-\x20\x7f\ud800-\udfff]+(?:\.[^\s.*>\x00-\x20\x7f\ud800-\udfff]+)*")
-"""Surrogates stand for bytes of a command line that are no UTF-8."""
+"""Matches a literal NATS subject. Surrogates are excluded: they represent invalid UTF-8 on a command line."""
 
 
 def is_client_id(name: str) -> bool:
-    """True for one or more of `a-z A-Z 0-9 _ -` (B60). `$` would accept a trailing newline; `fullmatch` does not."""
-    return _CLIENT_ID.fullmatch(name) is not None
+    """Return whether `name` consists of one or more of the characters `a-z A-Z 0-9 _ -` (B60)."""
+    return _CLIENT_ID.fullmatch(name) is not None  # unlike `$`, `fullmatch` rejects a trailing newline
 
 
 def is_channel(name: str) -> bool:
-    """True for a literal channel name (B61), without blanks and control characters, at most 255 bytes (B62)."""
+    """Return whether `name` is a literal channel name (B61) of at most 255 bytes (B62).
+
+    Whitespace and control characters are not allowed.
+    """
     if not name or name[0] == "." or name[-1] == "." or ".." in name:
         return False
     if _CHANNEL_REFUSED.search(name) is not None:
@@ -33,10 +38,10 @@ def is_channel(name: str) -> bool:
 
 
 def is_inbox(subject: str) -> bool:
-    """True when a message can be published to `subject`: no blanks, wildcards or empty tokens (B41, B85)."""
+    """Return whether `subject` can be published to: it has no whitespace, wildcard or empty token (B41, B85)."""
     return _INBOX.fullmatch(subject) is not None and len(subject.encode()) <= SUBJECT_MAX_BYTES
 
 
 def fits(name: str) -> bool:
-    """True when a durable or queue group name is short enough to be stored (B66)."""
+    """Return whether a durable or queue group name is short enough to be stored (B66)."""
     return len(name.encode()) <= NAME_MAX_BYTES

@@ -1,4 +1,4 @@
-"""The exact texts a client can receive. Clients compare or show them: byte for byte as in specification B120."""
+"""The error texts that clients receive. Clients compare or display them, so they must match B120 byte for byte."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -29,41 +29,46 @@ CLIENT_REPLACED: Final = "client has been replaced or is no longer registered"
 MAX_PAYLOAD: Final = "nats: maximum payload exceeded"
 
 NOT_LEADER: Final = "node is not the leader"
-"""Certainly not proposed (B123, B400)."""
+"""Error for an operation that never reached the Raft log because this node is not the leader (B123, B400)."""
 
 OUTCOME_UNKNOWN: Final = "leadership lost while committing log"
-"""Proposed, outcome unknown (B123, B402)."""
+"""Error for an operation that was proposed and may or may not be committed (B123, B402)."""
 
 LOST: Final = frozenset((NOT_LEADER, OUTCOME_UNKNOWN))
-"""What an operation is told that leadership ended upon: the log did not refuse it."""
+"""The errors that mean that the leadership ended, rather than that the state machine refused the operation."""
 
 MESSAGE_UNREADABLE: Final = "stan: a message needed for the start position cannot be read"
-"""Storage errors are passed on as text without paths (B124)."""
+"""Error for a failed read from the store. Clients are not shown file paths (B124)."""
 
 WAITED_TOO_LONG: Final = "stan: request waited too long and was not processed"
-"""Not of the original, which drops such requests in silence (B81)."""
+"""Error for a request that was dropped under overload. The original Go server drops it without a reply (B81)."""
 
 ACK_TIMEOUT: Final = "stan: publish ack timeout"
-"""There is no room for the publish, and it was not stored. Client libraries say the same of one that the server did not answer (B122):
-applications that publish again compare this text."""
+"""Error for a publish that was not stored because the backlog is full. Client libraries report the same text when a
+PubAck does not arrive (B122), and applications compare it to decide whether to publish again."""
 
 LOW_DISK_SPACE: Final = "stan: publish refused, disk space is low"
-"""Not of the original: the disk watermark (design, durability and identity)."""
+"""Error for a publish while free disk space is below the minimum. The original Go server has no such error."""
 
 FULL_STORE: Final = "stan: publish refused, the store is nearly full"
-"""Not of the original: the same for the address space in which the store's file grows."""
+"""Error for a publish while the virtual address space for the store's memory-mapped file is nearly used up. The
+original Go server has no such error."""
 
 
 def case_conflict(name: str, existing: str) -> str:
-    """Text for a channel that differs only by case from an existing one (B63, the original's spelling)."""
+    """Return the error for a channel name that differs from an existing one only in case (B63).
+
+    The misspelling in the text is deliberate: it matches the original Go server.
+    """
     return f'rejecting channel "{name}" because channel "{existing}" alreay exists (different cases not allowed)'
 
 
 def refused_pub_acks(frames: Sequence[bytes], text: str, max_payload: int) -> list[bytes]:
-    """NATS frames that refuse with `text` what `frames` would have acknowledged; both are whole frames in pieces.
+    """Convert successful PubAck frames into frames that carry the error `text`.
 
-    `frames` are PubAcks as the hot loop builds them: a guid and no error. The guid may be any bytes. One whose refusal is
-    longer than `max_payload`, bytes, gets none: sending it would end our connection.
+    The input and the result are fragments that concatenate to complete NATS frames. The input PubAcks must be as the
+    hot path builds them: a guid, which may contain any bytes, and no error. A PubAck that would exceed `max_payload`
+    bytes is omitted, because NATS would close the connection.
     """
     error = b"\x12" + varint(len(text.encode())) + text.encode()
     data = b"".join(frames)

@@ -1,16 +1,16 @@
-"""The NATS subjects one cluster id is served on (B1 to B7, B11, B17). Pure."""
+"""The NATS subjects on which the server receives the requests for a cluster ID (B1 to B7, B11, B17). Pure."""
 
 from dataclasses import dataclass, field
 
-OURS = "_STAN."
-"""How channels begin that the server has for itself."""
+INTERNAL_CHANNEL_PREFIX = "_STAN."
+"""Name prefix of the channels that the server uses internally."""
 
 DEFAULT_DISCOVER_PREFIX = "_STAN.discover"
 
 
 @dataclass(frozen=True, slots=True)
 class Subjects:
-    """Subjects of `cluster_id`; only the discover prefix is configurable (B11)."""
+    """The request subjects for `cluster_id`. Only the discover prefix is configurable (B11)."""
 
     cluster_id: str
     discover_prefix: str = DEFAULT_DISCOVER_PREFIX
@@ -34,5 +34,5 @@ class Subjects:
 
     @property
     def publish(self) -> str:
-        """The subscription that receives every publish."""
+        """The wildcard subject that matches every publish."""
         return f"{self.publish_prefix}.>"

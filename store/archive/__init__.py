@@ -1,1 +1,1 @@
-"""Keeps what limits remove as files, for the operator's archive script: which messages go together, and the files."""
+"""Archives the messages that retention limits remove: writes them to files for the operator's archive script."""

@@ -1,74 +1,101 @@
-"""Writes an archived unit as the two files that the archive script gets, and remembers whose script has not ended (O553).
+"""Writes messages that limits have removed to files for the operator's archive script, and tracks its runs (O553).
+
+Each slice (range of consecutive messages) has two files and a marker:
 
     archive/CHANNEL/msgs.N.dat.bak    per message: u32 length, encoded message
-    archive/CHANNEL/msgs.N.idx.bak    per message: u64 sequence, u64 offset in the other file, i64 timestamp, u32 size
-    archive/.due/ID-FIRST-LAST        there until the script has ended: a link to CHANNEL/msgs.N, which is no file
+    archive/CHANNEL/msgs.N.idx.bak    per message: u64 sequence, u64 offset in the data file, i64 timestamp, u32 size
+    archive/.due/ID-FIRST-LAST        marker, kept until the script exits: a dangling symlink to CHANNEL/msgs.N
 
-Numbers are little-endian. N is the unit's first sequence, or the next free number when an earlier unit's files have the name.
-Everything is durable before the messages are deleted: the files get their names only when `.due` knows of them, so that
-whatever a crash interrupts is either made anew or found by `left_over`.
+Numbers are little-endian. N is the slice's first sequence, or the next free number if an earlier slice's files have
+that name.
+
+The files and the marker are durable before the messages are deleted. The files get their final names only after the
+marker exists, so a slice that a crash interrupts is either written again or found by `unfinished_slices`.
 """
 
-import errno
 import os
 from collections.abc import Iterable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import ExitStack
-from dataclasses import dataclass
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
 from itertools import accumulate, chain, count
 from pathlib import Path
 from struct import Struct
 from typing import BinaryIO, Final, Self
 
-from store.archive.units import Unit
-from store.constants import ARCHIVE_FREE_MIN_BYTES
+from store.archive.slices import ArchiveSlice
 from store.entries.message import timestamp_ns
-from store.files.system import free_bytes, sync_directory
+from store.files.system import sync_directory
+from store.files.volume import check_free_space, read_volume
 
 DIRECTORY: Final = "archive"
-"""Below the data directory."""
+"""Name of the archive directory within the data directory."""
 
 DUE_DIRECTORY: Final = ".due"
-"""No channel's name begins with a dot (B61)."""
+"""Name of the directory that has one marker for each archive file that the archive script has yet to process.
+
+It cannot clash with a channel's directory, as no channel name begins with a dot (B61).
+"""
 
 LENGTH: Final = Struct("<I")
 INDEX: Final = Struct("<QQqI")
 DATA_SUFFIX: Final = ".dat.bak"
-UNFINISHED: Final = ".tmp"
+TEMPORARY_SUFFIX: Final = ".tmp"
 
-UNITS_MAX: Final = 64
-"""Units that become durable together: bounds open files."""
+SLICES_MAX: Final = 64
+"""Maximum number of archive file pairs (data and index) that are fsynced together. It limits the open files."""
 
 SYNCS_MAX: Final = 16
-"""Files that are synced at once."""
+"""Maximum number of files that are fsynced concurrently."""
+
+PART_MAX_BYTES: Final = 4 * 1024 * 1024
+"""Maximum bytes of archive files written on a nearly full disk before waiting for the archive script to take them."""
+
+PART_RESERVE_SHARE: Final = 0.25
+"""Fraction of the reserved disk space that must stay free when messages are archived in small files on a full disk.
+
+The reserve is the space kept for the Raft log and the store. Archive files of normal size leave half of it free. The
+small files may use more, because publishes can fill the disk to that level.
+"""
 
 
 @dataclass(frozen=True, slots=True)
-class ArchivedUnit:
-    """The files of a unit, and the mark that says that its script has not ended."""
+class ArchivedSlice:
+    """The data file and index file of a range of archived messages.
+
+    `mark` is a symlink that exists until the operator's archive script has processed them, so that a crash cannot skip
+    the script.
+    """
 
     channel: str
     data_file: Path
     index_file: Path
     mark: Path
+    is_part: bool = field(default=False, compare=False)
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the operator's archive script has yet to finish processing these files."""
+        return os.path.lexists(self.mark)
 
     def done(self) -> None:
-        """The script has ended: it is not called for this unit again. Raises OSError."""
+        """Record that the archive script has exited, so that it is not run for these files again. Raises OSError."""
         self.mark.unlink(missing_ok=True)
 
 
-class UnitWriter:
-    """Writes units below the data directory. Their files become durable together: that takes little longer than for one (measured).
+class SliceWriter:
+    """Writes ranges of removed messages (slices) to archive files in the data directory.
 
-    Within a `with` block, whose end waits for what is still being synced.
+    The files of several slices are fsynced together, which takes little longer than for one slice (measured). Use the
+    writer as a context manager: leaving the block waits for outstanding fsyncs.
     """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._due = directory / DIRECTORY / DUE_DIRECTORY
         self._syncs = ThreadPoolExecutor(SYNCS_MAX, "archive-sync")
-        self._units: dict[ArchivedUnit, list[Future[None]]] = {}
-        """Those that are not durable, and what makes them so."""
+        self._unsynced: dict[ArchivedSlice, list[Future[None]]] = {}
+        """The archive files written since the last `finish` call, with the futures of their fsyncs."""
 
     def __enter__(self) -> Self:
         return self
@@ -78,32 +105,34 @@ class UnitWriter:
 
     @property
     def is_full(self) -> bool:
-        """True when `finish` should come before the next unit."""
-        return len(self._units) >= UNITS_MAX
+        """Whether so many archive files are open that `finish` should fsync and close them before more are added."""
+        return len(self._unsynced) >= SLICES_MAX
 
-    def add(self, unit: Unit, parts: Iterable[tuple[int, list[bytes]]]) -> None:
-        """Write `unit`, unless that was done before a crash. It counts only after `finish`.
+    def add(self, archive_slice: ArchiveSlice, parts: Iterable[tuple[int, list[bytes]]]) -> int:
+        """Write messages to temporary archive files, unless that was done before a crash. Return the bytes written.
 
-        `parts`: consecutive messages and the first one's sequence.
-
-        Blocks. Raises OSError: nothing is left of it.
+        `parts` yields (first sequence, consecutive messages) pairs. The slice is archived only once `finish` has
+        returned. This call blocks. Raises OSError, in which case the slice's files are removed.
         """
-        mark = self._due / f"{unit.channel_id}-{unit.first_seq}-{unit.last_seq}"
+        mark = self._due / f"{archive_slice.channel_id}-{archive_slice.first_seq}-{archive_slice.last_seq}"
         if mark.is_symlink():
-            return
-        _check_room(self._directory)
-        folder = self._directory / DIRECTORY / unit.channel
-        for made in (self._due.parent, self._due, folder):
-            if not made.exists():
-                made.mkdir(mode=0o700)
-                sync_directory(made.parent)
-        taken = {one.data_file for one in self._units}
-        names = (_names(folder, number) for number in count(unit.first_seq))
+            return 0
+        if archive_slice.is_part:
+            check_free_space(self._directory, part_bytes(self._directory), reserve_share=PART_RESERVE_SHARE)
+        else:
+            check_free_space(self._directory)
+        subdirectory = self._directory / DIRECTORY / archive_slice.channel
+        for needed in (self._due.parent, self._due, subdirectory):
+            if not needed.exists():
+                needed.mkdir(mode=0o700)
+                sync_directory(needed.parent)
+        taken = {other.data_file for other in self._unsynced}
+        names = (_names(subdirectory, number) for number in count(archive_slice.first_seq))
         files = next(files for files in names if files[0] not in taken and not any(map(Path.exists, files)))
-        archived = ArchivedUnit(unit.channel, *files, mark)
+        archived = ArchivedSlice(archive_slice.channel, *files, mark, archive_slice.is_part)
         try:
             with ExitStack() as opened:
-                data, index = (opened.enter_context(_unfinished(file).open("wb")) for file in files)
+                data, index = (opened.enter_context(_temporary_path(file).open("wb")) for file in files)
                 offset = 0
                 for first_seq, messages in parts:
                     records, indexes = _encoded(first_seq, messages, offset)
@@ -112,42 +141,72 @@ class UnitWriter:
                     offset += len(records)
                 data.flush()
                 index.flush()
+                size = offset + index.tell()
                 opened.pop_all()
         except OSError:
             _remove(archived)
             raise
-        self._units[archived] = [self._syncs.submit(_sync, file) for file in (data, index)]
+        self._unsynced[archived] = [self._syncs.submit(_sync, file) for file in (data, index)]
+        return size
 
-    def finish(self) -> list[ArchivedUnit]:
-        """Make everything durable that was added since the last call, and give the files their names.
+    def finish(self) -> list[ArchivedSlice]:
+        """Fsync the archive files added since the last call, give them their final names, and return them.
 
-        Blocks. Raises OSError: nothing is left that would be taken for a unit.
+        This call blocks. Raises OSError, in which case no incomplete file is left for the archive script to find.
         """
-        units, self._units = self._units, {}
-        if not units:
+        slices, self._unsynced = self._unsynced, {}
+        if not slices:
             return []
-        wait(chain.from_iterable(units.values()))
+        wait(chain.from_iterable(slices.values()))
         try:
-            for sync in chain.from_iterable(units.values()):
+            for sync in chain.from_iterable(slices.values()):
                 sync.result()
-            for folder in {unit.data_file.parent for unit in units}:
-                sync_directory(folder)
-            for unit in units:
-                unit.mark.symlink_to(Path("..", unit.channel, unit.data_file.name.removesuffix(DATA_SUFFIX)))
+            for subdirectory in {archive_slice.data_file.parent for archive_slice in slices}:
+                sync_directory(subdirectory)
+            for archive_slice in slices:
+                archive_slice.mark.symlink_to(
+                    Path("..", archive_slice.channel, archive_slice.data_file.name.removesuffix(DATA_SUFFIX))
+                )
             sync_directory(self._due)
         except OSError:
-            for unit in units:
-                _remove(unit)
+            for archive_slice in slices:
+                _remove(archive_slice)
             raise
-        for unit in units:
-            _finish(unit)
-        return list(units)
+        for archive_slice in slices:
+            _rename_files(archive_slice)
+        return list(slices)
 
 
-def left_over(directory: Path) -> list[ArchivedUnit]:
-    """Units below the data directory whose script has not ended, oldest first. What a script took away is none of them.
+def fits(directory: Path, size: int) -> bool:
+    """Return whether the disk has enough free space for `size` bytes of archive files."""
+    try:
+        check_free_space(directory, size)
+    except OSError:
+        return False
+    return True
 
-    Raises OSError.
+
+def part_bytes(directory: Path) -> int:
+    """Return how many bytes of archive files to write at a time if the disk is too full for a whole file."""
+    with suppress(OSError):  # writing the part reports the error
+        return min(PART_MAX_BYTES, read_volume(directory).reserve_bytes // 8)
+    return PART_MAX_BYTES
+
+
+def archived_bytes(directory: Path) -> int:
+    """Return the total size in bytes of the archive files that are still in the data directory."""
+    total = 0
+    for subdirectory, _, names in os.walk(directory / DIRECTORY):
+        for name in names:
+            with suppress(OSError):  # the script may remove files concurrently
+                total += Path(subdirectory, name).lstat().st_size
+    return total
+
+
+def unfinished_slices(directory: Path) -> list[ArchivedSlice]:
+    """Return the archive files that the operator's archive script has yet to process, by channel ID and sequence.
+
+    Those whose data file the script has already removed are omitted. Raises OSError.
     """
     due = directory / DIRECTORY / DUE_DIRECTORY
     found = []
@@ -155,54 +214,55 @@ def left_over(directory: Path) -> list[ArchivedUnit]:
     for mark in sorted(marks, key=lambda mark: [int(number) for number in mark.name.split("-")]):
         _, channel, name = mark.readlink().parts
         data_file, index_file = _names(directory / DIRECTORY / channel, int(name.rpartition(".")[2]))
-        unit = ArchivedUnit(channel, data_file, index_file, mark)
-        _finish(unit)
+        archive_slice = ArchivedSlice(channel, data_file, index_file, mark)
+        _rename_files(archive_slice)
         if data_file.exists():
-            found.append(unit)
+            found.append(archive_slice)
         else:
-            unit.done()
-    for folder in due.parent.glob("*"):
-        if folder.is_dir() and not any(folder.iterdir()):
-            folder.rmdir()
+            archive_slice.done()
+    for subdirectory in due.parent.glob("*"):
+        if subdirectory.is_dir() and not any(subdirectory.iterdir()):
+            subdirectory.rmdir()
     return found
 
 
-def _finish(unit: ArchivedUnit) -> None:
-    """Give the files their names. Not synced: it is done again if it is undone."""
-    for file in (unit.data_file, unit.index_file):
-        if _unfinished(file).exists():
-            _unfinished(file).rename(file)
+def _rename_files(archive_slice: ArchivedSlice) -> None:
+    """Rename the temporary data and index files of archived messages to their final names.
+
+    No fsync is needed, because `unfinished_slices` repeats a rename that a crash has undone.
+    """
+    for file in (archive_slice.data_file, archive_slice.index_file):
+        if _temporary_path(file).exists():
+            _temporary_path(file).rename(file)
 
 
-def _remove(unit: ArchivedUnit) -> None:
-    """Leave nothing of a unit whose files have no names yet."""
-    for path in (unit.mark, _unfinished(unit.data_file), _unfinished(unit.index_file)):
+def _remove(archive_slice: ArchivedSlice) -> None:
+    """Clean up after a failed write of archive files: remove the temporary files and the script's to-do marker."""
+    for path in (
+        archive_slice.mark,
+        _temporary_path(archive_slice.data_file),
+        _temporary_path(archive_slice.index_file),
+    ):
         path.unlink(missing_ok=True)
 
 
 def _sync(file: BinaryIO) -> None:
-    """Make what was written to `file` durable, and close it."""
+    """Fsync and close `file`."""
     with file:
         os.fsync(file.fileno())
 
 
 def _encoded(first_seq: int, messages: list[bytes], offset: int) -> tuple[bytes, bytes]:
-    """What both files hold of messages that follow one another; `offset` is where the first one's record begins."""
+    """Encode consecutive messages for the data file and the index file, starting at data file position `offset`."""
     sizes = list(map(len, messages))
     offsets = accumulate((LENGTH.size + size for size in sizes), initial=offset)
     records = b"".join(chain.from_iterable(zip(map(LENGTH.pack, sizes), messages, strict=True)))
     return records, b"".join(map(INDEX.pack, count(first_seq), offsets, map(timestamp_ns, messages), sizes))
 
 
-def _names(folder: Path, number: int) -> tuple[Path, Path]:
-    return folder / f"msgs.{number}{DATA_SUFFIX}", folder / f"msgs.{number}.idx.bak"
+def _names(subdirectory: Path, number: int) -> tuple[Path, Path]:
+    return subdirectory / f"msgs.{number}{DATA_SUFFIX}", subdirectory / f"msgs.{number}.idx.bak"
 
 
-def _unfinished(file: Path) -> Path:
-    return file.with_name(file.name + UNFINISHED)
-
-
-def _check_room(directory: Path) -> None:
-    """Raise OSError when files would take the room that store and journal need."""
-    if free_bytes(directory) < ARCHIVE_FREE_MIN_BYTES:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(directory))
+def _temporary_path(file: Path) -> Path:
+    return file.with_name(file.name + TEMPORARY_SUFFIX)

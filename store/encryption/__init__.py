@@ -1,6 +1,7 @@
-"""Encryption at rest: payloads as the original encrypts them, and whole values as this program does.
+"""Encryption at rest, both of single payloads in the Go server's format and of whole values in this server's.
 
-Random data keys encrypt the values, and are stored wrapped with the operator's key: another operator's key only means to wrap
-them anew. Store and journal have data keys of their own, since each may be lost or moved alone. A node that sends its state to
-another one sends the data keys along, and the receiver wraps them with its own operator's key.
+Values are encrypted with random data keys, which are stored wrapped (encrypted) with the operator's key. Changing the
+operator's key therefore only requires rewrapping the data keys. The store and the journal have separate data keys,
+because either can be lost or moved without the other. A node sends its data keys along with a snapshot, and the
+receiver wraps them with its own operator's key.
 """

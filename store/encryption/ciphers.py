@@ -1,4 +1,4 @@
-"""The ciphers of encryption at rest, and the numbers under which they stand in what they have encrypted. Pure."""
+"""The ciphers for encryption at rest, and the codes that identify them in encrypted data. Pure."""
 
 from enum import IntEnum
 from typing import Final, assert_never
@@ -11,7 +11,7 @@ TAG_BYTES: Final = 16
 
 
 class Cipher(IntEnum):
-    """The original's numbers (O574)."""
+    """The supported ciphers. Their values are the codes that the original Go server uses for them (O574)."""
 
     AES = 1
     """AES-256-GCM."""
@@ -19,8 +19,8 @@ class Cipher(IntEnum):
     """ChaCha20-Poly1305."""
 
 
-def authenticated(cipher: Cipher, key: bytes) -> AESGCM | ChaCha20Poly1305:
-    """What encrypts and decrypts with `key` of KEY_BYTES, and refuses what was changed (O573)."""
+def create_aead(cipher: Cipher, key: bytes) -> AESGCM | ChaCha20Poly1305:
+    """Return the authenticated encryption (AEAD) object for `cipher` and a key of KEY_BYTES bytes (O573)."""
     match cipher:
         case Cipher.AES:
             return AESGCM(key)

@@ -1,6 +1,7 @@
-"""Keeps the wrapped data keys of a journal in a file beside it: `magic with the format version | u32 crc32c of the rest | keys`.
+"""Stores a journal's wrapped data keys in a file in the journal directory.
 
-The store has its own in its data file, where copies and backups bring them along. Each can be lost without the other.
+The layout is `magic and format version | u32 CRC-32C of the rest | wrapped keys`. The store keeps its own keys in its
+data file, so that snapshots and backups include them. The journal and the store can each be lost without the other.
 """
 
 import os
@@ -16,13 +17,14 @@ from store.files.system import open_file, sync_directory
 
 KEY_FILE: Final = "encryption.keys"
 MAGIC: Final = b"SKF\x01"
-_HEAD_BYTES: Final = len(MAGIC) + 4
+_HEADER_BYTES: Final = len(MAGIC) + 4
 
 
 def open_key_file(directory: Path, operator_key: OperatorKey | None) -> Keyring | None:
-    """The keyring of the journal in `directory`, stored durably if it is new; None if nothing is encrypted.
+    """Return the keyring of the journal in `directory`, or None if the journal is not encrypted.
 
-    Raises EncryptionKeyError, CorruptionError, OSError; then nothing was changed.
+    A new or rewrapped keyring is written durably first. Raises EncryptionKeyError, CorruptionError or OSError, in which
+    case nothing has changed.
     """
     wrapped = read_key_file(directory)
     keyring = open_keyring(wrapped, operator_key)
@@ -32,21 +34,21 @@ def open_key_file(directory: Path, operator_key: OperatorKey | None) -> Keyring 
 
 
 def read_key_file(directory: Path) -> bytes | None:
-    """The wrapped keys; None if there are none. Raises CorruptionError, OSError."""
+    """Return the wrapped data keys, or None if there is no key file. Raises CorruptionError or OSError."""
     file = directory / KEY_FILE
     try:
         content = file.read_bytes()
     except FileNotFoundError:
         return None
-    wrapped = content[_HEAD_BYTES:]
-    expected = _head(wrapped)
-    if content[:_HEAD_BYTES] != expected:
-        raise CorruptionError(str(file), expected.hex(), content[:_HEAD_BYTES].hex())
+    wrapped = content[_HEADER_BYTES:]
+    expected = _header(wrapped)
+    if content[:_HEADER_BYTES] != expected:
+        raise CorruptionError(str(file), expected.hex(), content[:_HEADER_BYTES].hex())
     return wrapped
 
 
 def write_key_file(directory: Path, keyring: Keyring | None) -> None:
-    """Store the keys durably in place of earlier ones; None: there are none any more. Raises OSError."""
+    """Atomically and durably replace the key file, or delete it if `keyring` is None. Raises OSError."""
     file = directory / KEY_FILE
     if keyring is None:
         file.unlink(missing_ok=True)
@@ -55,12 +57,12 @@ def write_key_file(directory: Path, keyring: Keyring | None) -> None:
         wrapped = keyring.wrapped()
         descriptor = open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
         with os.fdopen(descriptor, "wb") as output:
-            output.write(_head(wrapped) + wrapped)
+            output.write(_header(wrapped) + wrapped)
             output.flush()
             os.fsync(output.fileno())
         temporary.replace(file)
     sync_directory(directory)
 
 
-def _head(wrapped: bytes) -> bytes:
+def _header(wrapped: bytes) -> bytes:
     return MAGIC + int(google_crc32c.value(wrapped)).to_bytes(4, "little")

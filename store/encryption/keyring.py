@@ -1,12 +1,11 @@
-"""The data keys of one store or journal: encrypts whole values with the newest, and decrypts with any.
+"""The data keys of a store or journal. Values are encrypted with the newest key and can be decrypted with any.
 
-A sealed value is `u8 cipher | 8 bytes key id | 16 bytes salt | u64 number | ciphertext with its tag of 16 bytes`.
+An encrypted ("sealed") value is `u8 cipher | 8-byte key ID | 16-byte salt | u64 counter | ciphertext | 16-byte tag`.
 
-Rules:
-- Nonces never repeat: each keyring that encrypts has a random salt, and a key made of the data key and that salt; under that
-  it counts. So neither a crash nor another node with the same data key matters.
-- Whatever a value is bound to (a channel and a sequence, an index and a term) is authenticated with it.
-- Data keys leave memory only wrapped with the operator's key, or for another node that gets a copy of the data.
+- Nonces never repeat. Each Keyring instance derives its own key from the data key and a random salt, and uses a counter
+  as the nonce. This is safe across crashes, and when other nodes use the same data key.
+- A value's location (its channel and sequence, or its index and term) is authenticated as associated data.
+- Data keys leave memory only when wrapped with the operator's key, or when sent to another node with a snapshot.
 """
 
 import hmac
@@ -19,21 +18,25 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
-from store.encryption.ciphers import KEY_BYTES, NONCE_BYTES, TAG_BYTES, Cipher, authenticated
+from store.encryption.ciphers import KEY_BYTES, NONCE_BYTES, TAG_BYTES, Cipher, create_aead
 from store.encryption.operator_key import SALT_BYTES, OperatorKey, WrappingKey
 from store.errors import DecryptionError, EncryptionKeyError
 
 KEY_ID_BYTES: Final = 8
 HEAD: Final = struct.Struct(f"<B{KEY_ID_BYTES}s{SALT_BYTES}sQ")
 OVERHEAD_BYTES: Final = HEAD.size + TAG_BYTES
-"""What sealing adds to a value."""
+"""The number of bytes that encryption adds to a value."""
 
-CIPHERS_MAX: Final = 1024
-"""Keys made of data key and salt that are kept for decrypting: one for each start of a node, as far as its data is read."""
+CIPHER_CACHE_MAX: Final = 1024
+"""The maximum number of derived keys cached for decryption.
+
+A node derives a new key each time it starts, so stored data may need many of them.
+"""
 
 KEY_REQUIRED_TEXT: Final = "store is encrypted, key required"
+"""The startup error if the store is encrypted and no key was given (O577)."""
 WRONG_KEY_TEXT: Final = "encryption key does not match the store"
-"""Why a start fails with encrypted data: there is no key (O577), or it is not the store's (O576)."""
+"""The startup error if the given key is not the key that the store was encrypted with (O576)."""
 
 _ENTRY_BYTES: Final = KEY_ID_BYTES + KEY_BYTES
 _FINISHED: Final = b"\0"
@@ -41,7 +44,10 @@ _UNFINISHED: Final = b"\1"
 
 
 class Keyring:
-    """Sealing is for one thread at a time, everything else for any."""
+    """A set of data keys that encrypts and decrypts values.
+
+    Only one thread at a time may call `seal`. All other methods are thread-safe.
+    """
 
     def __init__(
         self,
@@ -52,12 +58,15 @@ class Keyring:
         is_sealing: bool = True,
         is_renewing: bool = False,
     ) -> None:
-        """`keys` are data keys by id, the newest first. Without `wrapping` they cannot be stored."""
+        """`keys` maps key IDs to data encryption keys, newest first.
+
+        `wrapping` is the key that encrypts them for storage. Without it, they cannot be stored.
+        """
         self.newest_id = next(iter(keys))
         self.is_sealing = is_sealing
-        """Whether new values are to be encrypted; old ones are decrypted in any case."""
+        """True if new values are to be encrypted. Existing values can be decrypted either way."""
         self.is_renewing = is_renewing
-        """Everything is being encrypted anew with the newest key."""
+        """True while a key rotation is re-encrypting all data with the newest key."""
         self.wrapping = wrapping
         self._keys = dict(keys)
         self._cipher = cipher
@@ -68,19 +77,25 @@ class Keyring:
 
     @classmethod
     def new(cls, cipher: Cipher, wrapping: WrappingKey | None = None) -> "Keyring":
-        """With one new data key."""
+        """Create a keyring with one new random data key."""
         return cls(_new_key(), cipher=cipher, wrapping=wrapping)
 
     # ---- values
 
     def seal(self, data: bytes | memoryview, bound_to: bytes) -> tuple[bytes, bytes]:
-        """`data` encrypted, in two pieces, of which the first is short: so the caller joins everything at once."""
+        """Encrypt `data`, with `bound_to` as associated data. Return the header and the ciphertext.
+
+        They are returned separately so that the caller can join them with its other buffers in a single copy.
+        """
         number = next(self._numbers)
         nonce = number.to_bytes(NONCE_BYTES, "little")
         return self._prefix + number.to_bytes(8, "little"), self._sealer.encrypt(nonce, data, bound_to)
 
     def open(self, sealed: bytes, bound_to: bytes) -> bytes:
-        """What `seal` got; raises DecryptionError."""
+        """Decrypt a value that `seal` encrypted. Raises DecryptionError.
+
+        `bound_to` is the associated data that is authenticated with the value, and must be the same as at encryption.
+        """
         if len(sealed) >= OVERHEAD_BYTES:
             prefix, number = sealed[: HEAD.size - 8], sealed[HEAD.size - 8 : HEAD.size]
             cipher = self._ciphers.get(prefix)
@@ -94,45 +109,48 @@ class Keyring:
         raise DecryptionError(f"a value of {len(sealed)} bytes")
 
     def _derive(self, prefix: bytes) -> AESGCM | ChaCha20Poly1305:
-        """What en- and decrypts values that begin with `prefix`."""
+        """Derive and cache the AEAD object for values that start with `prefix` (cipher, key ID and salt)."""
         data_key = self._keys.get(key_id(prefix))
         if data_key is None or prefix[0] not in frozenset(Cipher):
             raise DecryptionError(f"a value of data key {key_id(prefix).hex()} and cipher {prefix[0]}")
-        made = authenticated(Cipher(prefix[0]), hmac.digest(data_key, prefix, "sha256"))
-        if len(self._ciphers) >= CIPHERS_MAX:
+        cipher = create_aead(Cipher(prefix[0]), hmac.digest(data_key, prefix, "sha256"))
+        if len(self._ciphers) >= CIPHER_CACHE_MAX:
             self._ciphers.clear()
-        self._ciphers[prefix] = made
-        return made
+        self._ciphers[prefix] = cipher
+        return cipher
 
     # ---- data keys
 
     def wrapped(self) -> bytes:
-        """All data keys, to be stored."""
+        """Return the keyring in its stored form, encrypted with the wrapping key that protects it at rest.
+
+        It contains the data encryption keys, and whether a key rotation is in progress.
+        """
         assert self.wrapping is not None
         return self.wrapping.wrap((_UNFINISHED if self.is_renewing else _FINISHED) + self.exported())
 
     def data_keys(self) -> dict[bytes, bytes]:
-        """By id, the newest first."""
+        """Return the data keys by key ID, newest first."""
         return dict(self._keys)
 
     def exported(self) -> bytes:
-        """All data keys, for another node that gets a copy. Not to be stored."""
+        """Return the data keys unencrypted, for a node that receives a snapshot. The result must not be stored."""
         return b"".join(number + key for number, key in self._keys.items())
 
     def joined(self, exported: bytes) -> "Keyring":
-        """This one, for a copy of another node, which has `exported` its keys."""
-        return self._like(self._keys | _decoded(exported), is_renewing=False)
+        """Return a keyring that also has the keys `exported` by another node, to decrypt its snapshot."""
+        return self._with_keys(self._keys | _decode_keys(exported), is_renewing=False)
 
     def renewed(self) -> "Keyring":
-        """With a new data key, or the one that is being changed to already."""
-        return self if self.is_renewing else self._like(_new_key() | self._keys, is_renewing=True)
+        """Return a keyring with a new data key to start a key rotation, or this keyring if one is in progress."""
+        return self if self.is_renewing else self._with_keys(_new_key() | self._keys, is_renewing=True)
 
     def reduced(self, used: Collection[bytes] = (), *, is_renewing: bool = False) -> "Keyring":
-        """With the newest data key, and those whose id is in `used`."""
+        """Return a keyring without obsolete keys: it has only the newest key and the keys whose IDs are in `used`."""
         keys = {number: key for number, key in self._keys.items() if number == self.newest_id or number in used}
-        return self._like(keys, is_renewing=is_renewing)
+        return self._with_keys(keys, is_renewing=is_renewing)
 
-    def _like(self, keys: Mapping[bytes, bytes], *, is_renewing: bool) -> "Keyring":
+    def _with_keys(self, keys: Mapping[bytes, bytes], *, is_renewing: bool) -> "Keyring":
         return Keyring(
             keys,
             cipher=self._cipher,
@@ -143,16 +161,16 @@ class Keyring:
 
 
 def key_id(sealed: bytes | memoryview) -> bytes:
-    """Id of the data key that a sealed value, or its beginning, was encrypted with."""
+    """Return the ID of the key that encrypted the value `sealed`. Only the value's header is needed."""
     return bytes(sealed[1 : 1 + KEY_ID_BYTES])
 
 
 def open_keyring(wrapped: bytes | None, given: OperatorKey | None) -> Keyring | None:
-    """The keyring for what is stored with `wrapped`, if anything is encrypted there or is to be.
+    """Return the keys that encrypt the data, or None if nothing is or will be encrypted.
 
-    It differs from what is stored if it is new or was wrapped with an older text: see `must_store`.
-
-    Raises EncryptionKeyError: `given` has no key, or another one.
+    `wrapped` is the stored keys, which are themselves encrypted with the operator's key, `given`. If there are none and
+    encryption is enabled, a new keyring is created. The caller must store the keyring if it is new or the operator's
+    key has changed: see `must_store`. Raises EncryptionKeyError if the operator's key is missing or wrong.
     """
     if wrapped is None:
         return Keyring.new(given.cipher, given.new_wrapping()) if given is not None and given.must_encrypt else None
@@ -163,7 +181,7 @@ def open_keyring(wrapped: bytes | None, given: OperatorKey | None) -> Keyring | 
         raise EncryptionKeyError(WRONG_KEY_TEXT)
     content, wrapping = found
     return Keyring(
-        _decoded(content[1:]),
+        _decode_keys(content[1:]),
         cipher=given.cipher,
         wrapping=given.new_wrapping() if wrapping is None else wrapping,
         is_sealing=given.must_encrypt is not False,
@@ -172,28 +190,37 @@ def open_keyring(wrapped: bytes | None, given: OperatorKey | None) -> Keyring | 
 
 
 def stored_keyring(wrapped: bytes | None, given: OperatorKey | None) -> Keyring | None:
-    """The same for reading only: None if nothing is encrypted."""
+    """Decrypt the stored data encryption keys with the operator's key, for reading only. No keys are created.
+
+    Return None if nothing is encrypted.
+    """
     return None if wrapped is None else open_keyring(wrapped, given)
 
 
 def must_store(wrapped: bytes | None, keyring: Keyring | None) -> bool:
-    """Whether `keyring`, opened from `wrapped`, has to be stored in its place."""
+    """Return whether the stored keys, `wrapped`, must be overwritten with `keyring`.
+
+    They must if the keyring is new, or if the operator's key, which encrypts them, has changed.
+    """
     if keyring is None or keyring.wrapping is None:
         return False
     return wrapped is None or not wrapped.startswith(keyring.wrapping.salt)
 
 
 def received_keyring(exported: bytes) -> Keyring | None:
-    """For a node without encryption that has got a copy: it can read that, and store none of the keys."""
-    return Keyring(_decoded(exported), cipher=Cipher.AES, is_sealing=False) if exported else None
+    """Return a keyring with which a node without encryption can read a snapshot, or None if there are no keys.
+
+    The keyring is not used to encrypt new values, and its keys cannot be stored.
+    """
+    return Keyring(_decode_keys(exported), cipher=Cipher.AES, is_sealing=False) if exported else None
 
 
 def _new_key() -> dict[bytes, bytes]:
     return {os.urandom(KEY_ID_BYTES): os.urandom(KEY_BYTES)}
 
 
-def _decoded(exported: bytes) -> dict[bytes, bytes]:
-    """Data keys by id."""
+def _decode_keys(exported: bytes) -> dict[bytes, bytes]:
+    """Parse the output of `Keyring.exported` into a mapping from key ID to data key."""
     if len(exported) % _ENTRY_BYTES:
         raise DecryptionError(f"a list of data keys of {len(exported)} bytes")
     entries: Iterable[bytes] = (exported[at : at + _ENTRY_BYTES] for at in range(0, len(exported), _ENTRY_BYTES))

@@ -1,7 +1,7 @@
-"""The operator's key: a text that opens the data keys, and the older texts that may still do so.
+"""The operator's key: the passphrase that unwraps the data keys, and older passphrases that are still accepted.
 
-No message is encrypted with it, so another text means no more than wrapping the data keys anew. It may be a weak one:
-scrypt makes guessing slow.
+This server's own format does not encrypt messages with the passphrase, so changing it only requires rewrapping the data
+keys. The passphrase may be weak, so keys are derived from it with scrypt, which makes guessing slow.
 """
 
 import os
@@ -19,29 +19,29 @@ from store.encryption.payloads import master_key
 SALT_BYTES: Final = 16
 SCRYPT_COST: Final = 2**14
 SCRYPT_BLOCK: Final = 8
-"""Both: 16 MiB and 50 ms for each text that is tried (measured)."""
+"""The scrypt block size. With SCRYPT_COST, each passphrase tried takes 16 MiB and 50 ms (measured)."""
 
 
 @dataclass(frozen=True, slots=True)
 class WrappingKey:
-    """What one text comes to with one salt. Encrypts the data keys."""
+    """A key derived from a passphrase and a salt. It encrypts the data keys."""
 
     salt: bytes
     key: bytes
 
     @classmethod
-    def of(cls, text: bytes | bytearray, salt: bytes) -> "WrappingKey":
-        """Slow on purpose."""
+    def derive(cls, text: bytes | bytearray, salt: bytes) -> "WrappingKey":
+        """Derive the key from the passphrase `text` with scrypt, which is deliberately slow."""
         return cls(salt, scrypt(text, salt=salt, n=SCRYPT_COST, r=SCRYPT_BLOCK, p=1, dklen=KEY_BYTES))
 
     def wrap(self, content: bytes) -> bytes:
-        """`content`, encrypted."""
+        """Encrypt `content`, and return the salt, the nonce and the ciphertext concatenated."""
         nonce = os.urandom(NONCE_BYTES)
         return self.salt + nonce + AESGCM(self.key).encrypt(nonce, content, None)
 
 
 class OperatorKey:
-    """What the operator gave for encryption. Any length of text works (O573)."""
+    """The operator's encryption settings: passphrases and a cipher. A passphrase may have any length (O573)."""
 
     def __init__(
         self,
@@ -51,23 +51,29 @@ class OperatorKey:
         older: Sequence[bytes | bytearray] = (),
         must_encrypt: bool | None = True,
     ) -> None:
-        """`must_encrypt`: whether new data is encrypted; None = if there is encrypted data already."""
+        """Store the current passphrase `text`, and the `older` passphrases that may still decrypt existing data.
+
+        `must_encrypt` sets whether new data is encrypted. With None, it is encrypted if existing data is.
+        """
         self.cipher = cipher
         self.must_encrypt = must_encrypt
         self._texts = [bytearray(one) for one in (text, *older)]
         self._derived: dict[tuple[int, bytes], WrappingKey] = {}
 
     def new_wrapping(self) -> WrappingKey:
-        """With a new salt."""
-        return WrappingKey.of(self._texts[0], os.urandom(SALT_BYTES))
+        """Derive a key for encrypting the data keys from the current passphrase and a new random salt."""
+        return WrappingKey.derive(self._texts[0], os.urandom(SALT_BYTES))
 
     def unwrap(self, wrapped: bytes) -> tuple[bytes, WrappingKey | None] | None:
-        """What was wrapped with one of the texts, and the wrapping key if it was the newest one; None: with none of them."""
+        """Decrypt `wrapped`, trying each passphrase. Return the content and the wrapping key, or None if none works.
+
+        The returned wrapping key is None if an older passphrase matched, because the content then has to be rewrapped.
+        """
         salt, nonce = wrapped[:SALT_BYTES], wrapped[SALT_BYTES : SALT_BYTES + NONCE_BYTES]
         for number in range(len(self._texts)):
             key = self._derived.get((number, salt))
             if key is None:
-                key = self._derived[number, salt] = WrappingKey.of(self._texts[number], salt)
+                key = self._derived[number, salt] = WrappingKey.derive(self._texts[number], salt)
             try:
                 content = AESGCM(key.key).decrypt(nonce, wrapped[SALT_BYTES + NONCE_BYTES :], None)
             except InvalidTag:
@@ -76,11 +82,11 @@ class OperatorKey:
         return None
 
     def payload_keys(self) -> list[bytes]:
-        """What encrypts payloads as the original does, by each of the texts."""
+        """Return one key per passphrase, for message payloads in the original Go server's encryption format."""
         return [master_key(text) for text in self._texts]
 
     def forget(self) -> None:
-        """Overwrite the texts (O572). Nothing can be opened with this any more."""
+        """Overwrite the passphrases in memory (O572). This object cannot decrypt anything afterwards."""
         for text in self._texts:
             text[:] = bytes(len(text))
         self._derived.clear()

@@ -1,4 +1,6 @@
-"""Log entries: operations, and the messages that they add. Pure.
+"""The contents and the binary format of Raft log entries. Pure.
 
-`operations` says what an entry may hold, `entry` turns one into bytes and back, `block` the messages in it.
+`operations` defines the operations that an entry can contain, `entry` encodes and decodes entries, and `block` and
+`message` handle the messages in them. `ranges`, `holders` and `tallies` are the data structures that record delivery
+progress.
 """

@@ -1,6 +1,6 @@
-"""The block: a run of messages of one channel in one value, with their lengths and a checksum. Pure.
+"""Encodes and decodes blocks: consecutive messages of one channel, stored as one value with a checksum. Pure.
 
-`u32 count | u32 crc32c of all that follows | count x u32 length | messages`, little-endian.
+The layout is `u32 count | u32 CRC-32C of the rest | count x u32 length | messages`, little-endian.
 """
 
 import struct
@@ -23,35 +23,35 @@ assert array(LENGTH_CODE).itemsize == LENGTH_BYTES
 
 
 def encode(messages: Sequence[bytes]) -> bytes:
-    """The block of `messages`, at least one."""
+    """Encode one or more messages as a block."""
     return b"".join(encode_parts(messages))
 
 
 def encode_parts(messages: Sequence[bytes]) -> tuple[bytes, bytes]:
-    """The same in two parts, for those who will copy it."""
+    """Encode a block as (header and lengths, messages). This saves a copy if the caller joins buffers anyway."""
     assert messages
     lengths = array(LENGTH_CODE, map(len, messages))
     if not _IS_LITTLE_ENDIAN:
         lengths.byteswap()
     table, content = lengths.tobytes(), b"".join(messages)
-    return _head(len(messages), table, content), content
+    return _header_and_lengths(len(messages), table, content), content
 
 
 def split(block: bytes | memoryview) -> list[bytes]:
-    """The messages of `block`, which was verified."""
-    data = bytes(block)  # no copy of bytes
-    ends = list(accumulate(lengths(data), initial=_messages_at(count(data))))
+    """Return the messages of a block that has already been verified."""
+    data = bytes(block)  # copies only if `block` is a memoryview
+    ends = list(accumulate(lengths(data), initial=_messages_offset(count(data))))
     return [data[begin:end] for begin, end in pairwise(ends)]
 
 
 def count(block: bytes | memoryview) -> int:
-    """Number of messages."""
+    """Return the number of messages in the block."""
     return int.from_bytes(block[:LENGTH_BYTES], "little")
 
 
 def lengths(block: bytes | memoryview) -> "memoryview[int] | array[int]":
-    """Length of each message, bytes."""
-    table = memoryview(block)[HEADER.size : _messages_at(count(block))]
+    """Return the length in bytes of each message in the block."""
+    table = memoryview(block)[HEADER.size : _messages_offset(count(block))]
     if _IS_LITTLE_ENDIAN:
         return table.cast(LENGTH_CODE)
     swapped = array(LENGTH_CODE, table.tobytes())
@@ -60,23 +60,26 @@ def lengths(block: bytes | memoryview) -> "memoryview[int] | array[int]":
 
 
 def is_lost(block: bytes | memoryview) -> bool:
-    """Whether its messages only stand for lost ones. There is no block with both."""
-    begin = _messages_at(count(block))
+    """Return whether the block consists of placeholders for lost messages.
+
+    A block never mixes placeholders with real messages, so only the first message is checked.
+    """
+    begin = _messages_offset(count(block))
     return message.is_lost(block[begin : begin + 1])
 
 
 def message_bytes(block: bytes | memoryview) -> int:
-    """Bytes of all messages together, without header and lengths."""
-    return len(block) - _messages_at(count(block))
+    """Return the total size of the block's messages, excluding the header and the length table."""
+    return len(block) - _messages_offset(count(block))
 
 
 def encoded_bytes(message_count: int, messages_size: int) -> int:
-    """Size of a block of `message_count` messages of `messages_size` bytes together."""
-    return _messages_at(message_count) + messages_size
+    """Return the size of a block that contains `message_count` messages totalling `messages_size` bytes."""
+    return _messages_offset(message_count) + messages_size
 
 
 def merge(blocks: Iterable[bytes | memoryview]) -> bytes:
-    """One block with the messages of all `blocks`, which were verified, in their order."""
+    """Concatenate the messages of blocks that have already been verified into a single block."""
     total = 0
     tables: list[memoryview] = []
     messages: list[memoryview] = []
@@ -84,36 +87,39 @@ def merge(blocks: Iterable[bytes | memoryview]) -> bytes:
         number = count(block)
         total += number
         view = memoryview(block)
-        tables.append(view[HEADER.size : _messages_at(number)])
-        messages.append(view[_messages_at(number) :])
+        tables.append(view[HEADER.size : _messages_offset(number)])
+        messages.append(view[_messages_offset(number) :])
     content = b"".join(messages)
-    return _head(total, b"".join(tables), content) + content
+    return _header_and_lengths(total, b"".join(tables), content) + content
 
 
 def verify(block: bytes | memoryview) -> tuple[int, int]:
-    """Check size, lengths and checksum; number and bytes of its messages. Raises CorruptionError."""
+    """Check the block's size, lengths and checksum, and return the number and total size of its messages.
+
+    Raises CorruptionError.
+    """
     size = len(block)
     if size < HEADER.size:
         raise CorruptionError("block", f"at least {HEADER.size} bytes", f"{size}")
     number, checksum = HEADER.unpack_from(block)
-    found = google_crc32c.value(bytes(memoryview(block)[HEADER.size :]))  # it takes nothing but bytes
+    found = google_crc32c.value(bytes(memoryview(block)[HEADER.size :]))  # the library accepts only bytes
     if found != checksum:
         raise CorruptionError("block", f"checksum {checksum:08x}", f"{found:08x}")
-    if not number or size < _messages_at(number):
+    if not number or size < _messages_offset(number):
         raise CorruptionError("block", f"lengths of {number} messages, at least 1", f"{size} bytes")
-    begin = _messages_at(number)
+    begin = _messages_offset(number)
     expected = begin + sum(lengths(block))
     if expected != size:
         raise CorruptionError("block", f"{expected} bytes", f"{size}")
     return number, size - begin
 
 
-def _messages_at(number: int) -> int:
-    """Where the messages begin."""
+def _messages_offset(number: int) -> int:
+    """Return the offset of the first message in a block of `number` messages."""
     return HEADER.size + LENGTH_BYTES * number
 
 
-def _head(number: int, table: bytes, messages: bytes) -> bytes:
-    """Header and lengths."""
+def _header_and_lengths(number: int, table: bytes, messages: bytes) -> bytes:
+    """Return the block header, including the checksum, followed by the length table."""
     checksum = google_crc32c.extend(google_crc32c.value(table), messages)
     return HEADER.pack(number, checksum) + table

@@ -1,21 +1,24 @@
-"""The log entry: operations and blocks to bytes and back. Pure.
+"""Encodes and decodes Raft log entries. Pure.
 
-`u32 little-endian length of the envelope | envelope | blocks`, the blocks in the order of their Append operations and as
-long as those say. The envelope is protobuf (entry.proto) with the format version and the leader's clock.
+The layout is `u32 little-endian envelope length | envelope | blocks`. The envelope is a protobuf message (entry.proto)
+with the format version, the leader's clock and the operations. A block holds the messages that one Append operation
+adds to a channel. The blocks are in the order of those operations, each of which gives its block's size.
 """
 
 import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final, get_args
 
 from google.protobuf.message import DecodeError
 
-from store.codec import registers
+from store.codec import oneof_codecs
 from store.constants import ENTRY_FORMAT_VERSION
 from store.entries import entry_pb2 as pb
 from store.entries.holders import SLOT_MAX
-from store.entries.operations import Append, GroupProgress, Operation, Progress
+from store.entries.operations import Append, CloseClient, CloseSubscription, GroupProgress, Operation, Progress
+from store.entries.tallies import TALLY_MAX
 from store.errors import EntryError, FormatVersionError
 
 PREFIX: Final = struct.Struct("<I")
@@ -23,20 +26,24 @@ PREFIX: Final = struct.Struct("<I")
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A decoded entry. `blocks` are views of its bytes, one for each Append operation in order."""
+    """A decoded Raft log entry: a batch of operations, and the messages that they append to channels.
+
+    `blocks` has the encoded messages of each Append operation, in order, as views into the encoded entry.
+    """
 
     version: int
     time_ns: int
     operations: list[Operation]
     blocks: list[memoryview]
     is_own: bool = False
-    """This process has encoded it, and holds it since: its blocks are what they were."""
+    """True if this process encoded the log entry and kept it in memory, so its messages need no verification."""
 
 
 def encode(operations: Iterable[Operation], blocks: Sequence[bytes], time_ns: int) -> list[bytes]:
-    """The entry as parts to be written one after the other; `blocks` are those of the Append operations, or parts of them, uncopied.
+    """Encode a Raft log entry as a list of buffers to be written consecutively.
 
-    `time_ns` is the leader's clock, Unix nanoseconds.
+    `blocks` contains the encoded messages that the Append operations add to channels, whole or in parts; they are not
+    copied. `time_ns` is the leader's clock in Unix nanoseconds.
     """
     envelope = pb.Envelope(version=ENTRY_FORMAT_VERSION, time_ns=time_ns)
     add = envelope.operations.add
@@ -52,12 +59,11 @@ def encode(operations: Iterable[Operation], blocks: Sequence[bytes], time_ns: in
 
 
 def decode(data: memoryview) -> Entry:
-    """The entry that `encode` wrote.
+    """Decode an entry that `encode` wrote.
 
     Raises:
-        FormatVersionError: written by a newer version.
-        EntryError: anything else that is not an entry.
-
+        FormatVersionError: the entry was written in a newer format.
+        EntryError: the data is not a valid entry.
     """
     envelope, position = _envelope(data)
     operations: list[Operation] = []
@@ -73,40 +79,51 @@ def decode(data: memoryview) -> Entry:
             blocks.append(data[position:end])
             position = end
     if position != len(data):
-        raise EntryError(f"entry has {len(data)} bytes, its operations say {position}")
+        raise EntryError(f"log entry is invalid: it has {len(data)} bytes, but its operations account for {position}")
     return Entry(envelope.version, envelope.time_ns, operations, blocks)
 
 
-def own(data: memoryview, operations: list[Operation]) -> Entry:
-    """What `decode` gives for an entry that this process has encoded from these operations."""
+def decode_own(data: memoryview, operations: list[Operation]) -> Entry:
+    """Build the Entry for `data`, which this process encoded from `operations`, without decoding them again.
+
+    The entry's timestamp is 0 unless an operation needs it, because reading it means parsing the entry's protobuf
+    header.
+    """
     position = PREFIX.size + PREFIX.unpack_from(data)[0]
+    needs_time = False
     blocks: list[memoryview] = []
     for operation in operations:
         if type(operation) is Append:
             blocks.append(data[position : position + operation.size])
             position += operation.size
-    return Entry(ENTRY_FORMAT_VERSION, 0, operations, blocks, is_own=True)
+        elif type(operation) in (CloseClient, CloseSubscription):
+            needs_time = True
+    time_ns = _envelope(data)[0].time_ns if needs_time else 0
+    return Entry(ENTRY_FORMAT_VERSION, time_ns, operations, blocks, is_own=True)
 
 
 def _envelope(data: memoryview) -> tuple[pb.Envelope, int]:
-    """The envelope, and where the blocks begin."""
+    """Parse and validate a log entry's protobuf header (the envelope), which lists its operations.
+
+    Return it with the offset at which the message data begins.
+    """
     if len(data) < PREFIX.size:
-        raise EntryError(f"entry has {len(data)} bytes, allowed: at least {PREFIX.size}")
+        raise EntryError(f"log entry is truncated: it has {len(data)} bytes, allowed: at least {PREFIX.size}")
     end = PREFIX.size + PREFIX.unpack_from(data)[0]
     if end > len(data):
-        raise EntryError(f"entry has {len(data)} bytes, its envelope ends at {end}")
+        raise EntryError(f"log entry is truncated: it has {len(data)} bytes, but its protobuf envelope ends at {end}")
     try:
         envelope = pb.Envelope.FromString(bytes(data[PREFIX.size : end]))
     except DecodeError as error:
-        raise EntryError(f"envelope of {end - PREFIX.size} bytes cannot be decoded: {error}") from error
+        raise EntryError(f"log entry header of {end - PREFIX.size} bytes cannot be decoded: {error}") from error
     if envelope.version > ENTRY_FORMAT_VERSION:
         raise FormatVersionError("log entry", envelope.version, ENTRY_FORMAT_VERSION)
     if envelope.version == 0:
-        raise EntryError(f"envelope of {end - PREFIX.size} bytes has no format version")
+        raise EntryError(f"log entry is invalid: its header of {end - PREFIX.size} bytes has no format version")
     return envelope, end
 
 
-# ---- by hand: what comes with every batch
+# ---- hand-written codecs for the operations that occur in every batch
 
 
 def _write_append(target: pb.Operation, operation: Append) -> None:
@@ -130,6 +147,8 @@ def _write_progress(target: pb.Operation, operation: Progress) -> None:
     message.floor = operation.floor
     for acked in operation.acked:
         message.acked.extend(acked)
+    if operation.tallies or operation.lost:
+        _write_counts(message, operation)
 
 
 def _read_progress(target: pb.Operation) -> Progress:
@@ -137,8 +156,12 @@ def _read_progress(target: pb.Operation) -> Progress:
     flat = message.acked
     acked = tuple(zip(flat[::2], flat[1::2], strict=False)) if flat else ()
     if len(flat) % 2:
-        raise EntryError(f"progress of subscription {message.subscription_id} has a range without end")
-    return Progress(message.subscription_id, message.last_sent, message.floor, acked)
+        raise EntryError(
+            f"invalid log entry: the delivery state of subscription {message.subscription_id} "
+            "has an ack range without an end"
+        )
+    tallies = _read_tallies(message.tallies, f"subscription {message.subscription_id}") if message.tallies else ()
+    return Progress(message.subscription_id, message.last_sent, message.floor, acked, tallies, message.lost)
 
 
 def _write_group_progress(target: pb.Operation, operation: GroupProgress) -> None:
@@ -151,15 +174,21 @@ def _write_group_progress(target: pb.Operation, operation: GroupProgress) -> Non
         message.moved.extend(moved)
     message.first = operation.first
     message.sent = operation.sent
+    if operation.tallies or operation.lost:
+        _write_counts(message, operation)
 
 
 def _read_group_progress(target: pb.Operation) -> GroupProgress:
     message = target.group_progress
     if len(message.moved) % 2 or len(message.sent) % 2:
-        raise EntryError(f"progress of queue group {message.group_id} has a sequence without slot")
+        raise EntryError(
+            f"invalid log entry: the delivery state of queue group {message.group_id} "
+            "lacks the queue member number for a message"
+        )
     if any(slot > SLOT_MAX for slot in message.moved[1::2]):
         raise EntryError(
-            f"progress of queue group {message.group_id} names slot {max(message.moved[1::2])}, allowed: 0 to {SLOT_MAX}"
+            f"invalid log entry: the delivery state of queue group {message.group_id} "
+            f"refers to queue member number {max(message.moved[1::2])}, allowed: 0 to {SLOT_MAX}"
         )
     return GroupProgress(
         group_id=message.group_id,
@@ -169,10 +198,29 @@ def _read_group_progress(target: pb.Operation) -> GroupProgress:
         moved=tuple(zip(message.moved[::2], message.moved[1::2], strict=True)),
         first=message.first,
         sent=message.sent,
+        tallies=_read_tallies(message.tallies, f"queue group {message.group_id}") if message.tallies else (),
+        lost=message.lost,
     )
 
 
-_READERS, _WRITERS = registers(
+def _write_counts(message: pb.Progress | pb.GroupProgress, operation: Progress | GroupProgress) -> None:
+    message.tallies.extend(list(chain.from_iterable(operation.tallies)))
+    message.lost = operation.lost
+
+
+def _read_tallies(flat: Sequence[int], owner: str) -> tuple[tuple[int, int], ...]:
+    if len(flat) % 2:
+        raise EntryError(f"invalid log entry: the delivery state of {owner} has a sequence without its delivery count")
+    values = flat[1::2]
+    if max(values) > TALLY_MAX:
+        raise EntryError(
+            f"invalid log entry: the delivery state of {owner} "
+            f"has a delivery count value of {max(values)}, allowed: 0 to {TALLY_MAX}"
+        )
+    return tuple(zip(flat[::2], values, strict=True))
+
+
+_READERS, _WRITERS = oneof_codecs(
     pb.Operation,
     get_args(Operation),
     by_hand={

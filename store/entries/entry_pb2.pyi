@@ -184,19 +184,23 @@ class Unsubscribe(_message.Message):
     def __init__(self, subscription_id: _Optional[int] = ...) -> None: ...
 
 class Progress(_message.Message):
-    __slots__ = ("subscription_id", "last_sent", "floor", "acked")
+    __slots__ = ("subscription_id", "last_sent", "floor", "acked", "tallies", "lost")
     SUBSCRIPTION_ID_FIELD_NUMBER: _ClassVar[int]
     LAST_SENT_FIELD_NUMBER: _ClassVar[int]
     FLOOR_FIELD_NUMBER: _ClassVar[int]
     ACKED_FIELD_NUMBER: _ClassVar[int]
+    TALLIES_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
     subscription_id: int
     last_sent: int
     floor: int
     acked: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, subscription_id: _Optional[int] = ..., last_sent: _Optional[int] = ..., floor: _Optional[int] = ..., acked: _Optional[_Iterable[int]] = ...) -> None: ...
+    tallies: _containers.RepeatedScalarFieldContainer[int]
+    lost: int
+    def __init__(self, subscription_id: _Optional[int] = ..., last_sent: _Optional[int] = ..., floor: _Optional[int] = ..., acked: _Optional[_Iterable[int]] = ..., tallies: _Optional[_Iterable[int]] = ..., lost: _Optional[int] = ...) -> None: ...
 
 class GroupProgress(_message.Message):
-    __slots__ = ("group_id", "last_sent", "floor", "acked", "moved", "first", "sent")
+    __slots__ = ("group_id", "last_sent", "floor", "acked", "moved", "first", "sent", "tallies", "lost")
     GROUP_ID_FIELD_NUMBER: _ClassVar[int]
     LAST_SENT_FIELD_NUMBER: _ClassVar[int]
     FLOOR_FIELD_NUMBER: _ClassVar[int]
@@ -204,6 +208,8 @@ class GroupProgress(_message.Message):
     MOVED_FIELD_NUMBER: _ClassVar[int]
     FIRST_FIELD_NUMBER: _ClassVar[int]
     SENT_FIELD_NUMBER: _ClassVar[int]
+    TALLIES_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
     group_id: int
     last_sent: int
     floor: int
@@ -211,7 +217,9 @@ class GroupProgress(_message.Message):
     moved: _containers.RepeatedScalarFieldContainer[int]
     first: int
     sent: bytes
-    def __init__(self, group_id: _Optional[int] = ..., last_sent: _Optional[int] = ..., floor: _Optional[int] = ..., acked: _Optional[_Iterable[int]] = ..., moved: _Optional[_Iterable[int]] = ..., first: _Optional[int] = ..., sent: _Optional[bytes] = ...) -> None: ...
+    tallies: _containers.RepeatedScalarFieldContainer[int]
+    lost: int
+    def __init__(self, group_id: _Optional[int] = ..., last_sent: _Optional[int] = ..., floor: _Optional[int] = ..., acked: _Optional[_Iterable[int]] = ..., moved: _Optional[_Iterable[int]] = ..., first: _Optional[int] = ..., sent: _Optional[bytes] = ..., tallies: _Optional[_Iterable[int]] = ..., lost: _Optional[int] = ...) -> None: ...
 
 class CleanStop(_message.Message):
     __slots__ = ()

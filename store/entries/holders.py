@@ -1,201 +1,315 @@
-"""Who holds which sequence of a queue group: the slot of a member for each message that was sent and is not acked. Pure.
+"""Records which queue member holds each pending message of a queue group. Pure.
 
-Every sequence up to `last` is either acked or held by exactly one slot: none can be lost (B394). The newest ones have a place
-each, two bytes, 0 = acked. Older ones that are still held are few, and kept apart: one message that is never acked must
-not make the state grow with the channel. The leader's own view and the replicated one are both of this class.
+A message is pending from its delivery until its ack. Each queue member is identified by a number, its slot. Every
+sequence up to `last` is either acknowledged or held by exactly one slot, so no message can be lost (B394). Slots are
+stored in pages, two bytes per sequence, where 0 means acknowledged. Empty pages are dropped, so that one message that
+is never acknowledged does not make the state grow with the channel. Both the leader's dispatcher and the replicated
+state use this class.
 """
 
 import struct
 import sys
 from array import array
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
-from itertools import compress, count
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import chain, compress, count, cycle
 from typing import Final
 
 SLOT_MAX: Final = 65535
-"""Largest slot number: a slot takes two bytes for each sequence."""
+"""The largest slot number. A slot identifies a member of a queue group, and is stored in two bytes."""
 
-KEEP: Final = 8192
-"""Newest sequences that have places."""
+DENSE_WINDOW: Final = 8192
+"""The number of a queue group's newest sequences that are encoded as an array, with one member number for each.
 
-SHED_AT: Final = 4 * KEEP
-"""Places at which all but the newest are given up."""
+Older sequences are listed individually, and only if they are unacknowledged. Part of the stored format.
+"""
 
-SCAN: Final = 512
-"""Places looked at together while the floor moves."""
+PAGE: Final = 256
+"""The number of sequences in a page, one of the arrays that record which queue member holds each message."""
 
-TRIM_MIN: Final = 4096
-"""Acked places at the front before they are given back."""
+SEARCH_MAX: Final = 16
+"""The maximum number of queue members whose unacknowledged messages are looked up with one search per member.
+
+For more members, a single scan of all messages is cheaper.
+"""
+
+NOT_ZERO: Final = b"\0" + b"\1" * 255
+"""Translation table that maps every byte except 0 to 1."""
 
 HEAD: Final = struct.Struct("<QI")
-"""Last sequence, number of older ones that are held."""
+"""The header of the serialized record of which queue group member has each unacknowledged message.
+
+It has the last sequence sent, and the number of unacknowledged messages that are listed individually because they are
+older than the newest DENSE_WINDOW sequences.
+"""
 
 
 class Holders:
-    """Slots of the sequences up to `last`. Up to `floor` all are acked.
+    """Maps each unacknowledged message of a queue group to the slot (identifying number) of the member holding it.
 
-    Invariant: a sequence before `_base` is held if and only if it is in `_old`, and all in `_old` are at least KEEP before
-    `last`; `_slots[seq - _base]` belongs to `seq`.
+    All sequences up to `floor` are acknowledged. Invariants: `_pages[seq // PAGE][seq % PAGE]` is the slot of `seq`,
+    and the keys of `_pages` are in ascending order. A page that is not in `_changed` is not empty, and its entry in
+    `_encoded`, if any, is up to date.
     """
 
-    __slots__ = ("_base", "_old", "_slots", "floor")
+    __slots__ = ("_changed", "_encoded", "_pages", "floor", "last")
 
     def __init__(self, floor: int) -> None:
         self.floor = floor
-        self._base = floor + 1
-        self._slots = array("H")
-        self._old: dict[int, int] = {}
+        self.last = floor
+        """The last sequence that was sent to any member of the queue group."""
+        self._pages: dict[int, array[int]] = {}
+        self._changed: dict[int, None] = {}
+        self._encoded: dict[int, tuple[bytes, bytes]] = {}
+        """The serialized form of each array of PAGE queue member numbers, cached until the array changes."""
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Holders) and self.encode() == other.encode()
 
-    __hash__ = None  # type: ignore[assignment]  # it changes
-
-    @property
-    def last(self) -> int:
-        """The last sequence that was sent."""
-        return self._base + len(self._slots) - 1
+    __hash__ = None  # type: ignore[assignment]  # mutable
 
     def at(self, seq: int) -> int:
-        """The slot that holds `seq`; 0 when it is acked or was not sent."""
-        index = seq - self._base
-        if index < 0:
-            return self._old.get(seq, 0)
-        return self._slots[index] if index < len(self._slots) else 0
+        """Return the slot (number) of the queue member that holds `seq`, or 0 if it is acknowledged or unsent."""
+        page = self._pages.get(seq // PAGE)
+        return 0 if page is None else page[seq % PAGE]
 
     def put(self, seq: int, slot: int) -> None:
-        """`seq`, which is above the floor and not above `last`, is now held by `slot`, or acked (0)."""
-        if seq >= self._base:
-            self._slots[seq - self._base] = slot
-        elif slot:
-            self._old[seq] = slot
-        else:
-            self._old.pop(seq, None)
+        """Assign the unacknowledged message `seq` to the queue member numbered `slot`, or acknowledge it if 0.
+
+        Does nothing if `seq` is not pending.
+        """
+        number = seq // PAGE
+        page = self._pages.get(number)
+        if page is not None and page[seq % PAGE]:
+            page[seq % PAGE] = slot
+            self._changed[number] = None
+
+    def take(self, seq: int) -> int:
+        """Acknowledge `seq`. Return the slot (number) of the queue member that held it, or 0 if it was not pending."""
+        number = seq // PAGE
+        page = self._pages.get(number)
+        if page is None:
+            return 0
+        slot = page[seq % PAGE]
+        page[seq % PAGE] = 0
+        self._changed[number] = None
+        return slot
+
+    def assign(self, seqs: Iterable[int], slot: int) -> None:
+        """Assign the messages `seqs`, which must all be unacknowledged, to the queue member numbered `slot`."""
+        pages, changed = self._pages, self._changed
+        for seq in seqs:
+            number = seq // PAGE
+            pages[number][seq % PAGE] = slot
+            changed[number] = None
+
+    def assign_all(self, slot: int) -> None:
+        """Assign every unacknowledged message of the queue group to the member numbered `slot`."""
+        ones = int.from_bytes(b"\1\0" * PAGE, "little")
+        for number, page in self._pages.items():
+            # Treat the page as one integer with a bit set for each nonzero byte. This is much faster than a loop.
+            bits = int.from_bytes(page.tobytes().translate(NOT_ZERO), "little")
+            self._replace_page(number, slots_of((((bits | bits >> 8) & ones) * slot).to_bytes(2 * PAGE, "little")))
+
+    def redistribute(self, slot: int, others: Iterable[int]) -> bool:
+        """Reassign the unacknowledged messages of the queue member numbered `slot` to the members `others`.
+
+        The messages are distributed round-robin in ascending order. Return whether the member held any.
+        """
+        recipients, needle, has_held = cycle(others), array("H", [slot]).tobytes(), False
+        for number, page in self._pages.items():
+            data = page.tobytes()
+            if needle not in data:
+                continue
+            if data.count(needle) > PAGE // 8:
+                reassigned = array("H", [next(recipients) if held == slot else held for held in page])
+            else:
+                reassigned = page[:]
+                for index in _indexes(data, needle):
+                    reassigned[index] = next(recipients)
+            has_held |= reassigned != page
+            self._replace_page(number, reassigned)
+        return has_held
+
+    def _replace_page(self, number: int, page: "array[int]") -> None:
+        """Replace the array that records which queue member has each of PAGE consecutive messages.
+
+        The same messages must be unacknowledged in both arrays, so the cached encoding of their sequences, which is the
+        expensive part, stays valid.
+        """
+        self._pages[number][:] = page
+        if number in self._encoded:
+            seqs, _ = self._encoded[number]
+            self._encoded[number] = seqs, _encode_slots(page, seqs)
 
     def append(self, slots: "array[int]") -> None:
-        """The sequences behind `last` were sent to `slots`."""
-        self._slots.extend(slots)
-        if len(self._slots) > SHED_AT:
-            self._shed(len(self._slots) - KEEP)
+        """Record that the messages after `last` were sent, each to the queue member whose number is next in `slots`."""
+        done = 0
+        while done < len(slots):
+            number, index = divmod(self.last + 1, PAGE)
+            part = slots[done : done + PAGE - index]
+            self._page(number)[index : index + len(part)] = part
+            done += len(part)
+            self.last += len(part)
+
+    def _page(self, number: int) -> "array[int]":
+        """Return page `number` for modification: the array of which queue member has each of PAGE consecutive messages.
+
+        The page is marked as changed, so that it is encoded again. A missing page is created and must be the newest.
+        """
+        self._changed[number] = None
+        page = self._pages.get(number)
+        if page is None:
+            page = self._pages[number] = array("H", bytes(2 * PAGE))
+        return page
 
     def skip(self, last: int) -> None:
-        """The sequences behind `last` up to `last` count as sent and acked."""
-        number = last - self.last
-        if number >= KEEP:
-            self._shed(len(self._slots))
-            self._base = last + 1
-        else:
-            self.append(array("H", bytes(2 * number)))
-
-    def _shed(self, number: int) -> None:
-        """Give up the oldest places; what is held there is kept apart."""
-        self._old.update((self._base + index, slot) for index, slot in enumerate(self._slots[:number]) if slot)
-        del self._slots[:number]
-        self._base += number
+        """Advance the last sent sequence to `last`, treating the skipped sequences as acknowledged."""
+        assert last >= self.last
+        self.last = last
 
     def advance(self, floor: int = 0) -> None:
-        """Everything up to `floor` is acked; then the floor moves over what is acked behind it."""
-        slots = self._slots
-        end = len(slots)
-        index = min(max(floor + 1 - self._base, 0), end)
+        """Acknowledge all messages up to `floor`, then raise `self.floor` to just below the oldest unacked one."""
         if floor > self.floor:
-            self._old = {seq: slot for seq, slot in self._old.items() if seq > floor}
-            slots[:index] = array("H", bytes(2 * index))
-        while index < end and not slots[index]:
-            index += 1
-            while index + SCAN <= end and not any(slots[index : index + SCAN]):
-                index += SCAN
-        if index == end or index > TRIM_MIN:
-            del slots[:index]
-            self._base += index
-            index = 0
-        if not self._old:
-            self.floor = self._base + index - 1
-        elif self.floor + 1 not in self._old:
-            self.floor = min(self._old) - 1
+            while self._pages and (number := next(iter(self._pages))) < floor // PAGE:
+                del self._pages[number]
+                self._encoded.pop(number, None)
+            number, index = divmod(floor, PAGE)
+            if number in self._pages:
+                self._page(number)[: index + 1] = array("H", bytes(2 * index + 2))
+        self._process_changed_pages()
+        self.floor = self.last
+        for number, page in self._pages.items():
+            self.floor = number * PAGE + _leading_zeros(page) - 1
+            break
 
-    def is_any_held_by(self, slot: int, first: int, last: int) -> bool:
-        """True when `held_by` would find something."""
-        return slot in self._places(first, last) or any(True for _ in self._old_of(slot, first, last))
+    def _process_changed_pages(self) -> None:
+        """Clean up after changes to the arrays (pages) that record which queue member has each message.
 
-    def held_by(self, slot: int, first: int, last: int) -> list[int]:
-        """Sequences in `first..last` that `slot` holds, ascending."""
-        found = sorted(self._old_of(slot, first, last))
-        places = self._places(first, last)
-        if slot in places:
-            found += compress(count(max(first, self._base)), map(slot.__eq__, places))
-        return found
+        The cached encodings of the changed pages are discarded, and pages whose messages are all acknowledged are
+        deleted.
+        """
+        empty = bytes(2 * PAGE)
+        for number in self._changed:
+            self._encoded.pop(number, None)
+            if number in self._pages and self._pages[number].tobytes() == empty:
+                del self._pages[number]
+        self._changed.clear()
 
-    def _places(self, first: int, last: int) -> "array[int]":
-        return self._slots[max(first - self._base, 0) : max(last + 1 - self._base, 0)]
+    # ---- queries
 
-    def _old_of(self, slot: int, first: int, last: int) -> Iterator[int]:
-        behind = min(last + 1, self._base)
-        if behind - first < len(self._old):
-            yield from (seq for seq in range(first, behind) if self._old.get(seq) == slot)
-        elif first < behind:
-            yield from (seq for seq, held in self._old.items() if held == slot and first <= seq <= last)
+    @property
+    def size(self) -> int:
+        """An estimate of the cost of scanning the queue group's unacknowledged messages, as a number of sequences."""
+        return min(len(self._pages) * PAGE, self.last - self.floor)
+
+    def pages(self) -> Iterator[tuple[int, "array[int]"]]:
+        """Yield (first sequence, number of the queue member holding each message) for each page, in ascending order.
+
+        A page covers PAGE consecutive sequences. Changes during iteration are allowed.
+        """
+        for number in tuple(self._pages):
+            page = self._pages.get(number)
+            if page is not None:
+                yield number * PAGE, page
+
+    def is_any_held(self, first: int, last: int) -> bool:
+        """Return whether any sequence from `first` to `last`, inclusive, is pending."""
+        for number in range(max(first, self.floor) // PAGE, last // PAGE + 1):
+            page, base = self._pages.get(number), number * PAGE
+            if page is not None and any(page[max(first - base, 0) : last + 1 - base]):
+                return True
+        return False
 
     def held(self) -> list[int]:
-        """All sequences that are held, ascending."""
-        return [*sorted(self._old), *compress(count(self._base), self._slots)]
+        """Return all pending sequences in ascending order."""
+        return list(chain.from_iterable(compress(count(base), page) for base, page in self.pages()))
 
-    def by_slot(self) -> dict[int, list[int]]:
-        """The sequences that each slot holds, ascending."""
+    def held_by(self, slots: Collection[int]) -> defaultdict[int, list[int]]:
+        """Return the unacknowledged sequences, in ascending order, of each queue member whose number is in `slots`."""
         found: defaultdict[int, list[int]] = defaultdict(list)
-        for seq, slot in sorted(self._old.items()):
-            found[slot].append(seq)
-        for seq, slot in compress(enumerate(self._slots, self._base), self._slots):
-            found[slot].append(seq)
+        if len(slots) > SEARCH_MAX:
+            wanted = set(slots)
+            for base, page in self.pages():
+                for seq, slot in compress(enumerate(page, base), map(wanted.__contains__, page)):
+                    found[slot].append(seq)
+            return found
+        for slot in slots:
+            seqs, needle = found[slot], array("H", [slot]).tobytes()
+            for number, page in self._pages.items():
+                data = page.tobytes()
+                if needle not in data:
+                    continue
+                if data.count(needle) > PAGE // 8:
+                    seqs += compress(count(number * PAGE), map(slot.__eq__, page))
+                else:
+                    seqs += [number * PAGE + index for index in _indexes(data, needle)]
         return found
 
     def counts(self) -> dict[int, int]:
-        """How many sequences each slot holds."""
-        counts = Counter(self._slots)
-        counts.update(self._old.values())
-        del counts[0]
-        return counts
-
-    def give_all(self, slot: int) -> None:
-        """Everything that is held is now held by `slot`."""
-        self._old = dict.fromkeys(self._old, slot)
-        self._slots = array("H", [slot if held else 0 for held in self._slots])
+        """Return the number of unacknowledged messages that each queue member holds, by slot (member number)."""
+        return Counter(filter(None, chain.from_iterable(self._pages.values())))
 
     def slots_from(self, seq: int) -> bytes:
-        """The slots of `seq`, which is above the floor, to the last sequence that is held; 2 bytes each, little-endian."""
-        older = array("H", [self._old.get(one, 0) for one in range(seq, self._base)])
-        data = bytes_of(older + self._places(seq, self.last)).rstrip(b"\0")
+        """Encode which queue member holds each message from `seq` to the last unacknowledged one.
+
+        Each member's slot number takes two bytes, little-endian. `seq` must be above the ack floor, up to which all
+        messages are acknowledged.
+        """
+        data = bytes_of(self._slots_from(seq)).rstrip(b"\0")
         return data + bytes(len(data) % 2)
+
+    def _slots_from(self, seq: int) -> "array[int]":
+        slots = array("H")
+        for number in range(seq // PAGE, self.last // PAGE + 1):
+            page = self._pages.get(number)
+            slots.frombytes(bytes(2 * PAGE) if page is None else page.tobytes())
+        return slots[seq % PAGE : seq % PAGE + self.last + 1 - seq]
+
+    # ---- copies and encoding
 
     @classmethod
     def of(cls, last: int, held: Mapping[int, int]) -> "Holders":
-        """The holders of the sequences up to `last`: `held` has the slot of each one that is not acked."""
-        start = max(min(held, default=last + 1), last - KEEP + 1)
-        holders = cls(start - 1)
-        holders._old = {seq: slot for seq, slot in held.items() if seq < start}
-        holders.append(array("H", [held.get(seq, 0) for seq in range(start, last + 1)]))
+        """Build an instance from the last sent sequence and the queue member number of each unacknowledged sequence."""
+        holders = cls(last)
+        for seq in sorted(held):
+            holders._page(seq // PAGE)[seq % PAGE] = held[seq]
         holders.advance()
         return holders
 
     def copy(self) -> "Holders":
-        """The same content, independent."""
-        return Holders.decode(self.encode())
+        """Return a copy that can be changed without affecting this instance."""
+        holders = Holders(self.last)
+        holders._pages = {number: page[:] for number, page in self._pages.items()}
+        holders._changed = self._changed.copy()
+        holders.advance()
+        return holders
 
     def encode(self) -> bytes:
-        """The same bytes for the same content, however it came about: older ones, then the places of the newest."""
-        start = max(self.last - KEEP + 1 - self._base, 0)
-        old = sorted(self._old.items())
-        old += [(self._base + index, slot) for index, slot in enumerate(self._slots[:start]) if slot]
-        newest = self._slots[start:]
-        leading = next((index for index, slot in enumerate(newest) if slot), len(newest))
-        seqs = array("Q", [seq for seq, _ in old])
-        slots = array("H", [slot for _, slot in old])
-        return HEAD.pack(self.last, len(old)) + bytes_of(seqs) + bytes_of(slots + newest[leading:])
+        """Serialize which queue member holds each unacknowledged message.
+
+        The layout is a header, the older pending sequences, their members' slot numbers, and an array of slot numbers
+        for the newest DENSE_WINDOW sequences. Equal contents produce equal bytes.
+        """
+        self._process_changed_pages()
+        start = max(self.last - DENSE_WINDOW + 1, self.floor + 1)
+        older: list[tuple[bytes, bytes]] = []
+        for number, page in self._pages.items():
+            base = number * PAGE
+            if base + PAGE > start:
+                older.append(_encode_held(base, page[: max(start - base, 0)]))
+                break
+            if number not in self._encoded:
+                self._encoded[number] = _encode_held(base, page)
+            older.append(self._encoded[number])
+        seqs, slots = zip(*older, strict=True) if older else ((), ())
+        newest = self._slots_from(start)
+        head = HEAD.pack(self.last, sum(map(len, slots)) // 2)
+        return b"".join((head, *seqs, *slots, bytes_of(newest[_leading_zeros(newest) :])))
 
     @classmethod
     def decode(cls, data: bytes) -> "Holders":
-        """What `encode` wrote; raises ValueError or struct.error for anything else."""
+        """Decode the output of `encode`. Raises ValueError or struct.error if `data` is malformed."""
         last, number = HEAD.unpack_from(data)
         end = HEAD.size + number * array("Q").itemsize
         seqs = array("Q")
@@ -204,16 +318,53 @@ class Holders:
             seqs.byteswap()
         slots = slots_of(data[end:])
         if len(seqs) != number or len(slots) < number:
-            raise ValueError(f"{len(data)} bytes are no holders of sequences: {number} older ones are announced")
-        holders = cls(last - (len(slots) - number))
-        holders._old = dict(zip(seqs, slots, strict=False))
+            raise ValueError(
+                f"the record of a queue group's unacknowledged messages is truncated: {len(data)} bytes "
+                f"cannot contain the {number} sequence numbers that it announces"
+            )
+        holders = cls.of(last - (len(slots) - number), dict(zip(seqs, slots, strict=False)))
         holders.append(slots[number:])
         holders.advance()
         return holders
 
 
+def _encode_held(base: int, slots: "array[int]") -> tuple[bytes, bytes]:
+    """Encode the unacknowledged sequences in `slots`, and the numbers of the queue members that they were sent to.
+
+    `slots` has one member number per sequence from `base` onwards, or 0 if the message is acknowledged.
+    """
+    seqs = bytes_of(array("Q", compress(count(base), slots)))
+    return seqs, _encode_slots(slots, seqs)
+
+
+def _encode_slots(slots: "array[int]", seqs: bytes) -> bytes:
+    """Encode the queue member numbers in `slots`, omitting zeros, which stand for acknowledged messages.
+
+    `seqs` holds the encoded sequences of the unacknowledged messages, from which their count is known.
+    """
+    data = bytes_of(slots).replace(b"\0\0", b"")
+    # The shortcut removes too much where one held slot ends with a zero byte and the next begins with one.
+    return data if len(data) == len(seqs) // 4 else bytes_of(array("H", filter(None, slots)))
+
+
+def _indexes(page: bytes, slot: bytes) -> Iterator[int]:
+    """Yield each index at which `slot`, a two-byte queue member number, occurs in the array `page`."""
+    at = page.find(slot)
+    while at >= 0:
+        if not at % 2:
+            yield at // 2
+        at = page.find(slot, at + 1)
+
+
+def _leading_zeros(slots: "array[int]") -> int:
+    return len(slots) - (len(slots.tobytes().lstrip(b"\0")) + 1) // 2
+
+
 def slots_of(data: bytes) -> "array[int]":
-    """Slot numbers of 2 bytes each, little-endian; raises ValueError when the last one is incomplete."""
+    """Decode an array of the two-byte little-endian numbers that identify the members of a queue group.
+
+    Raises ValueError if the length is odd.
+    """
     slots = array("H")
     slots.frombytes(data)
     if sys.byteorder == "big":
@@ -222,7 +373,7 @@ def slots_of(data: bytes) -> "array[int]":
 
 
 def bytes_of(numbers: "array[int]") -> bytes:
-    """Numbers of an array, little-endian: what `slots_of` reads."""
+    """Encode an array of integers in little-endian byte order. This is the inverse of `slots_of`."""
     if sys.byteorder == "big":
         numbers = array(numbers.typecode, numbers)
         numbers.byteswap()

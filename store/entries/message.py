@@ -1,7 +1,8 @@
-"""Reads what the store must know out of an encoded MsgProto, and marks it as redelivered without encoding it anew. Pure.
+"""Reads and modifies single fields of an encoded MsgProto without decoding the whole message. Pure.
 
-Canonical order of the fields: 1 sequence (varint), 2 subject, 3 reply, 4 data, 5 timestamp (varint). Fields with default
-values are absent. 6 `redelivered` and 7 `redeliveryCount` come behind them, so appending keeps the order.
+This relies on the canonical field order: 1 sequence (varint), 2 subject, 3 reply, 4 data, 5 timestamp (varint). Fields
+with default values are absent. Fields 6 (`redelivered`) and 7 (`redeliveryCount`) come after these, so appending them
+preserves the order.
 """
 
 from collections.abc import Callable
@@ -15,7 +16,7 @@ BYTES_TAGS: Final = (SUBJECT_TAG, 0x1A, 0x22)
 DATA_TAG: Final = 0x22
 TIMESTAMP_TAG: Final = 0x28
 REDELIVERED_HEAD: Final = b"\x30\x01\x38"
-"""Field 6 = true and the tag of field 7. Source: STAN protocol, MsgProto."""
+"""The encoding of `redelivered = true` (field 6 of STAN's MsgProto), followed by the tag of field 7."""
 
 VARINT_MAX_BITS: Final = 64
 
@@ -23,14 +24,17 @@ _LOST_HEAD: Final = bytes((TIMESTAMP_TAG,))
 
 
 def seq(message: bytes) -> int:
-    """The message's sequence; 0 when absent."""
+    """Return the message's sequence, or 0 if the field is absent."""
     if not message or message[0] != SEQUENCE_TAG:
         return 0
     return _varint(message, 1)[0]
 
 
 def timestamp_ns(message: bytes) -> int:
-    """The message's timestamp, Unix nanoseconds; 0 when absent. Raises CorruptionError when `message` is no MsgProto."""
+    """Return the message's timestamp in Unix nanoseconds, or 0 if the field is absent.
+
+    Raises CorruptionError if `message` is not a valid MsgProto.
+    """
     position = 0
     end = len(message)
     if end and message[0] == SEQUENCE_TAG:
@@ -42,23 +46,33 @@ def timestamp_ns(message: bytes) -> int:
     if position == end:
         return 0
     if position > end or message[position] != TIMESTAMP_TAG:
-        raise CorruptionError(f"message of {end} bytes", "field 5 or its end", f"something else at byte {position}")
+        raise CorruptionError(
+            f"message of {end} bytes",
+            "the timestamp (field 5) or the end of the message",
+            f"other data at byte {position}",
+        )
     value, _ = _varint(message, position + 1)
     return value - (1 << 64) if value >> 63 else value
 
 
 def lost(timestamp_ns: int) -> bytes:
-    """Stands for a message that was lost to damage: nobody gets it, but it keeps its place and has a time."""
+    """Return a placeholder for a message that was lost to corruption.
+
+    The placeholder occupies the message's sequence and has a timestamp, but it is never delivered.
+    """
     return _LOST_HEAD + varint(timestamp_ns)
 
 
 def is_lost(message: bytes | memoryview) -> bool:
-    """Whether it only stands for one, by its first byte: messages begin with their sequence."""
+    """Return whether `message` is a placeholder for a lost message.
+
+    The first byte is enough to decide, because a real message starts with its sequence field.
+    """
     return message[:1] == _LOST_HEAD
 
 
 def subject(message: bytes) -> str:
-    """The message's channel; empty when absent. Raises CorruptionError."""
+    """Return the message's channel name, or an empty string if the field is absent. Raises CorruptionError."""
     position = _varint(message, 1)[1] if message[:1] == SEQUENCE_TAG.to_bytes() else 0
     if message[position : position + 1] != SUBJECT_TAG.to_bytes():
         return ""
@@ -67,7 +81,10 @@ def subject(message: bytes) -> str:
 
 
 def with_data(message: bytes, change: Callable[[bytes], bytes]) -> bytes:
-    """`message` with what `change` makes of its data; without data it stays as it is. Raises CorruptionError."""
+    """Return `message` with its payload replaced by `change(payload)`.
+
+    A message without a payload is returned unchanged. Raises CorruptionError.
+    """
     position = _varint(message, 1)[1] if message[:1] == SEQUENCE_TAG.to_bytes() else 0
     while position < len(message) and message[position] in BYTES_TAGS:
         length, begin = _varint(message, position + 1)
@@ -79,7 +96,7 @@ def with_data(message: bytes, change: Callable[[bytes], bytes]) -> bytes:
 
 
 def redelivered(message: bytes, count: int) -> bytes:
-    """`message` with redelivered = true and redeliveryCount = `count` (B271, B272)."""
+    """Return `message` with `redelivered` set to true and `redeliveryCount` set to `count` (B271, B272)."""
     assert 0 < count < 1 << 32
     if count < 0x80:
         return message + REDELIVERED_HEAD + count.to_bytes()
@@ -87,7 +104,7 @@ def redelivered(message: bytes, count: int) -> bytes:
 
 
 def varint(value: int) -> bytes:
-    """`value`, not negative, as protobuf encodes it."""
+    """Encode a non-negative integer as a protobuf varint."""
     encoded = bytearray()
     while value > 0x7F:
         encoded.append(value & 0x7F | 0x80)
@@ -97,7 +114,7 @@ def varint(value: int) -> bytes:
 
 
 def _varint(data: bytes, position: int) -> tuple[int, int]:
-    """Value of the varint at `position`, and the position behind it."""
+    """Decode the varint at `position`. Return its value and the position after it."""
     value = shift = 0
     end = len(data)
     while position < end and shift < VARINT_MAX_BITS:
@@ -107,4 +124,4 @@ def _varint(data: bytes, position: int) -> tuple[int, int]:
         if byte < 0x80:
             return value & (1 << VARINT_MAX_BITS) - 1, position
         shift += 7
-    raise CorruptionError(f"message of {end} bytes", "a number", f"none that ends before byte {position}")
+    raise CorruptionError(f"message of {end} bytes", "a varint", f"an unterminated varint at byte {position}")

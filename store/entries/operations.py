@@ -1,6 +1,13 @@
-"""The operations of a log entry: what a leader decided and every node applies alike. Values only.
+"""The operations that change the replicated state.
 
-Times are Unix nanoseconds. Sequences count from 1 per channel. Rules are at the handlers in `store.machine`.
+The leader turns each client request or timer into an operation and writes it to the Raft log. It resolves everything
+that is not deterministic beforehand (channel and subscription IDs, sequences, timestamps and start positions), so every
+node gets the same result when it applies the operation.
+
+This module contains only data. `store.machine.apply` maps each operation to the handler that validates and applies it.
+Each class has a protobuf message of the same name in entry.proto, and `store.codec` matches their fields by name.
+
+Times are Unix nanoseconds. Each channel numbers its messages from 1.
 """
 
 from dataclasses import dataclass
@@ -9,7 +16,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class LeaderLimits:
-    """Limits that the leader alone enforces, by clock and by who is there; 0 = unlimited."""
+    """Channel limits that the leader enforces, rather than the state machine. 0 means unlimited."""
 
     max_subs: int
     max_age_ns: int
@@ -18,22 +25,27 @@ class LeaderLimits:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What a channel may hold; 0 = unlimited. A message counts its encoded size plus `message_overhead` bytes (O511)."""
+    """The limits of a channel. 0 means unlimited. The oldest messages are removed when a limit is exceeded."""
 
     max_msgs: int
     max_bytes: int
     message_overhead: int
+    """Bytes that each message counts towards `max_bytes` in addition to its encoded size (O511)."""
     by_leader: LeaderLimits | None = None
-    """What the last leader that told went by, for the next one to compare; None: versions before do not tell."""
+    """The limits that the leader enforces itself, such as the maximum number of subscriptions. They are recorded so
+    that the next leader can compare them with its own configuration.
+
+    None if the leader ran an earlier release, which does not record them.
+    """
 
 
 NO_LIMITS: Final = Limits(0, 0, 0)
-"""Of channels that an import has made: the server sets its own when it starts, and enforces them."""
+"""The limits of an imported channel, until the server starts and applies the configured limits."""
 
 
 @dataclass(frozen=True, slots=True)
 class InitCluster:
-    """First operation of a new log: the cluster's identity and the token of all its ack inboxes (B17)."""
+    """Operation that starts a new log. It sets the cluster ID and the token that all ack subjects contain (B17)."""
 
     cluster_id: str
     ack_inbox_token: str
@@ -41,7 +53,7 @@ class InitCluster:
 
 @dataclass(frozen=True, slots=True)
 class CreateChannel:
-    """A new channel. Ids grow and are never used again."""
+    """Create an empty channel. Channel IDs increase and are never reused."""
 
     channel_id: int
     name: str
@@ -50,7 +62,7 @@ class CreateChannel:
 
 @dataclass(frozen=True, slots=True)
 class SetLimits:
-    """Replaces a channel's limits and enforces them at once (O508)."""
+    """Replace a channel's limits and enforce them immediately (O508)."""
 
     channel_id: int
     limits: Limits
@@ -58,65 +70,79 @@ class SetLimits:
 
 @dataclass(frozen=True, slots=True)
 class DeleteChannel:
-    """A channel goes with its messages and subscriptions (B336)."""
+    """Delete a channel with its messages and subscriptions (B336)."""
 
     channel_id: int
 
 
 @dataclass(frozen=True, slots=True)
 class ReceiveChannel:
-    """The copy of a channel that moves here from the cluster group `origin`. It is empty, and begins with `first_seq` (O476)."""
+    """Create an empty copy of a channel that is being moved to this Raft cluster from another (O476)."""
 
     channel_id: int
     name: str
     limits: Limits
     first_seq: int
+    """The sequence of the first message that will be copied."""
     origin: str
+    """The name of the cluster group (the Raft cluster) that the channel is moving from."""
 
 
 @dataclass(frozen=True, slots=True)
 class OfferChannel:
-    """The cluster group `home` may copy the channel, to take it over; empty: none may."""
+    """Allow another cluster group (Raft cluster) to copy a channel, as the first step of moving the channel there."""
 
     channel_id: int
     home: str
+    """The name of the cluster group (Raft cluster) that the channel is to move to. Empty withdraws the offer."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReleaseChannel:
-    """The channel belongs to the cluster group `home` from here on. What is stored stays as it is until that group has it."""
+    """Operation that commits the move of a channel out of this Raft cluster, by making the recipient its owner.
 
-    channel_id: int
-    home: str
-
-
-@dataclass(frozen=True, slots=True)
-class AdoptChannel:
-    """The copy is complete, and belongs to `home`: this cluster group.
-
-    `subscriptions` are what `store.machine.handover` made of them; they get new ids, from `first_subscription_id` on.
+    This cluster keeps the channel's data unchanged until the recipient has copied all of it.
     """
 
     channel_id: int
     home: str
+    """The name of the cluster group (Raft cluster) that owns the channel from now on."""
+
+
+@dataclass(frozen=True, slots=True)
+class AdoptChannel:
+    """Operation that completes the move of a channel to this Raft cluster from another.
+
+    The copy made during the move becomes a normal channel, and receives the channel's subscriptions.
+    """
+
+    channel_id: int
+    home: str
+    """The name of the cluster group (Raft cluster) that receives the channel and applies this operation."""
     first_subscription_id: int
+    """The first of the consecutive new IDs that the moved channel's queue groups and subscriptions receive."""
     subscriptions: bytes
+    """The subscriptions, queue groups and clients, as serialized by `store.machine.channel_moves.encode`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Append:
-    """One block of `count` messages, `size` bytes as encoded by `store.entries.block`, from `first_seq` on."""
+    """Add one block of `count` published messages to a channel, starting at sequence `first_seq`.
+
+    The block is not part of the operation: it follows the operations in the encoded entry.
+    """
 
     channel_id: int
     first_seq: int
     count: int
     size: int
+    """The size of the block in bytes, as encoded by `store.entries.block`."""
     last_timestamp_ns: int
 
 
 @dataclass(frozen=True, slots=True)
 class Expire:
-    """Messages below `first_seq` are gone (B328)."""
+    """Remove a channel's messages with sequences below `first_seq` (B328)."""
 
     channel_id: int
     first_seq: int
@@ -124,7 +150,7 @@ class Expire:
 
 @dataclass(frozen=True, slots=True)
 class ConnectClient:
-    """A client is registered (B44)."""
+    """Register a client connection (B44)."""
 
     client_id: str
     conn_id: bytes
@@ -136,19 +162,17 @@ class ConnectClient:
 
 @dataclass(frozen=True, slots=True)
 class CloseClient:
-    """A client ends, and all its subscriptions are closed (B345)."""
+    """Unregister a client and close all its subscriptions (B345)."""
 
     client_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class Subscribe:
-    """A new subscription, an offline durable (same id) that comes online (B283), or a member that joins a queue group.
-
-    `last_sent` counts for a new subscription or group only (B222).
-    """
+    """Create a subscription, add a member to a queue group, or resume an offline durable (B283)."""
 
     subscription_id: int
+    """A new ID, or the ID of the durable to resume."""
     channel_id: int
     client_id: str
     inbox: str
@@ -158,59 +182,107 @@ class Subscribe:
     max_in_flight: int
     ack_wait_s: int
     last_sent: int
+    """The sequence after which delivery starts. Ignored for an existing durable or queue group (B222)."""
 
 
 @dataclass(frozen=True, slots=True)
 class CloseSubscription:
-    """A durable goes offline, any other subscription is removed (B350)."""
+    """Close a subscription. A durable goes offline and keeps its position; any other is removed (B350)."""
 
     subscription_id: int
 
 
 @dataclass(frozen=True, slots=True)
 class Unsubscribe:
-    """A subscription is removed (B350)."""
+    """Remove a subscription and its position, even if it is durable (B350)."""
 
     subscription_id: int
 
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """What was sent and acked: pending is (floor, last_sent] minus all acked ranges, which are inclusive and ascending."""
+    """Operation that replicates the delivery position and acks of a subscription that is not in a queue group.
+
+    A message is pending (sent but unacknowledged) if `floor < sequence <= last_sent` and it is not in `acked`.
+    """
 
     subscription_id: int
     last_sent: int
+    """The highest sequence sent to the subscriber."""
     floor: int
+    """The ack floor: all sequences up to and including this one are acknowledged."""
     acked: tuple[tuple[int, int], ...]
+    """The ranges acknowledged out of order, above `floor`, as inclusive (first, last) pairs in ascending order."""
+    tallies: tuple[tuple[int, int], ...] = ()
+    """Changes to how often each unacknowledged message was delivered, as (sequence, value) pairs in any order.
+
+    Values range from 0 to 65535, and 0 removes the value. The state machine stores values only for messages that are
+    still unacknowledged. See `store.entries.tallies`.
+    """
+    lost: int = 0
+    """The subscription's total of messages that channel limits removed before they were acknowledged.
+
+    Applying this operation never lowers the stored total.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class GroupProgress:
-    """What a queue group was sent and acked since its last one.
+    """Operation that replicates a queue group's deliveries and acks since its previous GroupProgress.
 
-    Up to `floor` everything is acked; of the rest up to the group's earlier last sent, `acked` are acked, `moved` (sequence,
-    slot) changed hands. What was sent since is acked, but for `sent`: slots, as `store.entries.holders` encodes them, from `first` on.
+    Each queue member is identified by a number, its slot, and each unacknowledged message is assigned to one slot.
+    `acked` and `moved` update messages that were reported earlier. `first` and `sent` describe the messages sent since
+    then; any of these that `sent` does not assign to a slot is acknowledged.
     """
 
     group_id: int
     last_sent: int
+    """The highest sequence sent to any queue member."""
     floor: int
+    """The ack floor: all sequences up to and including this one are acknowledged."""
     acked: tuple[int, ...]
+    """Sequences that were pending and are now acknowledged."""
     moved: tuple[tuple[int, int], ...]
+    """Unacknowledged messages reassigned to another queue member, as (sequence, new member's slot number) pairs."""
     first: int
+    """The sequence of the first newly delivered message in this update. The field `sent` lists the queue member that
+    received each message from this sequence on."""
     sent: bytes
+    """The queue member that each newly delivered message is assigned to, for consecutive sequences from `first`.
+
+    Each message takes two bytes, little-endian: the member's number (slot), or 0 if it is already acknowledged.
+    """
+    tallies: tuple[tuple[int, int], ...] = ()
+    """Changes to how often each unacknowledged message was delivered, as (sequence, value) pairs.
+
+    The format is that of `Progress.tallies`.
+    """
+    lost: int = 0
+    """The queue group's total of messages that channel limits removed before they were acknowledged.
+
+    Applying this operation never lowers the stored total.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class CleanStop:
-    """The leader stops in order: the progress in the store is all that was sent and acked."""
+    """Operation that records a leader's clean stop: all its deliveries and acks are in the log.
+
+    The next leader therefore need not assume that further messages were already delivered.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class BeginLeadership:
-    """First of a leadership: an earlier leader may have sent up to `send_ahead` sequences beyond its last progress (B394)."""
+    """Operation that marks the start of a new leader's term. It is proposed before the leader delivers any message.
+
+    Deliveries are replicated with a delay, so the previous leader may have sent messages that the log does not record.
+    Unless it stopped cleanly, those messages are flagged as redelivered when they are sent (B394).
+    """
 
     send_ahead: int
+    """The maximum number of messages that the previous leader may have sent to one subscription without recording the
+    deliveries in the log. It bounds how many messages the new leader flags as possibly redelivered."""
 
 
 Operation = (

@@ -1,6 +1,7 @@
-"""A set of sequences as sorted, disjoint, non-adjacent inclusive ranges. Pure.
+"""A set of sequences, stored as sorted, disjoint, non-adjacent inclusive ranges. Pure.
 
-Invariant: first[i] <= last[i] and last[i] + 1 < first[i + 1]. Equal sets have equal ranges, however they were built.
+Invariant: first[i] <= last[i] and last[i] + 1 < first[i + 1]. Equal sets therefore have equal ranges, regardless of how
+they were built.
 """
 
 from bisect import bisect_left, bisect_right
@@ -8,7 +9,10 @@ from collections.abc import Iterable, Iterator
 
 
 class Ranges:
-    """Acked sequences above a floor. Costs two list entries per gap, not per sequence."""
+    """The sequences that a subscription acknowledged out of order, stored as ranges of two list items each.
+
+    They are all above the ack floor, the sequence up to which every message is acknowledged.
+    """
 
     __slots__ = ("_first", "_last")
 
@@ -19,7 +23,7 @@ class Ranges:
             self.add(first, last)
 
     def add(self, first: int, last: int) -> None:
-        """Add `first` to `last`, both included."""
+        """Add the sequences from `first` to `last`, inclusive."""
         assert first <= last
         begin = bisect_left(self._last, first - 1)
         end = bisect_right(self._first, last + 1, begin)
@@ -30,7 +34,10 @@ class Ranges:
         self._last[begin:end] = [last]
 
     def advance_floor(self, floor: int) -> int:
-        """Forget everything up to `floor` and what continues it; returns the floor that results."""
+        """Raise the ack floor, up to which every message is acknowledged, and return its new value.
+
+        All sequences up to `floor` are removed from the set, and so is any range contiguous with them.
+        """
         drop = bisect_right(self._first, floor + 1)
         if drop:
             floor = max(floor, self._last[drop - 1])
@@ -39,7 +46,7 @@ class Ranges:
         return floor
 
     def gaps(self, first: int, last: int) -> Iterator[tuple[int, int]]:
-        """Ranges of `first` to `last` that are not in the set, ascending."""
+        """Yield the ranges between `first` and `last` that are not in the set, in ascending order."""
         position = bisect_left(self._last, first)
         while first <= last:
             if position == len(self._first) or self._first[position] > last:
@@ -51,15 +58,15 @@ class Ranges:
             position += 1
 
     def ranges(self) -> Iterator[tuple[int, int]]:
-        """All ranges, ascending."""
+        """Return the ranges as (first, last) pairs in ascending order."""
         return zip(self._first, self._last, strict=True)
 
     def count(self) -> int:
-        """Number of sequences in the set."""
+        """Return the number of sequences in the set."""
         return sum(self._last) - sum(self._first) + len(self._first)
 
     def encode(self) -> bytes:
-        """Compact bytes: varints of the distances between ends of ranges. The empty set is empty."""
+        """Serialize the set as varints: the differences between consecutive range bounds. An empty set gives b""."""
         out = bytearray()
         position = 0
         for first, last in self.ranges():
@@ -73,7 +80,7 @@ class Ranges:
 
     @classmethod
     def decode(cls, data: bytes) -> "Ranges":
-        """The set that `encode` wrote; raises ValueError for anything else."""
+        """Decode the output of `encode`. Raises ValueError if `data` is malformed."""
         distances: list[int] = []
         value = shift = 0
         for byte in data:
@@ -83,13 +90,16 @@ class Ranges:
                 distances.append(value)
                 value = shift = 0
         if shift or len(distances) % 2:
-            raise ValueError(f"{len(data)} bytes are no sequence ranges: the last one is incomplete")
+            raise ValueError(f"invalid sequence ranges of {len(data)} bytes: the last range is incomplete")
         ranges = cls()
         position = 0
         for index in range(0, len(distances), 2):
             first = position + distances[index]
             if index and distances[index] < 2:
-                raise ValueError(f"sequence range {index // 2} begins at {first}, allowed: at least {position + 2}")
+                raise ValueError(
+                    f"invalid sequence ranges: range {index // 2} overlaps or touches the previous one:"
+                    f" it begins at {first}, allowed: at least {position + 2}"
+                )
             position = first + distances[index + 1]
             ranges._first.append(first)
             ranges._last.append(position)
@@ -104,10 +114,10 @@ class Ranges:
             return NotImplemented
         return self._first == other._first and self._last == other._last
 
-    __hash__ = None  # type: ignore[assignment]  # it changes
+    __hash__ = None  # type: ignore[assignment]  # mutable
 
     def __len__(self) -> int:
-        """Number of ranges."""
+        """Return the number of ranges, not the number of sequences."""
         return len(self._first)
 
     def __repr__(self) -> str:

@@ -1,1 +1,1 @@
-"""The machine's side of the data: directories and their locks, file systems, and what operating systems do differently with them."""
+"""File system support: data directories and their locks, free space, and differences between operating systems."""

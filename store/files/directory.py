@@ -1,8 +1,8 @@
-"""Decides where the data lies: a locked directory for FILE, a private one in memory, if there is room, for MEMORY.
+"""Provides the store's directory: a locked data directory for FILE, or a temporary one, ideally on tmpfs, for MEMORY.
 
-The lock is flock(2) on a file of its own. On NFS Linux turns it into the same POSIX lock at the server that the original takes, so
-it keeps out processes of other machines as well; and unlike fcntl(2)'s, it does not end when the process closes another
-descriptor of that file.
+The lock is an flock(2) on a dedicated file. On NFS, Linux converts it into the same server-side POSIX lock that the
+original takes, so it also excludes processes on other machines. Unlike an fcntl(2) lock, it is not released when the
+process closes another descriptor of the same file.
 """
 
 import atexit
@@ -25,35 +25,41 @@ from store.files.temporary import TemporaryDirectory
 
 LOCK_FILE: Final = "store.lock"
 MARK_BYTES: Final = 16
-"""Size of what each owner of the lock writes into its file."""
+"""The size of the random token that a process writes into the lock file, to detect if another takes the lock over."""
 
 CONFIRMED_MAX_NS: Final = 2_000_000_000
-"""How long a confirmed lock is taken for ours without another look: twice the pause between two."""
+"""How long a check that this process still holds the directory lock is trusted, in nanoseconds.
 
-LOCK_TRIES: Final = 20
-LOCK_PAUSE_S: Final = 0.01
-"""How often the lock is tried, and the pause between, seconds: whoever asks `is_in_use` has it for a moment."""
+It is twice the interval between the checks.
+"""
+
+LOCK_ATTEMPTS: Final = 20
+"""The number of attempts to take the lock. One is not enough, because `is_in_use` holds the lock briefly."""
+LOCK_RETRY_INTERVAL_S: Final = 0.01
+"""The pause between two attempts to take the lock, in seconds."""
 
 STORE_DIRECTORY: Final = "store"
-"""Directory of the LMDB environment below the data directory."""
+"""The subdirectory of the data directory that contains the LMDB environment."""
+
+SNAPSHOT_DIRECTORY: Final = "snapshots"
+"""The subdirectory for snapshots. It is in the data directory so that a snapshot can be renamed into place."""
 
 FOREIGN_FILE: Final = "server.dat"
-"""Identity file of the original server (O530)."""
+"""The file whose presence shows that a data directory was written by the original Go server, not this one (O530)."""
 
-SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - checked for being memory before use
+SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - used only if it is a tmpfs
 MEMORY_PREFIX: Final = "streaming-store-"
 
 
 class DirectoryLock:
-    """The lock of a data directory; it ends with the process at the latest."""
+    """An exclusive lock on a data directory. It is released at the latest when the process exits."""
 
     def __init__(self, directory: Path) -> None:
-        """Take it; `directory` is created if absent. Blocks: on a network file system for as long as that hangs.
+        """Create `directory` if necessary and lock it. Blocks for as long as a network file system hangs.
 
         Raises:
-            DirectoryInUseError: another process has it.
-            ForeignDirectoryError: the directory is the original server's (O531).
-
+            DirectoryInUseError: another process holds the lock.
+            ForeignDirectoryError: the directory belongs to the original server (O531).
         """
         self.directory = directory
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -65,7 +71,10 @@ class DirectoryLock:
             raise DirectoryInUseError(str(directory))
         self._confirming = threading.Lock()
         self._confirmed_ns = math.inf
-        """When the last successful `confirm` began; in the future before the first one."""
+        """When the last successful check of the lock (`confirm`) began.
+
+        Infinite until the first check, so that `guard` does not consider one overdue.
+        """
         self._mark = os.urandom(MARK_BYTES)
         try:
             write_at(self._descriptor, [self._mark], 0)
@@ -75,10 +84,11 @@ class DirectoryLock:
             raise
 
     def confirm(self) -> None:
-        """Raise LockLostError if the lock keeps nobody out any more, OSError if that cannot be told. Blocks as the taking does.
+        """Check that this process still holds the lock. Raises LockLostError if not, or OSError if the check fails.
 
-        The file may have been replaced; a network file system may have given the lock to another machine, which has left its mark
-        even if the lock is free again. Any thread.
+        The lock file may have been replaced, or a network file system may have granted the lock to another machine.
+        That machine's token remains in the file even after it has released the lock. Thread-safe, and blocks for as
+        long as the file system hangs.
         """
         with self._confirming:
             begin_ns = uptime_ns()
@@ -91,55 +101,59 @@ class DirectoryLock:
             self._confirmed_ns = begin_ns
 
     def guard(self) -> None:
-        """Before each write, where somebody confirms all the time: `confirm`, if that has not happened for a while.
+        """Check before a write that this process still holds the directory lock, unless that was checked recently.
 
-        Then the process hung, or its machine, and another one may have the data by now. Any thread.
+        The check normally runs periodically (`confirm`). If it is overdue, the process or its machine was suspended, so
+        another process may have taken over the data. Does nothing before the first periodic check. Thread-safe.
         """
         if uptime_ns() - self._confirmed_ns > CONFIRMED_MAX_NS:
             self.confirm()
 
     def release(self) -> None:
-        """Let others have it. `confirm` must not be called any more."""
+        """Release the lock on the data directory. The lock must not be checked with `confirm` afterwards."""
         os.close(self._descriptor)
 
 
 class DataDirectory:
-    """A locked data directory."""
+    """A data directory that this process has locked."""
 
     def __init__(self, directory: Path, lock: DirectoryLock | None = None) -> None:
-        """Create it if absent. `lock` is its lock, if that was taken already. Raises as `DirectoryLock` does."""
+        """Create the directory if necessary, and lock it unless `lock` is given. See `DirectoryLock` for errors."""
         self.path = directory
         self.store_path = directory / STORE_DIRECTORY
         self._lock = DirectoryLock(directory) if lock is None else lock
         self.store_path.mkdir(mode=0o700, exist_ok=True)
 
     def guard(self) -> None:
-        """Before each write, as `DirectoryLock.guard`."""
+        """Check before a write that the lock is still held. See `DirectoryLock.guard`."""
         self._lock.guard()
 
     def unlock(self) -> None:
-        """Let others have it."""
+        """Release the directory's lock."""
         self._lock.release()
 
 
 def _lock(descriptor: int) -> bool:
-    """Take the lock; False when another process keeps it."""
-    for _ in range(LOCK_TRIES):
+    """Try repeatedly to take the lock. Return False if another process still holds it."""
+    for _ in range(LOCK_ATTEMPTS):
         if try_lock(descriptor):
             return True
-        time.sleep(LOCK_PAUSE_S)
+        time.sleep(LOCK_RETRY_INTERVAL_S)
     return False
 
 
 def is_in_use(directory: Path) -> bool:
-    """Whether a process has the lock of that data directory now."""
-    with kept_free(directory / LOCK_FILE) as is_free:
+    """Return whether a process currently holds the lock on the data directory."""
+    with hold_shared_lock(directory / LOCK_FILE) as is_free:
         return not is_free
 
 
 @contextmanager
-def kept_free(lock_file: Path) -> Iterator[bool]:
-    """Let nobody take that lock within the block, and write nothing: the disk may be read-only. False: a process has it."""
+def hold_shared_lock(lock_file: Path) -> Iterator[bool]:
+    """Hold a shared lock on `lock_file`, so that no server can lock it during the `with` block.
+
+    Yields False if a process already holds the lock. Nothing is written, so this works on a read-only disk.
+    """
     try:
         descriptor = open_file(lock_file, os.O_RDONLY)
     except FileNotFoundError:
@@ -152,12 +166,14 @@ def kept_free(lock_file: Path) -> Iterator[bool]:
 
 
 @contextmanager
-def private_directory() -> Iterator[Path]:
-    """A directory that is gone behind the block: files opened in it live on without a name until they are closed.
+def private_directory(parent: Path | None = None) -> Iterator[Path]:
+    """Provide a temporary directory that is removed when the `with` block ends.
 
-    So memory is free again however the process ends. On Windows it is gone at the end of the process, or with the next start.
+    Files that are open at that point remain usable until they are closed, so their space is freed however the process
+    exits. On Windows, the directory is removed when the process exits, or at the next start.
     """
-    parent = SHARED_MEMORY if _is_roomy_memory(SHARED_MEMORY) else Path(tempfile.gettempdir())
+    if parent is None:
+        parent = SHARED_MEMORY if _is_usable_tmpfs(SHARED_MEMORY) else Path(tempfile.gettempdir())
     directory = TemporaryDirectory(MEMORY_PREFIX, parent)
     try:
         yield directory.path
@@ -168,8 +184,8 @@ def private_directory() -> Iterator[Path]:
             atexit.register(directory.remove)
 
 
-def _is_roomy_memory(directory: Path) -> bool:
-    """Whether `directory` is a memory file system that we may write to, with enough free space."""
+def _is_usable_tmpfs(directory: Path) -> bool:
+    """Return whether `directory` is the mount point of a writable tmpfs with enough free space."""
     try:
         mount = mounts.mount_of(directory)
         usage = shutil.disk_usage(directory)

@@ -1,4 +1,4 @@
-"""Tells on which file system a directory lies: memory, a disk, or one that several machines share."""
+"""Determines the type of file system that a directory is on: memory, a local disk, or a network file system."""
 
 import re
 from dataclasses import dataclass
@@ -10,17 +10,20 @@ MOUNTS: Final = Path("/proc/self/mounts")
 _NETWORK: Final = frozenset(
     "9p afs beegfs ceph cifs gfs2 gpfs lustre nfs nfs4 ocfs2 smb3 smbfs virtiofs".split()  # noqa: SIM905  shorter
 )
-"""File systems that other machines may use at the same time. Source: their names in the kernel's list of mounts."""
+"""File systems that several machines can use at the same time, by their names in the kernel's mount table."""
 
 _LOCAL: Final = frozenset(("fuseblk", "fuse.fuse-overlayfs"))
 
 _LOCAL_LOCKS: Final = frozenset(("nolock", "local_lock=all", "local_lock=flock", "nobrl", "localflock", "localflocks"))
-"""Options with which locks are known to this machine only. Source: nfs(5); mount.cifs(8); Lustre's client; gfs2(5) and OCFS2."""
+"""Mount options that make locks invisible to other machines.
+
+They are documented in nfs(5), mount.cifs(8) and gfs2(5), and for the Lustre client and OCFS2.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """One mounted file system."""
+    """A mounted file system, as listed in the kernel's mount table."""
 
     point: Path
     file_system: str
@@ -28,22 +31,22 @@ class Mount:
 
     @property
     def is_network(self) -> bool:
-        """Whether other machines may use it at the same time. So may most of what programs serve (FUSE)."""
+        """True if other machines may use the file system at the same time. This is assumed for most FUSE types."""
         return self.file_system in _NETWORK or (self.file_system.startswith("fuse") and self.file_system not in _LOCAL)
 
     @property
     def local_lock_option(self) -> str:
-        """The option that hides locks from other machines; empty = they see them."""
+        """The mount option that hides locks from other machines, or an empty string if there is none."""
         return next((option for option in self.options if self.is_network and option in _LOCAL_LOCKS), "")
 
 
 def mount_of(directory: Path) -> Mount | None:
-    """What `directory`, which need not exist, lies on; None if the system does not tell. Raises OSError."""
+    """Return the mount that contains `directory`, which need not exist, or None if none is listed. Raises OSError."""
     return _innermost(directory.resolve(), MOUNTS.read_text(errors="surrogateescape"))
 
 
 def _innermost(directory: Path, table: str) -> Mount | None:
-    """The last mount on the deepest point at or above `directory`: it hides those below it."""
+    """Find the deepest mount point that contains `directory`. If it has several mounts, the last hides the others."""
     found: Mount | None = None
     for line in table.splitlines():
         _, point, file_system, options, *_ = line.split(" ")
@@ -54,5 +57,5 @@ def _innermost(directory: Path, table: str) -> Mount | None:
 
 
 def _unescaped(text: str) -> str:
-    """Blanks and the like are written as three octal digits."""
+    """Decode the three-digit octal escapes that the mount table uses for spaces and other special characters."""
     return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)

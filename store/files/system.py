@@ -1,7 +1,8 @@
-"""What operating systems do differently with files, and with time while they sleep. Everybody else asks here, and never which system it is.
+"""Hides the differences between operating systems in file access, and in clocks during suspend.
 
-Windows differs in these ways: what LMDB has open can be neither replaced nor removed; there are no positioned reads and writes;
-folders need no sync, since the file system logs its own changes.
+Other modules call these functions instead of checking the platform. On Windows, a file that LMDB has open cannot be
+replaced or removed, there are no positioned reads and writes, and directories need no fsync because the file system
+journals its metadata.
 """
 
 import os
@@ -19,27 +20,30 @@ if sys.platform == "win32":
     from ctypes import wintypes
 
     MOVES_OPEN_FILES: Final = False
-    """Whether a file that LMDB has open can get another name, or none."""
+    """True if a file can be renamed or unlinked while LMDB has it open."""
 
     MAP_MAX_BYTES: Final = 1024**4
-    """Address space for a file of LMDB, bytes. Here the file is made so long, see `make_mappable`."""
+    """The LMDB map size in bytes. On Windows the file is extended to this size: see `make_mappable`."""
 
     _LOCKED_BYTE: Final = 1 << 30
-    """The one byte that a lock is about, far behind any content: what is locked cannot be read."""
+    """The offset of the byte that is locked. It is far beyond any content, because locked bytes cannot be read."""
 
     _SHARE_ALL: Final = 7
     """FILE_SHARE_READ | FILE_SHARE_WRITE | FILE_SHARE_DELETE."""
 
     _WRITE_THROUGH: Final = 0x80000000
-    """FILE_FLAG_WRITE_THROUGH: a write returns when it is on the disk."""
+    """FILE_FLAG_WRITE_THROUGH: a write returns only when the data is on the disk."""
 
     _SET_SPARSE: Final = 0x900C4
-    """FSCTL_SET_SPARSE."""
+    """FSCTL_SET_SPARSE, the control code that marks a file as sparse."""
 
     _CREATE_NEW, _CREATE_ALWAYS, _OPEN_EXISTING, _OPEN_ALWAYS = 1, 2, 3, 4
 
     def open_file(path: Path, flags: int, *, is_synced: bool = False) -> int:
-        """A descriptor for `path`, not inherited; a new file is its owner's alone. `is_synced`: each write waits for the disk."""
+        """Open `path` and return a non-inheritable descriptor. A new file is accessible only to its owner.
+
+        With `is_synced`, each write returns only when the data is on stable storage.
+        """
         if flags & os.O_EXCL:
             creation = _CREATE_NEW
         elif flags & os.O_CREAT:
@@ -52,45 +56,60 @@ if sys.platform == "win32":
         return msvcrt.open_osfhandle(handle, os.O_BINARY | os.O_NOINHERIT | (os.O_RDWR if is_written else os.O_RDONLY))
 
     def read_at(descriptor: int, length: int, offset: int) -> bytes:
-        """At most `length` bytes from `offset`. One thread at a time may use a descriptor."""
+        """Read up to `length` bytes at `offset`. Only one thread at a time may use the descriptor."""
         os.lseek(descriptor, offset, os.SEEK_SET)
         return os.read(descriptor, length)
 
     def write_at(descriptor: int, buffers: Sequence[bytes | memoryview], offset: int) -> int:
-        """Write from `offset`; how many bytes were written, perhaps not all. One thread at a time may use a descriptor."""
+        """Write `buffers` at `offset`, and return the number of bytes written, which may be less than their size.
+
+        Only one thread at a time may use the descriptor.
+        """
         os.lseek(descriptor, offset, os.SEEK_SET)
         return os.write(descriptor, buffers[0] if len(buffers) == 1 else b"".join(buffers))
 
     def sync_data(descriptor: int) -> None:
-        """Put what was written on stable storage."""
+        """Flush the file's data to stable storage (fsync)."""
         os.fsync(descriptor)
 
-    def write_out(descriptor: int, offset: int, length: int) -> None:
-        """Have what was written there sent to the disk soon; here the system decides alone."""
+    def start_writeback(descriptor: int, offset: int, length: int) -> None:
+        """Start writing a range of the file to disk. This is a no-op on Windows."""
+
+    def punch_hole(descriptor: int, offset: int, length: int) -> bool:  # noqa: ARG001
+        """Free the disk space of a range of the file. Not supported on Windows, so the result is always False."""
+        return False
+
+    def is_only_user(descriptor: int) -> bool:  # noqa: ARG001
+        """Return whether the file is unlinked and has no other descriptor. Always False on Windows."""
+        return False
+
+    def allocated_bytes(path: Path) -> int:
+        """Return the disk space that a file occupies, in bytes. Raises OSError."""
+        return path.stat().st_size
 
     def address_limit() -> int:
-        """Bytes of address space that this process may use; very many if nothing limits them."""
+        """Return the process's address space limit in bytes, or `sys.maxsize` if there is none."""
         return sys.maxsize
 
     def uptime_ns() -> int:
-        """A monotonic clock that goes on while the machine is suspended."""
+        """Read a monotonic clock that keeps running while the machine is suspended, in nanoseconds."""
         return time.monotonic_ns()
 
     def sync_directory(directory: Path) -> None:
-        """Make creations and renames in `directory` survive a power failure; here they do."""
+        """Make file creations and renames in `directory` durable. On Windows they already are."""
 
     def has_lock(_descriptor: int) -> bool:
-        """Whether the lock that was taken is still ours: here it ends with its descriptor only."""
+        """Return whether this process still holds the lock. On Windows it does until the descriptor is closed."""
         return True
 
-    def is_ours(_path: Path) -> bool:
-        """Whether it belongs to the user we are; here others cannot write where we do."""
+    def is_owned_by_user(_path: Path) -> bool:
+        """Return whether the current user owns `path`. Assumed on Windows, where others cannot write there."""
         return True
 
     def make_mappable(path: Path) -> None:
-        """Let LMDB map far more of the file than it holds: here it makes the file so long, which must cost no room.
+        """Mark the file as sparse, so that it uses no extra disk space when LMDB extends it to the map size.
 
-        Raises OSError where the file system has no files with holes.
+        Raises OSError if the file system does not support sparse files.
         """
         descriptor = open_file(path, os.O_RDWR | os.O_CREAT)
         try:
@@ -102,8 +121,11 @@ if sys.platform == "win32":
         finally:
             os.close(descriptor)
 
-    def try_lock(descriptor: int, *, is_shared: bool = False) -> bool:  # noqa: ARG001  there is only one kind
-        """Lock the file until the descriptor is closed; False when another process has it. `is_shared`: only look whether one has."""
+    def try_lock(descriptor: int, *, is_shared: bool = False) -> bool:  # noqa: ARG001
+        """Lock the file until the descriptor is closed. Return False if another process holds the lock.
+
+        `is_shared` is ignored, because `msvcrt` has only exclusive locks.
+        """
         os.lseek(descriptor, _LOCKED_BYTE, os.SEEK_SET)
         try:
             msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
@@ -112,52 +134,97 @@ if sys.platform == "win32":
         return True
 
 else:
+    import errno
     import fcntl
     import resource
 
     MOVES_OPEN_FILES: Final = True
 
     MAP_MAX_BYTES: Final = 16 * 1024**4
-    """As long as a file of ext4 can be. It costs neither disk nor memory (measured)."""
+    """The LMDB map size in bytes: the maximum file size on ext4. It costs neither disk nor memory (measured)."""
 
     _BUFFERS_MAX: Final = os.sysconf("SC_IOV_MAX")
-    """Most buffers of one `pwritev`."""
+    """The maximum number of buffers in one `pwritev` call."""
+
+    _PUNCH_HOLE: Final = 3
+    """FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE."""
 
     _UPTIME_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-    """On Linux the plain monotonic clock stands still while the machine is suspended; on macOS Python's does."""
+    """A clock that includes time in suspend, unlike CLOCK_MONOTONIC on Linux and `time.monotonic` on macOS."""
 
     def open_file(path: Path, flags: int, *, is_synced: bool = False) -> int:
-        """A descriptor for `path`, not inherited; a new file is its owner's alone. `is_synced`: each write waits for the disk."""
+        """Open `path` and return a non-inheritable descriptor. A new file is accessible only to its owner.
+
+        With `is_synced`, each write returns only when the data is on stable storage.
+        """
         return os.open(path, flags | os.O_CLOEXEC | (os.O_DSYNC if is_synced else 0), 0o600)
 
     def read_at(descriptor: int, length: int, offset: int) -> bytes:
-        """At most `length` bytes from `offset`. One thread at a time may use a descriptor."""
+        """Read up to `length` bytes at `offset`. Only one thread at a time may use the descriptor."""
         return os.pread(descriptor, length, offset)
 
     def write_at(descriptor: int, buffers: Sequence[bytes | memoryview], offset: int) -> int:
-        """Write from `offset`; how many bytes were written, perhaps not all. One thread at a time may use a descriptor."""
+        """Write `buffers` at `offset`, and return the number of bytes written, which may be less than their size.
+
+        Only one thread at a time may use the descriptor.
+        """
         return os.pwritev(descriptor, buffers[:_BUFFERS_MAX], offset)
 
     def sync_data(descriptor: int) -> None:
-        """Put what was written on stable storage."""
+        """Flush the file's data to stable storage (fsync)."""
         os.fdatasync(descriptor)
 
-    def write_out(descriptor: int, offset: int, length: int) -> None:
-        """Have what was written there sent to the disk soon."""
-        # It would drop from memory what is on the disk already, which is little.
+    def start_writeback(descriptor: int, offset: int, length: int) -> None:
+        """Start writing a range of the file to disk, without waiting for the write to finish."""
+        # DONTNEED starts writeback. It also evicts clean pages from the cache, but few in this range are clean.
         os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_DONTNEED)
 
+    def punch_hole(descriptor: int, offset: int, length: int) -> bool:
+        """Free the disk space of a range of the file, which then reads as zeros.
+
+        Return False if that is not supported. Raises OSError.
+        """
+        import ctypes  # noqa: PLC0415  rarely needed, and slow to import
+
+        fallocate = getattr(ctypes.CDLL(None, use_errno=True), "fallocate", None)
+        if fallocate is None:
+            return False
+        if fallocate(descriptor, _PUNCH_HOLE, ctypes.c_int64(offset), ctypes.c_int64(length)) == 0:
+            return True
+        code = ctypes.get_errno()
+        if code in (errno.EOPNOTSUPP, errno.ENOSYS):
+            return False
+        raise OSError(code, os.strerror(code))
+
+    def is_only_user(descriptor: int) -> bool:
+        """Return whether the file is unlinked and no process has another descriptor for it. False if unknown."""
+        if sys.platform != "linux" or os.fstat(descriptor).st_nlink:
+            return False
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)  # granted only to the file's only user
+        except OSError:
+            return False
+        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+        return True
+
+    def allocated_bytes(path: Path) -> int:
+        """Return the disk space that a file occupies, which is less than its size if it is sparse or compressed.
+
+        Raises OSError.
+        """
+        return path.stat().st_blocks * 512
+
     def address_limit() -> int:
-        """Bytes of address space that this process may use; very many if nothing limits them."""
+        """Return the process's address space limit in bytes, or `sys.maxsize` if there is none."""
         limit, _ = resource.getrlimit(resource.RLIMIT_AS)
         return sys.maxsize if limit == resource.RLIM_INFINITY else limit
 
     def uptime_ns() -> int:
-        """A monotonic clock that goes on while the machine is suspended."""
+        """Read a monotonic clock that keeps running while the machine is suspended, in nanoseconds."""
         return time.clock_gettime_ns(_UPTIME_CLOCK)
 
     def sync_directory(directory: Path) -> None:
-        """Make creations and renames in `directory` survive a power failure."""
+        """Fsync `directory`, so that file creations and renames in it survive a power failure."""
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
         try:
             os.fsync(descriptor)
@@ -165,18 +232,21 @@ else:
             os.close(descriptor)
 
     def has_lock(descriptor: int) -> bool:
-        """Whether the lock that was taken is still ours: a network file system may have given it away."""
+        """Return whether this process still holds the lock. A network file system may have revoked it."""
         return try_lock(descriptor)
 
-    def is_ours(path: Path) -> bool:
-        """Whether it belongs to the user we are, itself if it is a link. Raises OSError."""
+    def is_owned_by_user(path: Path) -> bool:
+        """Return whether the current user owns `path`. Symbolic links are not followed. Raises OSError."""
         return path.lstat().st_uid == os.geteuid()
 
     def make_mappable(path: Path) -> None:
-        """Let LMDB map far more of the file than it holds: here it always can."""
+        """Prepare the file for an LMDB map that is much larger than its contents. Only Windows needs this."""
 
     def try_lock(descriptor: int, *, is_shared: bool = False) -> bool:
-        """Lock the file until the descriptor is closed; False when another process has it. `is_shared`: only look whether one has."""
+        """Lock the file until the descriptor is closed. Return False if another process holds a conflicting lock.
+
+        `is_shared` takes a shared lock, which is used to test whether a process holds the exclusive lock.
+        """
         try:
             fcntl.flock(descriptor, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -185,5 +255,5 @@ else:
 
 
 def free_bytes(directory: str | Path) -> int:
-    """Bytes that an unprivileged process may still write below `directory`."""
+    """Return the number of bytes that an unprivileged process can still write to the file system of `directory`."""
     return shutil.disk_usage(directory).free

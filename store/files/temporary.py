@@ -1,7 +1,8 @@
-"""Temporary directories of which nothing piles up: what a killed process has left is removed by the next one that makes one like it.
+"""Temporary directories that are cleaned up even if their process is killed.
 
-The owner holds the lock of a file in the directory. So it is seen to live from other containers, too, where a process id says
-nothing. Directories without that file belong to somebody else, and stay.
+The owning process holds a lock on a file in the directory. The next process that creates a directory with the same
+prefix removes those whose lock is free. Unlike a process ID, the lock also works across containers. Directories without
+the lock file belong to another program and are left alone.
 """
 
 import os
@@ -11,23 +12,23 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final
 
-from store.files.system import is_ours, open_file, try_lock
+from store.files.system import is_owned_by_user, open_file, try_lock
 
 OWNER_FILE: Final = "owner.lock"
-"""Locked as long as the owner lives."""
+"""The name of the file that the owning process keeps locked while it is running."""
 
 
 class TemporaryDirectory:
-    """A new directory, for us alone, below `parent` or where the system has temporary files. Raises OSError."""
+    """A new private directory in `parent`, or in the system's temporary directory. Raises OSError."""
 
     def __init__(self, prefix: str, parent: Path | None = None) -> None:
-        """Make it, and remove those with the same `prefix` beside it whose owners have gone."""
+        """Remove abandoned directories with the same `prefix`, then create the new directory."""
         parent = Path(tempfile.gettempdir()) if parent is None else parent
         for found in parent.glob(f"{prefix}*"):
             if is_abandoned(found / OWNER_FILE):
                 shutil.rmtree(found, ignore_errors=True)
         self.path = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
-        self._lock = _own(self.path)
+        self._lock = _lock_owner_file(self.path)
 
     def __enter__(self) -> Path:
         return self.path
@@ -38,19 +39,19 @@ class TemporaryDirectory:
         self.remove()
 
     def remove(self) -> None:
-        """Remove it with all that is in it, as far as that is possible. Calling it again is harmless."""
+        """Remove the directory and its contents, ignoring errors. May be called more than once."""
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None
         shutil.rmtree(self.path, ignore_errors=True)
 
 
-def _own(directory: Path) -> int | None:
-    """The descriptor of the locked file; None where files cannot be locked."""
+def _lock_owner_file(directory: Path) -> int | None:
+    """Create and lock the owner file. Return its descriptor, or None if the file system does not support locks."""
     draft = directory / f"{OWNER_FILE}.new"
     descriptor = open_file(draft, os.O_RDWR | os.O_CREAT | os.O_EXCL)
     try:
-        try_lock(descriptor)  # nobody looks for it under this name
+        try_lock(descriptor)  # no other process opens the file under this name
         draft.rename(directory / OWNER_FILE)
     except OSError:
         os.close(descriptor)
@@ -59,10 +60,10 @@ def _own(directory: Path) -> int | None:
 
 
 def is_abandoned(locked: Path) -> bool:
-    """Whether this file is there, and the process that held its lock has gone."""
+    """Return whether the lock file exists, belongs to the current user, and is not locked by any process."""
     try:
-        if not is_ours(locked):
-            return False  # what another user has put there might be a trap
+        if not is_owned_by_user(locked):
+            return False  # another user's file could be malicious
         descriptor = open_file(locked, os.O_RDWR)
     except OSError:
         return False

@@ -1,1 +1,1 @@
-"""The durable form of the state: one LMDB environment, written behind by one thread."""
+"""The LMDB backend, which persists the state in one LMDB environment that a single background thread writes."""

@@ -1,22 +1,30 @@
-"""Archives what limits removed: finds units that are wholly dead and writes them before their messages are deleted (O553).
+"""Writes messages that limits have removed to archive files, before they are deleted from LMDB (O553).
 
-Dead messages stay in the store until their unit is over and written, so that a unit is whole however it died; `archived`
-records say where each channel's oldest unit begins. What cannot be written stays, too, and is tried again.
+A message that limits have removed is called dead. Dead messages stay in LMDB until their archive slice (one file's
+worth of consecutive messages) is complete and written, so the files do not depend on how the messages were removed. The
+`archived` records store where each channel's oldest unarchived slice begins. If a slice cannot be written, its messages
+stay in LMDB and the write is retried.
 
-`wanted` is called by the store's owner while the writer is idle, the rest on the writer's thread.
+A slice that does not fit on the disk is written in small parts, and so are the dead messages of an open slice after
+`drain` (O606). Each part has its own files and its own run of the archive script. Further parts wait until the script
+has handled the previous ones.
+
+The thread that owns the store may call `drain` at any time, and calls `wanted` while the writer is idle. The other
+methods run on the writer thread.
 """
 
 import logging
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from store.archive.files import ArchivedUnit, UnitWriter
-from store.archive.units import BoundsOf, OpenUnit, Unit
+from store.archive.files import ArchivedSlice, SliceWriter, fits, part_bytes
+from store.archive.slices import ArchiveSlice, BoundsOf, OpenSlice, SliceBounds
 from store.constants import ARCHIVE_RETRY_S
 from store.encryption.ciphers import NONCE_BYTES
 from store.encryption.keyring import Keyring
@@ -26,7 +34,7 @@ from store.entries.message import with_data
 from store.errors import CorruptionError
 from store.lmdb import layout, records, stored
 from store.lmdb.batch import ChannelEnd
-from store.lmdb.environment import opened_block
+from store.lmdb.environment import decode_block
 from store.machine.state import State
 
 if TYPE_CHECKING:
@@ -35,55 +43,122 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-PIECE_S: Final = 0.5
-"""After this time the rest is left to the next transaction, seconds: nothing else becomes durable in the store meanwhile."""
+TIME_BUDGET_S: Final = 0.5
+"""Seconds that one transaction may spend on archiving before it defers the rest to the next transaction.
+
+The time is limited because no other change of the store becomes durable meanwhile.
+"""
 
 
 class Archiver:
-    """Writes units below the data directory `directory`, and tells `on_archived` when their messages are deleted."""
+    """Writes removed messages to archive files in the data directory, one slice (range of messages) at a time.
+
+    It calls `on_archived` for each slice once its messages are deleted from LMDB.
+    """
 
     def __init__(
         self,
         directory: Path,
         bounds_of: BoundsOf,
-        on_archived: Callable[[ArchivedUnit], None],
+        on_archived: Callable[[ArchivedSlice], None],
         payloads: PayloadCipher | None = None,
     ) -> None:
-        """`on_archived` is called on the writer's thread. `payloads` encrypts what goes to the files."""
+        """`on_archived` is called on the writer thread. `payloads`, if given, encrypts the archived payloads."""
         self._payloads = payloads
         self.bounds_of = bounds_of
-        """May be replaced at any time."""
+        """Returns the limits on a channel's archive files, given its name. The function may be replaced at any time."""
         self._directory = directory
         self._on_archived = on_archived
         self._keyring: Keyring | None = None
-        self._written: list[ArchivedUnit] = []
-        """Not told yet."""
+        self._written: list[ArchivedSlice] = []
+        """Archive slices (ranges of messages) whose files are written but not yet reported to `on_archived`."""
         self.begin()
 
     def begin(self) -> None:
-        """Another store is to be looked at. No transaction is being written."""
-        self._open: dict[int, OpenUnit] = {}
-        self._reached: dict[int, tuple[str, OpenUnit]] = {}
-        """Channels with units that are not durable yet: names, and what becomes their open unit."""
-        self._rest: set[int] = set()
-        """Channels for which the last transaction had no time."""
-        self._late: set[int] = set()
-        self._tried_s = 0.0
+        """Forget which messages were being archived, because the store is new or replaced.
+
+        No transaction may be in progress.
+        """
+        self._open: dict[int, OpenSlice] = {}
+        self._unsynced: dict[int, tuple[str, OpenSlice]] = {}
+        """Maps the ID of each channel whose archive files await fsync to its name and the next range to archive."""
+        self._deferred: set[int] = set()
+        """IDs of the channels whose archiving was postponed because the last transaction ran out of time."""
+        self._failing: set[int] = set()
+        """IDs of the channels whose archive files could not be written. They are retried every ARCHIVE_RETRY_S."""
+        self._last_attempt_s = 0.0
         self._is_retrying = False
-        self._knows_all = False
+        self._has_scanned_all = False
+        self._requested: set[int] = set()
+        """IDs of the channels whose removed messages the next transaction must archive early, to free disk space.
+
+        Only the thread that owns the store uses this set.
+        """
+        self._draining: set[int] = set()
+        """IDs of the channels whose removed messages this transaction archives early, to free disk space."""
+        self._splits: dict[int, int] = {}
+        """Channels whose next range of messages is archived in several small files, because the disk is nearly full.
+
+        Maps the channel ID to the first sequence after that range.
+        """
+        self._parts: list[ArchivedSlice] = []
+        """The small archive files written last because the disk is nearly full. The archive script may still need
+        them."""
+        self._parts_written_s = 0.0
+        self._budget_bytes = 0
+        """Bytes that this transaction may still write to archive files on a nearly full disk, or -1 if not computed
+        yet."""
 
     @property
     def is_behind(self) -> bool:
-        """Another transaction is needed, even if nothing changes."""
-        return bool(self._rest)
+        """Whether archiving needs another transaction even if the state has not changed."""
+        return bool(self._deferred or self._requested or self._is_retry_due() or self._ready_splits())
+
+    @property
+    def is_splitting(self) -> bool:
+        """Whether messages are being archived in several small files because the disk is nearly full.
+
+        If so, more archiving work can become due at any moment (see `is_behind`).
+        """
+        return bool(self._splits)
+
+    def drain(self, state: State) -> None:
+        """Request that all messages that limits have removed be archived now, because disk space is low.
+
+        This includes messages whose archive slice is not complete yet.
+        """
+        for channel_id, channel in state.channels_by_id.items():
+            current = self._open.get(channel_id)
+            has_dead = not self._has_scanned_all if current is None else current.first_seq < channel.first_seq
+            if has_dead and channel_id not in self._splits:
+                self._requested.add(channel_id)
+
+    def _is_retry_due(self) -> bool:
+        return bool(self._failing) and monotonic() - self._last_attempt_s > ARCHIVE_RETRY_S
+
+    def _ready_splits(self) -> set[int]:
+        """Return the IDs of the channels whose next small archive file, on a nearly full disk, is due now."""
+        return set() if not self._splits or self._awaits_script() else self._splits.keys() - self._failing
+
+    def _awaits_script(self) -> bool:
+        """Return whether the archive script is still processing the files last written on a nearly full disk.
+
+        The wait has a timeout, because a script that could not be started never finishes.
+        """
+        return monotonic() - self._parts_written_s < ARCHIVE_RETRY_S and any(part.is_due for part in self._parts)
 
     def wanted(self, state: State) -> Iterable[int]:
-        """Channels to look at with the next transaction, whether it changes them or not."""
-        if not self._knows_all:
-            self._knows_all = True
+        """Return the IDs of the channels that the next transaction must check for archiving, even if unchanged."""
+        self._draining, self._requested = self._requested, set()
+        if not self._has_scanned_all:
+            self._has_scanned_all = True
             return [channel.channel_id for channel in state.channels.values() if channel.first_seq > 1]
-        self._is_retrying = bool(self._late) and monotonic() - self._tried_s > ARCHIVE_RETRY_S
-        return self._rest | self._late if self._is_retrying else self._rest
+        self._is_retrying = self._is_retry_due()
+        wanted = self._deferred | self._draining | self._ready_splits()
+        if self._is_retrying:
+            self._last_attempt_s = monotonic()
+            wanted |= self._failing
+        return wanted
 
     def archive(
         self,
@@ -93,160 +168,234 @@ class Archiver:
         ends: Collection[ChannelEnd],
         keyring: Keyring | None = None,
     ) -> list[tuple[int, int]]:
-        """Write the units that are over: channels whose blocks below a sequence are not needed any more.
+        """Write messages that limits have removed to archive files, for the channels in `ends`.
 
-        The transaction has all other changes already. `keyring` opens the store's blocks.
+        Only complete slices (one file's worth of messages) are written. The archived position is saved in
+        `transaction`, which must already contain all other changes. `keyring` decrypts the stored blocks.
+
+        Returns (channel ID, sequence) pairs: the blocks below that sequence are archived and may be deleted.
         """
         self._keyring = keyring
-        self._rest = set()
-        pause_s = monotonic() + PIECE_S
+        self._deferred = set()
+        deadline_s = monotonic() + TIME_BUDGET_S
         has_time = True
-        begins = {}
-        with UnitWriter(self._directory) as writer:
+        first_seqs = {}
+        self._budget_bytes = -1
+        with SliceWriter(self._directory) as writer:
             for end in ends:
                 if not has_time and not end.is_deleted:
-                    self._rest.add(end.channel_id)
+                    self._deferred.add(end.channel_id)
                     continue
-                unit = self._open.get(end.channel_id) or self._stored_unit(transaction, meta, messages, end.channel_id)
-                if unit is not None:
-                    self._open[end.channel_id] = unit
-                    begins[end.channel_id] = unit.first_seq
-                    self._archive_channel(writer, messages, unit, end, pause_s)
-                has_time = monotonic() < pause_s
+                current = self._open.get(end.channel_id) or self._stored_slice(
+                    transaction, meta, messages, end.channel_id
+                )
+                if current is not None:
+                    self._open[end.channel_id] = current
+                    first_seqs[end.channel_id] = current.first_seq
+                    self._archive_channel(writer, messages, current, end, deadline_s)
+                has_time = monotonic() < deadline_s
             self._finish(writer)
-        needless = []
-        for channel_id, first_seq in begins.items():
+        deletable = []
+        for channel_id, first_seq in first_seqs.items():
             archived_to = self._open[channel_id].first_seq
             if archived_to != first_seq:
-                needless.append((channel_id, archived_to))
+                deletable.append((channel_id, archived_to))
                 key = layout.archived_key(channel_id)
                 transaction.put(key, records.seal(key, layout.ID_KEY.pack(archived_to)), db=meta)
         for end in ends:
             if end.is_deleted:
                 self._open.pop(end.channel_id, None)
-                self._late.discard(end.channel_id)
+                self._failing.discard(end.channel_id)
+                self._splits.pop(end.channel_id, None)
                 transaction.delete(layout.archived_key(end.channel_id), db=meta)
-        return needless
+        return deletable
 
     def committed(self) -> None:
-        """The transaction is durable: the files are all there is of the units."""
+        """Announce the new archive files through `on_archived`, once the deletion of their messages has committed."""
         written, self._written = self._written, []
-        for unit in written:
-            self._on_archived(unit)
+        if parts := [current for current in written if current.is_part]:
+            self._parts, self._parts_written_s = parts, monotonic()
+        for current in written:
+            self._on_archived(current)
 
-    def _stored_unit(
+    def _stored_slice(
         self,
         transaction: "lmdb.Transaction[memoryview]",
         meta: "_Database",
         messages: "lmdb.Cursor[memoryview]",
         channel_id: int,
-    ) -> OpenUnit | None:
-        """Where the channel's oldest unit begins: where the last one ended, unless that was deleted without being archived."""
+    ) -> OpenSlice | None:
+        """Read from LMDB where the channel's next archive file must begin. Return None if it has no stored messages.
+
+        The file begins after the last archived message, or at the first stored block if later messages were deleted
+        without being archived.
+        """
         first_seq = next((first_seq for first_seq, _ in self._blocks(messages, channel_id, 0)), None)
         if first_seq is None:
             return None
         key = layout.archived_key(channel_id)
         record = transaction.get(key, db=meta)
-        with suppress(CorruptionError):  # then a few messages are archived again
+        with suppress(CorruptionError):  # a damaged record only causes a few messages to be archived again
             if record is not None:
                 (archived_to,) = layout.ID_KEY.unpack(records.unseal(key, bytes(record), str(self._directory)))
                 first_seq = max(first_seq, archived_to)
-        return OpenUnit.at(first_seq)
+        return OpenSlice.at(first_seq)
 
     def _archive_channel(
-        self, writer: UnitWriter, messages: "lmdb.Cursor[memoryview]", unit: OpenUnit, end: ChannelEnd, pause_s: float
+        self,
+        writer: SliceWriter,
+        messages: "lmdb.Cursor[memoryview]",
+        current: OpenSlice,
+        end: ChannelEnd,
+        deadline_s: float,
     ) -> None:
-        """Write the channel's units that are over, from `unit` on; of a deleted one all, however long it takes."""
-        while next_first_seq := self._find_end(messages, unit, end):
-            over = Unit(end.name, end.channel_id, unit.first_seq, next_first_seq - 1)
-            if not self._write(writer, over, messages):
+        """Write the channel's removed messages to archive files, from `current` on, until the time `deadline_s`.
+
+        The deadline does not apply to a deleted channel.
+        """
+        while complete := self._next_slice(messages, current, end):
+            if not self._write(writer, complete, messages, is_deleted=end.is_deleted):
                 return
-            unit = OpenUnit.at(next_first_seq)
-            self._reached[end.channel_id] = end.name, unit
+            next_first_seq = complete.last_seq + 1
+            current = OpenSlice.at(next_first_seq)
+            self._unsynced[end.channel_id] = end.name, current
             if writer.is_full:
                 if not self._finish(writer):
                     return
-                if monotonic() >= pause_s and not end.is_deleted:
-                    self._rest.add(end.channel_id)
+                if monotonic() >= deadline_s and not end.is_deleted:
+                    self._deferred.add(end.channel_id)
                     return
 
-    def _find_end(self, messages: "lmdb.Cursor[memoryview]", unit: OpenUnit, end: ChannelEnd) -> int:
-        """The sequence behind `unit`, if it is over and all of it dead; else 0."""
-        last = min(end.first_seq, end.last_seq)  # the first living message may be the one that begins the next unit
-        if unit.next_seq > last:
-            return 0
+    def _next_slice(
+        self, messages: "lmdb.Cursor[memoryview]", current: OpenSlice, end: ChannelEnd
+    ) -> ArchiveSlice | None:
+        """Return the channel's next range of messages to archive now (a slice or part of one), or None."""
+        up_to = partial(ArchiveSlice, end.name, end.channel_id, current.first_seq)
         bounds = self.bounds_of(end.name)
-        for first_seq, data in self._blocks(messages, end.channel_id, unit.next_seq):
+        stop = self._splits.pop(end.channel_id, 0)
+        if stop <= current.first_seq:
+            stop = self._find_end(messages, current, end, bounds)
+            if stop and fits(self._directory, current.size):
+                return up_to(stop - 1)
+        if not stop and end.channel_id in self._draining and not end.is_deleted:
+            stop = end.first_seq
+        if stop <= current.first_seq:
+            return None
+        if end.is_deleted:  # this transaction deletes the channel's blocks, so the slice cannot be split
+            return up_to(stop - 1)
+        self._splits[end.channel_id] = stop
+        if end.channel_id in self._failing and not self._is_retrying:
+            return None
+        if self._budget_bytes < 0:
+            self._budget_bytes = 0 if self._awaits_script() else part_bytes(self._directory)
+        if not self._budget_bytes:
+            self._failing.discard(
+                end.channel_id
+            )  # another part was written, so this channel need not wait for the next retry
+            return None
+        part_end = self._find_end(
+            messages, OpenSlice.at(current.first_seq), end, replace(bounds, max_bytes=self._budget_bytes)
+        )
+        return up_to(min(part_end or stop, stop) - 1, is_part=True)
+
+    def _find_end(
+        self, messages: "lmdb.Cursor[memoryview]", current: OpenSlice, end: ChannelEnd, bounds: SliceBounds
+    ) -> int:
+        """Return the sequence at which the archive file (slice) after `current` begins, or 0 if `current` must wait.
+
+        A slice can be archived when it is complete and limits have removed all its messages.
+        """
+        last = min(end.first_seq, end.last_seq)  # the first retained message may begin the next slice
+        if current.next_seq > last:
+            return 0
+        for first_seq, data in self._blocks(messages, end.channel_id, current.next_seq):
             if first_seq > last:
                 break
             block_last = min(last, first_seq + block.count(data) - 1)
-            if next_first_seq := unit.find_end(bounds, first_seq, data, block_last, end.overhead):
+            if next_first_seq := current.find_end(bounds, first_seq, data, block_last, end.overhead):
                 return next_first_seq
-        unit.next_seq = last + 1  # what is missing is not looked for again
+        current.next_seq = last + 1  # do not search for missing messages again
         return 0
 
-    def _write(self, writer: UnitWriter, unit: Unit, messages: "lmdb.Cursor[memoryview]") -> bool:
-        """Write the files, if that can be done now."""
-        if unit.channel_id in self._late and not self._is_retrying:
+    def _write(
+        self, writer: SliceWriter, current: ArchiveSlice, messages: "lmdb.Cursor[memoryview]", *, is_deleted: bool
+    ) -> bool:
+        """Write the messages in `current` to archive files. Return False if that fails, or a retry is not due yet."""
+        if current.channel_id in self._failing and not (self._is_retrying or is_deleted):
             return False
         try:
-            writer.add(unit, self._messages(messages, unit))
+            size = writer.add(current, self._messages(messages, current))
         except OSError as error:
-            self._failed(unit, error)
+            if is_deleted:
+                logger.error(  # noqa: TRY400
+                    "messages that limits removed cannot be archived and are deleted with their channel:"
+                    " channel=%s first_seq=%d error=%s",
+                    current.channel, current.first_seq, error,
+                )  # fmt: skip
+            else:
+                self._record_failure(current, error)
             return False
+        if current.is_part:
+            self._budget_bytes = max(0, self._budget_bytes - size)
         return True
 
-    def _finish(self, writer: UnitWriter) -> bool:
-        """What was written is archived, if that can be made durable now."""
-        reached, self._reached = self._reached, {}
+    def _finish(self, writer: SliceWriter) -> bool:
+        """Fsync the new archive files and advance each channel's archived position. Return False if that fails."""
+        unsynced, self._unsynced = self._unsynced, {}
         try:
             self._written += writer.finish()
         except OSError as error:
-            for channel_id, (name, unit) in reached.items():
-                self._failed(Unit(name, channel_id, self._open[channel_id].first_seq, unit.first_seq - 1), error)
+            for channel_id, (name, current) in unsynced.items():
+                self._record_failure(
+                    ArchiveSlice(name, channel_id, self._open[channel_id].first_seq, current.first_seq - 1), error
+                )
             return False
-        for channel_id, (_, unit) in reached.items():
-            self._open[channel_id] = unit
-            self._late.discard(channel_id)
+        for channel_id, (_, current) in unsynced.items():
+            self._open[channel_id] = current
+            self._failing.discard(channel_id)
         return True
 
-    def _failed(self, unit: Unit, error: OSError) -> None:
-        """It is tried again later."""
-        self._tried_s = monotonic()
-        if unit.channel_id not in self._late:
-            self._late.add(unit.channel_id)
+    def _record_failure(self, current: ArchiveSlice, error: OSError) -> None:
+        """Schedule a retry after writing messages to archive files failed. Log only a channel's first failure."""
+        self._last_attempt_s = monotonic()
+        if current.channel_id not in self._failing:
+            self._failing.add(current.channel_id)
             logger.error(
-                "messages that limits removed cannot be archived and stay in the store: channel=%s first_seq=%d last_seq=%d error=%s",
-                unit.channel, unit.first_seq, unit.last_seq, error,
+                "messages that limits removed cannot be archived and stay in the store:"
+                " channel=%s first_seq=%d last_seq=%d error=%s",
+                current.channel, current.first_seq, current.last_seq, error,
             )  # fmt: skip
 
-    def _messages(self, cursor: "lmdb.Cursor[memoryview]", unit: Unit) -> Iterator[tuple[int, list[bytes]]]:
-        """The unit's messages, a block at a time, and the first one's sequence. Lost ones are left out."""
-        for first_seq, data in self._blocks(cursor, unit.channel_id, unit.first_seq):
-            if first_seq > unit.last_seq:
+    def _messages(self, cursor: "lmdb.Cursor[memoryview]", current: ArchiveSlice) -> Iterator[tuple[int, list[bytes]]]:
+        """Yield the messages to archive, block by block, as (first sequence, messages), skipping lost ones."""
+        for first_seq, data in self._blocks(cursor, current.channel_id, current.first_seq):
+            if first_seq > current.last_seq:
                 return
             if not block.is_lost(data):
-                begin = max(unit.first_seq, first_seq)
-                found = block.split(data)[begin - first_seq : unit.last_seq + 1 - first_seq]
+                begin = max(current.first_seq, first_seq)
+                found = block.split(data)[begin - first_seq : current.last_seq + 1 - first_seq]
                 if self._payloads is not None:
-                    # All of it random: a channel that is made anew has the same sequences again.
-                    self._payloads.begin(unit.channel, os.urandom(NONCE_BYTES))
-                    found = [with_data(one, partial(self._payloads.seal, unit.channel)) for one in found]
+                    # The nonce is fully random because a recreated channel reuses its sequences.
+                    self._payloads.begin(current.channel, os.urandom(NONCE_BYTES))
+                    found = [with_data(one, partial(self._payloads.seal, current.channel)) for one in found]
                 yield begin, found
 
     def _blocks(self, cursor: "lmdb.Cursor[memoryview]", channel_id: int, seq: int) -> Iterator[tuple[int, bytes]]:
-        """First sequence and bytes of the channel's blocks from the one with `seq` on. What is damaged is left out, and logged."""
+        """Yield (first sequence, data) for the channel's blocks, starting with the block that contains `seq`.
+
+        Damaged blocks are logged and skipped.
+        """
         wanted = layout.MESSAGE_KEY.pack(channel_id, seq)
         found = cursor.set_range(wanted)
         if not found or cursor.key() != wanted:
-            found = (cursor.prev() if found else cursor.last()) and _is_at(cursor, channel_id, seq)
+            found = (cursor.prev() if found else cursor.last()) and _holds_message(cursor, channel_id, seq)
             found = found or cursor.set_range(wanted)
         while found:
             found_id, first_seq = layout.MESSAGE_KEY.unpack(cursor.key())
             if found_id != channel_id:
                 return
             try:
-                data = opened_block(bytes(cursor.key()), bytes(cursor.value()), "store", self._keyring)
+                data = decode_block(bytes(cursor.key()), bytes(cursor.value()), "store", self._keyring)
             except CorruptionError as error:
                 logger.error("damaged messages are not archived: %s", error)  # noqa: TRY400
             else:
@@ -254,7 +403,7 @@ class Archiver:
             found = cursor.next()
 
 
-def _is_at(cursor: "lmdb.Cursor[memoryview]", channel_id: int, seq: int) -> bool:
-    """Whether the cursor's block holds that message."""
+def _holds_message(cursor: "lmdb.Cursor[memoryview]", channel_id: int, seq: int) -> bool:
+    """Return whether the block at the cursor contains message `seq` of the channel."""
     found_id, first_seq = layout.MESSAGE_KEY.unpack(cursor.key())
     return bool(found_id == channel_id and first_seq + stored.count(cursor.value()) > seq)

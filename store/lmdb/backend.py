@@ -1,27 +1,50 @@
-"""The durable form as an LMDB file: the port `Backend`."""
+"""Implements the `Backend` interface on an LMDB data file."""
 
+import logging
+import threading
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from store.durable.backend import Prepared, Transaction
 from store.encryption.keyring import received_keyring
-from store.files.system import MOVES_OPEN_FILES
+from store.files.system import MOVES_OPEN_FILES, allocated_bytes
+from store.files.unlinked import close_gradually
 from store.lmdb.archiver import Archiver
 from store.lmdb.batch import Collector
+from store.lmdb.compaction import Compaction
 from store.lmdb.environment import Environment
 from store.lmdb.load import load
 from store.lmdb.reader import LmdbReader
-from store.lmdb.snapshot import PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
+from store.lmdb.snapshot import CLOSER_THREAD_NAME, PreparedCopy, SharedEnvironment, copy_environment, prepare_copy
 from store.lmdb.transaction import write
 from store.machine.state import State
+from store.persistence.backend import Prepared, Transaction
+
+logger = logging.getLogger(__name__)
 
 VALUE_MAX_BYTES: Final = (1 << 32) - 1
 
 
-class LmdbBackend:
-    """Owns `environment`. With `store_directory` its file has a name there, without it has none.
+@dataclass(frozen=True, slots=True)
+class Space:
+    """Current and peak usage of the data file, used to decide when to compact it."""
 
-    With `archiver` messages that limits remove are archived.
+    file_bytes: int
+    live_bytes: int
+    peak_bytes: int
+    """The most bytes of live data that this file has held. After a restart, the size of the file counts as the peak."""
+    is_compacting: bool
+    has_failed: bool = False
+    """Whether the last compaction was abandoned."""
+
+
+class LmdbBackend:
+    """Persists the state in the LMDB `environment`, which it owns.
+
+    `store_directory` contains the data file. It is None for the MEMORY store, whose file is unlinked. If `archiver` is
+    given, messages that limits remove are archived.
     """
 
     def __init__(
@@ -32,69 +55,156 @@ class LmdbBackend:
         self._archiver = archiver
         self._shared = SharedEnvironment(environment)
         self._collector = Collector()
-        reader = LmdbReader(environment)
+        self._switching = threading.Lock()
+        """Lock held while `_shared`, the open LMDB environment, is replaced, or another thread starts to use it."""
+        self._compaction: Compaction | None = None
+        self._has_failed = False
+        self._peak_bytes = environment.usage().file_bytes
+        self._reader = reader = LmdbReader(environment)
         self.block_at, self.lengths_at, self.sizes_from = reader.block_at, reader.lengths_at, reader.sizes_from
         self.next_block = reader.next_block
 
     @property
     def place(self) -> str:
-        """The data file."""
+        """Path of the data file, for log and error messages."""
         return self._environment.data_path
 
     def load(self) -> tuple[State, int, int]:
-        """The state, and index and term of the last entry it contains; raises CorruptionError."""
+        """Load the state, and return it with the index and term of its last entry. Raises CorruptionError."""
         return load(self._environment)
 
     @property
-    def is_behind(self) -> bool:
-        """Whether the archive has not got everything yet."""
-        return self._archiver is not None and self._archiver.is_behind
+    def has_background_work(self) -> bool:
+        """Whether compaction or archiving needs another transaction. Both advance only when one is written."""
+        return self._compaction is not None or (self._archiver is not None and self._archiver.is_behind)
 
     def collect_part(self, state: State) -> bool:
-        """Take a part of the changes if there are many; whether it was so."""
+        """Encode part of a large backlog of changed records for the next transaction. Return False if there is none."""
         return self._collector.collect_part(state)
 
     def collect(self, state: State, index: int, term: int) -> Transaction:
-        """Take the changes of `state`, which is as of entry `index`."""
+        """Return a transaction that writes the unsaved changes of `state` up to entry `index`, and clear them."""
         archiver = self._archiver
         batch = self._collector.collect(state, index, term, None if archiver is None else archiver.wanted(state))
 
+        replace_file = self._end_compaction()
+        environment, compaction = self._environment, self._compaction
+        self._peak_bytes = max(self._peak_bytes, environment.usage().live_bytes)
+
         def commit() -> None:
-            write(self._environment, batch, archiver)
+            if replace_file is not None:
+                replace_file()
+            message_keys = write(environment, batch, archiver)
             if archiver is not None:
                 archiver.committed()
+            if compaction is not None:
+                compaction.step(batch, message_keys)
 
         return Transaction(index, batch.block_bytes, commit)
 
+    def compact(self, reserve_bytes: int, step_bytes: int) -> None:
+        """Start rewriting the data file without its free pages, unless that is already under way.
+
+        Each transaction advances the compaction by one step. See `Compaction` for the arguments.
+        """
+        if self._compaction is None and MOVES_OPEN_FILES:
+            usage = self._environment.usage()
+            logger.info("compacting the store: file_bytes=%d live_bytes=%d", usage.file_bytes, usage.live_bytes)
+            self._compaction = Compaction(self._environment, self._store_directory, reserve_bytes, step_bytes)
+
+    def _end_compaction(self) -> Callable[[], None] | None:
+        """Switch to the compacted copy if it is complete, and return a callback that renames it into place.
+
+        The writer thread must run the callback before it writes to the copy. The writer is idle during this call, so
+        both files have the same content and readers do not notice the switch.
+        """
+        compaction = self._compaction
+        if compaction is None or not (compaction.result or compaction.has_failed):
+            return None
+        self._compaction, self._has_failed = None, compaction.has_failed
+        if compaction.result is None:
+            return None
+        with self._switching:
+            replaced, self._shared = self._shared, SharedEnvironment(compaction.result)
+        self._environment = compaction.result
+        self._reader.switch_to(compaction.result)
+        self._peak_bytes = compaction.peak_bytes
+        file_bytes = compaction.result.usage().file_bytes
+
+        def replace_file() -> None:
+            descriptor = None
+            try:
+                descriptor = compaction.install()
+            finally:
+                threading.Thread(
+                    target=_free, args=(replaced, descriptor), name=CLOSER_THREAD_NAME, daemon=True
+                ).start()
+            logger.info("store compacted: file_bytes=%d", file_bytes)
+
+        return replace_file
+
+    def _cancel_compaction(self) -> None:
+        """Remove the copy of an unfinished compaction. The writer must have stopped."""
+        if self._compaction is not None:
+            self._compaction.discard()
+            self._compaction = None
+
+    def space(self) -> Space:
+        """Return the current usage of the data file and the status of compaction."""
+        usage = self._environment.usage()
+        return Space(
+            file_bytes=usage.file_bytes,
+            live_bytes=usage.live_bytes,
+            peak_bytes=max(self._peak_bytes, usage.live_bytes),
+            is_compacting=self._compaction is not None,
+            has_failed=self._has_failed,
+        )
+
     def sizes(self) -> tuple[int, int]:
-        """Bytes of the file, and up to which it may grow before it is mapped anew."""
+        """Return the size of the data file and the size of its memory map, which limits its growth, in bytes."""
         with self._shared.in_use() as environment:
             info = environment.handle.info()
             return (info["last_pgno"] + 1) * environment.handle.stat()["psize"], info["map_size"]
 
     def free_bytes(self) -> int:
-        """By how much the file can grow, and the pages that removed messages have left in it."""
-        file_bytes, map_bytes = self.sizes()
-        growth = map_bytes - file_bytes
-        if self._store_directory is None:  # nobody else watches the disk
+        """Return the bytes available for new data: the possible growth of the file plus its free pages."""
+        with self._shared.in_use() as environment:
+            usage = environment.usage()
+            growth = environment.handle.info()["map_size"] - usage.file_bytes
+        if self._store_directory is None:  # no other component monitors the MEMORY store's disk space
             growth = min(growth, self._environment.disk_free_bytes())
-        with self._shared.in_use() as environment, environment.handle.begin() as transaction:
-            found = [transaction.stat(database) for database in environment.databases.values()]
-        used = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in found)
-        return growth + file_bytes - used * found[0]["psize"]
+        return growth + usage.file_bytes - usage.live_bytes
+
+    def reusable_bytes(self) -> int:
+        """Return the bytes in the file's free pages, except pages that compaction has returned to the file system."""
+        with self._shared.in_use() as environment:
+            usage = environment.usage()
+        occupied = usage.file_bytes
+        if self._store_directory is not None:
+            with suppress(FileNotFoundError):  # the file may have been unlinked while it is open
+                occupied = min(occupied, allocated_bytes(Path(self.place)))
+        return max(0, occupied - usage.live_bytes)
 
     def copy(self, directory: Path) -> tuple[int, int]:
-        """Write a consistent copy into `directory`; index and term it contains. Any thread. Raises StoreError."""
-        with self._shared.in_use() as environment:
+        """Write a consistent copy of the store into `directory`, and return the index and term of its last entry.
+
+        May be called from any thread. Raises StoreError.
+        """
+        with ExitStack() as stack:
+            with self._switching:
+                environment = stack.enter_context(self._shared.in_use())
             return copy_environment(environment, directory)
 
     def copy_key(self) -> bytes:
-        """The data keys; empty without encryption."""
+        """Return the exported data keys that decrypt a copy of the store, or empty bytes without encryption."""
         keyring = self._environment.keyring
         return b"" if keyring is None else keyring.exported()
 
     def prepare(self, directory: Path, key: bytes) -> PreparedCopy:
-        """Check and load another node's copy, and make it this node's own. Any thread. Raises what `prepare_copy` does."""
+        """Verify and load a snapshot from another node, and give it this node's identity.
+
+        May be called from any thread. Raises the same errors as `prepare_copy`.
+        """
         own = self._environment.keyring
         return prepare_copy(
             directory,
@@ -104,29 +214,41 @@ class LmdbBackend:
         )
 
     def install(self, prepared: Prepared) -> "LmdbBackend":
-        """Put the copy's file in the place of this one; raises WriteError."""
+        """Replace the data file with the prepared snapshot, and return a backend for it. Raises WriteError."""
         assert isinstance(prepared, PreparedCopy)
+        self._cancel_compaction()
         if not MOVES_OPEN_FILES:
             self._shared.close(must_wait=True)
         environment = prepared.install(self._store_directory)
-        self._shared.close(must_wait=False)  # a copy that is being made of it ends by itself
+        self._shared.close(must_wait=False)  # a copy in progress closes the old file when it finishes
         if self._archiver is not None:
             self._archiver.begin()
         return LmdbBackend(environment, self._store_directory, self._archiver)
 
     @property
     def message_max_bytes(self) -> int:
-        """LMDB's bound of a value."""
+        """Maximum size of a message in bytes, which is LMDB's limit on the size of a value."""
         return VALUE_MAX_BYTES
 
     @property
-    def trouble(self) -> str:
-        """None: what a disk refuses ends the process."""
+    def write_error(self) -> str:
+        """Reason why writes are being retried. Always empty, because a failed disk write stops the process."""
         return ""
 
-    def hurry(self) -> None:
-        """Nothing is waited for."""
+    def begin_shutdown(self) -> None:
+        """Do nothing: this backend has no retries or waits to cut short at shutdown."""
 
     def close(self) -> None:
-        """Close the file when nobody copies it any more."""
+        """Close the data file, waiting for any copy in progress to finish."""
+        self._cancel_compaction()
         self._shared.close(must_wait=True)
+
+
+def _free(replaced: SharedEnvironment, descriptor: int | None) -> None:
+    """Close the data file that compaction has replaced, once no snapshot is being copied from it.
+
+    `descriptor` keeps the file's disk blocks allocated until then, so that they can be freed gradually.
+    """
+    replaced.close(must_wait=True)
+    if descriptor is not None:
+        close_gradually(descriptor)

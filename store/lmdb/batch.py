@@ -1,4 +1,7 @@
-"""Collects the changes of the state into one immutable batch, and plans how blocks are merged. Pure."""
+"""Turns changes to the in-memory store into an immutable batch that one LMDB transaction writes. Pure.
+
+It also decides which consecutive blocks of messages are merged into one.
+"""
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
@@ -13,73 +16,89 @@ from store.machine.state import Changes, Channel, State
 
 Item = tuple[bytes, bytes]
 Stored = tuple[int, bytes | memoryview]
-"""First sequence and bytes of a block."""
+"""A block of messages, as its first sequence and its encoded data."""
 
 Run = tuple[int, list[bytes | memoryview]]
-"""First sequence, and consecutive blocks that become one."""
+"""Consecutive blocks that will be merged into one, with the first sequence of the first block."""
 
 REMOVED: Final = b""
-"""Stands for a record to delete; a sealed record is never empty."""
+"""Marker for a record that must be deleted. A real record is never empty, because it has a checksum."""
 
 PART: Final = 1000
-"""Changed records encoded in one step, while others wait: some milliseconds (measured)."""
+"""Number of changed records encoded per event loop iteration, which takes a few milliseconds (measured)."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChannelEnd:
-    """What limits have left of a channel, for archiving what they have not."""
+    """The range of sequences that a channel still retains.
+
+    Retention limits have removed the messages before `first_seq`, which may still have to be archived.
+    """
 
     channel_id: int
     name: str
     first_seq: int
     last_seq: int
     overhead: int
-    """Bytes that each message counts beyond its encoding."""
+    """The fixed number of bytes that is added to each message's encoded size when size limits are checked."""
     is_deleted: bool
-    """The channel is gone; this is what it was before."""
+    """Whether the channel was deleted. If so, the other fields describe it just before the deletion."""
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """What one transaction writes: the state after entry `index`."""
+    """The changes that one LMDB transaction writes to bring the store up to entry `index`."""
 
     index: int
     term: int
     block_bytes: int
-    """Bytes of all blocks appended since the last batch, dead or not."""
+    """Total bytes of the message blocks appended since the last batch, even if retention limits have removed them."""
     records: dict[bytes, Collection[Item]]
-    """Records by database; REMOVED deletes."""
+    """The (key, record) pairs to write, by database name. A record equal to `REMOVED` deletes its key."""
     deleted_channels: list[int]
     first_seqs: list[tuple[int, int]]
-    """Channels whose blocks below a sequence are dead."""
+    """(channel ID, first retained sequence) pairs for the channels whose oldest messages retention limits removed.
+
+    The stored message blocks below that sequence can be deleted.
+    """
     blocks: dict[int, list[Stored]]
-    """Blocks, ascending, by channel: living ones, with an archive dead ones, too."""
+    """The new blocks of messages to write, by channel ID, in sequence order.
+
+    Blocks that retention limits have already removed are included only if they have to be archived.
+    """
     ends: list[ChannelEnd] = field(default_factory=list)
-    """Channels whose messages may have to be archived."""
+    """The retained sequence ranges of the channels to check for removed messages that need archiving."""
 
 
 class Collector:
-    """Makes batches of what changed since the last one; of much a part at a time, and what changes again is encoded again."""
+    """Builds the batch for the next LMDB transaction from the in-memory changes made since the previous batch.
+
+    A large set of changes can be encoded in several steps. A record that changes between steps is encoded again.
+    """
 
     def __init__(self, part: int = PART) -> None:
         self._part = part
-        self._records = _no_records()
+        self._records = _empty_records()
 
     def collect_part(self, state: State) -> bool:
-        """Encode a part of the changed records if there are many; whether it was so."""
+        """Encode a limited number of changed records in advance, so that building the next LMDB batch is quick.
+
+        Return whether any were encoded. Nothing is done if only a few records have changed.
+        """
         if state.changes.record_count <= self._part:
             return False
-        self._encode(islice(_taken(state, state.changes), self._part))
+        self._encode(islice(_pop_changes(state, state.changes), self._part))
         return True
 
     def collect(self, state: State, index: int, term: int, archived: Iterable[int] | None = None) -> Batch:
-        """Everything that changed since the last call, as it is now, after entry `index`.
+        """Return a batch for one LMDB transaction with all changes since the last call, as of Raft entry `index`.
 
-        `archived`: what limits remove is archived, and these channels are looked at even if nothing has changed.
+        `archived` is None if messages that retention limits remove are not archived. Otherwise it lists the IDs of
+        channels to check for such messages even if the channels have not changed.
         """
         changes, state.changes = state.changes, Changes()
-        self._encode(_taken(state, changes))
-        encoded, self._records = self._records, _no_records()
+        self._encode(_pop_changes(state, changes))
+        encoded, self._records = self._records, _empty_records()
         meta = encoded[layout.META]
         meta[layout.APPLIED_KEY] = records.seal(layout.APPLIED_KEY, records.encode_applied(index, term))
         if changes.is_cluster_changed:
@@ -103,24 +122,27 @@ class Collector:
             ends=list(ends.values()),
         )
 
-    def _encode(self, taken: Iterable[tuple[bytes, int, bytes | None]]) -> None:
+    def _encode(self, changed: Iterable[tuple[bytes, int, bytes | None]]) -> None:
         encoded = self._records
-        for name, number, content in taken:
+        for name, number, content in changed:
             key = layout.limits_key(number) if name == layout.META else layout.ID_KEY.pack(number)
             encoded[name][key] = REMOVED if content is None else records.seal(key, content)
 
 
 def collect(state: State, index: int, term: int) -> Batch:
-    """Everything that changed, at once."""
+    """Return a batch for one LMDB transaction with all unwritten changes of `state`, encoded in a single call."""
     return Collector().collect(state, index, term)
 
 
-def _no_records() -> dict[bytes, dict[bytes, bytes]]:
+def _empty_records() -> dict[bytes, dict[bytes, bytes]]:
     return {name: {} for name in layout.DATABASES if name != layout.MESSAGES}
 
 
-def _taken(state: State, changes: Changes) -> Iterator[tuple[bytes, int, bytes | None]]:
-    """Take the changed records out of `changes`, one by one: database, number and content as it is now; None: it is gone."""
+def _pop_changes(state: State, changes: Changes) -> Iterator[tuple[bytes, int, bytes | None]]:
+    """Remove changed records from `changes` one at a time, and yield (database, ID, current content) for each.
+
+    The content is None if the record was deleted.
+    """
     while changes.channels:
         number = changes.channels.pop()
         channel = state.channels_by_id.get(number)
@@ -128,11 +150,17 @@ def _taken(state: State, changes: Changes) -> Iterator[tuple[bytes, int, bytes |
     while changes.limits:
         number = changes.limits.pop()
         channel = state.channels_by_id.get(number)
-        told = None if channel is None else channel.limits.by_leader
-        yield layout.META, number, None if told is None else records.encode_leader_limits(told)
+        limits = None if channel is None else channel.limits.by_leader
+        yield layout.META, number, None if limits is None else records.encode_leader_limits(limits)
     while changes.clients:
         number, client = changes.clients.popitem()
         yield layout.CLIENTS, number, None if client is None else subscribers.encode_client(client)
+    while changes.counts:  # counters are stored in the record of the subscription or queue group
+        number = changes.counts.pop()
+        if number in state.groups:
+            changes.groups.add(number)
+        else:
+            changes.subscriptions.add(number)
     while changes.subscriptions:
         number = changes.subscriptions.pop()
         del changes.removed[-1:]
@@ -157,7 +185,10 @@ def _taken(state: State, changes: Changes) -> Iterator[tuple[bytes, int, bytes |
 
 
 def _ends(state: State, numbers: Iterable[int], deleted: Iterable[Channel]) -> dict[int, ChannelEnd]:
-    """By channel id, what may have to be archived."""
+    """Return the first and last retained sequence of each given channel, by ID, to decide which messages to archive.
+
+    The channels are those with the IDs `numbers`, and those in `deleted`.
+    """
     channels = [state.channels_by_id[number] for number in numbers if number in state.channels_by_id]
     return {
         channel.channel_id: ChannelEnd(
@@ -173,9 +204,10 @@ def _ends(state: State, numbers: Iterable[int], deleted: Iterable[Channel]) -> d
 
 
 def runs(blocks: Iterable[Stored]) -> Iterator[Run]:
-    """Group consecutive blocks so that each group, as one block, is at most BLOCK_MAX_BYTES or a single block.
+    """Group consecutive blocks of messages into runs, each of which is merged into one stored block.
 
-    Those of lost messages are never with others: readers skip a block by its first one.
+    Each run fits in BLOCK_MAX_BYTES, or consists of a single block. Blocks of placeholders for lost messages are never
+    merged with ordinary blocks, because readers decide from a block's first message whether to skip it.
     """
     run: list[bytes | memoryview] = []
     run_first_seq = run_count = run_bytes = 0

@@ -1,6 +1,7 @@
-"""Checks a data file that nobody is writing: its structure, every record, and every block of messages.
+"""Verifies a data file that is not being written: its page structure, every record and every block of messages.
 
-LMDB has no checksums, and reading damaged pages kills the process: so the structure is checked first, without LMDB.
+LMDB has no checksums, and reading a damaged page can crash the process. The page structure is therefore checked first,
+without LMDB.
 """
 
 from collections.abc import Callable
@@ -17,8 +18,8 @@ from store.lmdb.environment import (
     Environment,
     StoreIdentity,
     checked_identity,
-    damage_named,
     open_handle,
+    translate_errors,
     verify_block,
     wrapped_keys,
 )
@@ -28,7 +29,7 @@ from store.machine.state import State
 
 @dataclass(frozen=True, slots=True)
 class CheckedFile:
-    """What a data file holds, all of it intact: the state after entry `index` of `term`."""
+    """The contents of a data file that passed verification: its identity, and the state after entry `index`."""
 
     identity: StoreIdentity
     state: State
@@ -37,18 +38,19 @@ class CheckedFile:
 
 
 def check_file(path: Path, keyring_of: Callable[[bytes | None], Keyring | None] = lambda _: None) -> CheckedFile:
-    """Check the data file `path` without changing it; what follows its last page does not matter.
+    """Verify the data file at `path` without modifying it. Any bytes after its last page are ignored.
 
-    `keyring_of` gets the wrapped data keys that are in it. Without a keyring encrypted blocks are checked by their checksums.
+    `keyring_of` receives the wrapped data keys stored in the file. If it returns no keyring, only the checksums of
+    encrypted blocks are verified.
 
     Raises:
-        EncryptionKeyError: what `keyring_of` raises.
-        CorruptionError, FormatVersionError: it cannot be used.
-        StoreError: LMDB cannot open it.
+        EncryptionKeyError: raised by `keyring_of`.
+        CorruptionError, FormatVersionError: the file is damaged or has a newer format.
+        StoreError: LMDB cannot open the file.
 
     """
     check_structure(path)
-    with damage_named(str(path)):
+    with translate_errors(str(path)):
         handle = open_handle(path, is_read_only=True)
         try:
             databases = {name: handle.open_db(name, create=False) for name in layout.DATABASES}
@@ -64,7 +66,7 @@ def check_file(path: Path, keyring_of: Callable[[bytes | None], Keyring | None] 
 
 
 def check_structure(path: Path) -> None:
-    """Walk all pages without LMDB, which a damaged one makes read beyond its bounds."""
+    """Verify the file's page structure without LMDB, which would read out of bounds on a damaged page."""
     try:
         problems = verify_structure(str(path))  # type: ignore[no-untyped-call]
     except (VerifyError, OSError) as error:
@@ -74,7 +76,7 @@ def check_structure(path: Path) -> None:
 
 
 def check_blocks(environment: Environment, state: State) -> None:
-    """Every block is what was written, and those of a channel are all there: in their order, without a gap."""
+    """Verify each block's checksum, and that each channel's blocks cover its sequences without a gap."""
     path = environment.data_path
     next_seqs = {channel.channel_id: channel.first_seq for channel in state.channels.values()}
     with environment.handle.begin() as transaction:

@@ -1,7 +1,7 @@
-"""Encrypts or decrypts what a data file holds already: for a copy of another node, and when the operator wants it.
+"""Encrypts or decrypts the blocks in an existing data file, for a received snapshot or at the operator's request.
 
-Blocks are stored anew in steps, each a transaction: what was interrupted goes on where it was. Their old bytes stay in free
-pages until `compact` has written the file without those.
+Blocks are rewritten in steps of one transaction each, so an interrupted conversion can be resumed. The old bytes remain
+in free pages until `compact` rewrites the file.
 """
 
 import os
@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, Final
 from store.encryption.keyring import Keyring
 from store.files.system import open_file, sync_directory
 from store.lmdb import layout, stored
-from store.lmdb.environment import COMPACT_FILE, DATA_FILE, Environment, damage_named, open_handle, opened_block
+from store.lmdb.environment import COMPACT_FILE, DATA_FILE, Environment, decode_block, open_handle, translate_errors
 
 if TYPE_CHECKING:
     import lmdb
 
 STEP_BYTES: Final = 16 * 1024 * 1024
-"""Blocks stored anew in one transaction, bytes."""
+"""Bytes of stored messages that one transaction rewrites when an existing data file is encrypted or decrypted."""
 
 
 def data_key_ids(environment: Environment) -> set[bytes]:
-    """Ids of the data keys that blocks need; `stored.PLAIN_ID` is among them if there are plain ones."""
+    """Return the IDs of the data keys that stored blocks use, with `stored.PLAIN_ID` for unencrypted blocks."""
     with environment.handle.begin(buffers=True) as transaction:
         cursor = transaction.cursor(environment.databases[layout.MESSAGES])
         return {stored.data_key_id(value) for value in cursor.iternext(keys=False, values=True)}
@@ -34,13 +34,14 @@ def convert(
     kept_ids: Collection[bytes],
     report: Callable[[int], None] = lambda _: None,
 ) -> None:
-    """Store every block as with `target`, None = plain, but for those whose data key is in `kept_ids`.
+    """Re-encrypt every block with the keyring `target`, or decrypt it if `target` is None.
 
-    `report` is told the bytes of the blocks that were passed, step by step. Raises CorruptionError; what was done stays.
+    Blocks whose data key ID is in `kept_ids` are left unchanged. After each step, `report` is called with the bytes of
+    the blocks that the step scanned. Raises CorruptionError, in which case completed steps stay committed.
     """
     position: bytes | None = b""
     while position is not None:
-        with damage_named(environment.data_path), environment.handle.begin(write=True) as transaction:
+        with translate_errors(environment.data_path), environment.handle.begin(write=True) as transaction:
             position, passed_bytes = _step(environment, transaction, position, target, kept_ids)
         report(passed_bytes)
 
@@ -52,7 +53,10 @@ def _step(
     target: Keyring | None,
     kept_ids: Collection[bytes],
 ) -> tuple[bytes | None, int]:
-    """Where the next step begins, None = nowhere, and the bytes that were passed."""
+    """Convert about STEP_BYTES of blocks, starting at the key `position`.
+
+    Returns the key at which the next step starts, or None at the end, and the number of bytes scanned.
+    """
     passed_bytes = 0
     cursor = transaction.cursor(environment.databases[layout.MESSAGES])
     found = cursor.set_range(position) if position else cursor.first()
@@ -62,20 +66,20 @@ def _step(
             return key, passed_bytes
         passed_bytes += len(value)
         if stored.data_key_id(value) not in kept_ids:
-            data = opened_block(key, value, environment.data_path, environment.keyring)
+            data = decode_block(key, value, environment.data_path, environment.keyring)
             cursor.put(key, stored.to_stored(key, data, target))
         found = cursor.next()
     return None, passed_bytes
 
 
 def compact(directory: Path, *, is_synced: bool) -> None:
-    """Write the data file in `directory`, which nobody has open, without its free pages, in its place.
+    """Replace the data file in `directory` with a copy that has no free pages. The file must not be open.
 
-    Raises StoreError, OSError; then the file is as it was.
+    Raises StoreError or OSError, in which case the file is unchanged.
     """
     path, compacted = directory / DATA_FILE, directory / COMPACT_FILE
     try:
-        with damage_named(str(path)):
+        with translate_errors(str(path)):
             handle = open_handle(directory, is_read_only=True)
             descriptor = open_file(compacted, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
             try:

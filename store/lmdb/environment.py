@@ -1,8 +1,8 @@
-"""Opens the LMDB environment and finds out whether what is there can be used; creates it when nothing is.
+"""Opens and validates the LMDB environment, or creates it if it does not exist.
 
-Checked before anything is read: the file's length (reading behind its end kills the process), the format version, and
-whose data it is. A file that is too short is either damaged, or its last pages were given back before they were ever
-written; it is lengthened, and then all of it is read once to tell which.
+Three things are checked before any data is read: the file's length (reading past its end crashes the process), the
+format version, and the store's identity. A file that is too short is either damaged, or its last pages were freed
+before they were ever written. To distinguish the two cases, the file is extended and then read in full.
 """
 
 import errno
@@ -36,20 +36,30 @@ DATA_FILE: Final = "data.mdb"
 """Name that LMDB gives its data file."""
 
 COMPACT_FILE: Final = "compact.mdb"
-"""The data file as it is written anew. One that is there later was interrupted, and is as large as the store."""
+"""Name of the copy that compaction writes. If it exists when the store is opened, it is left over from a crash."""
+
+COMPACT_LOCK_FILE: Final = f"{COMPACT_FILE}-lock"
+"""Name that LMDB gives the lock file of the copy that compaction writes."""
 
 REFUSED_MAP_CODES: Final = (errno.ENOMEM, errno.EINVAL, errno.EFBIG)
-"""What opening fails with when the system does not give that much address space."""
+"""The errno values with which opening fails when the system refuses a memory map of the requested size."""
 
 
 opening: Final = threading.Lock()
-"""Held while an environment is opened, or closed whose files may be gone: a new file gets the number of one that was just freed,
-and lmdb refuses to open a file whose number it has not forgotten yet."""
+"""Lock that is held while an environment is opened, or is closed after its files may have been unlinked.
+
+A new file can reuse the inode number of a file that was just freed, and lmdb refuses to open a file whose inode it
+still has registered.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class StoreIdentity:
-    """Whose store it is. `incarnation` is random, made with the data directory, and the journal has it too."""
+    """The cluster and node that a store belongs to.
+
+    `incarnation` is a random ID that is generated with the data directory. The journal stores it too, which shows that
+    the two belong together.
+    """
 
     cluster_id: str
     node_id: str
@@ -57,25 +67,45 @@ class StoreIdentity:
 
 
 @dataclass(frozen=True, slots=True)
+class Usage:
+    """The size of a data file and how much of it is in use. The difference consists of free pages."""
+
+    file_bytes: int
+    live_bytes: int
+    """Bytes in the pages that hold records and messages."""
+
+
+@dataclass(frozen=True, slots=True)
 class Environment:
-    """An open environment with its databases."""
+    """An open LMDB environment, with its named databases and the store's identity."""
 
     handle: lmdb.Environment
     databases: "Mapping[bytes, _Database]"
     data_path: str
-    """The data file, for messages."""
+    """Path of the data file, for log and error messages."""
     identity: StoreIdentity
     is_synced: bool
-    """Whether a commit waits for the disk."""
+    """Whether each commit is fsynced."""
     keyring: Keyring | None = None
-    """What encrypts and decrypts blocks."""
+    """The keys that encrypt and decrypt blocks, or None if the store is not encrypted."""
+
+    def usage(self) -> Usage:
+        """Return the file's usage as of the last commit. The cost does not depend on the size of the store."""
+        with self.handle.begin() as transaction:
+            found = [transaction.stat(database) for database in self.databases.values()]
+        live_pages = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in found)
+        page_bytes = found[0]["psize"]
+        return Usage((self.handle.info()["last_pgno"] + 1) * page_bytes, live_pages * page_bytes)
 
     def disk_free_bytes(self) -> int:
-        """Free bytes of its file system. The folder of a file without a name is gone, the one above is there."""
-        return free_bytes(next(folder for folder in Path(self.data_path).parents if folder.exists()))
+        """Return the free bytes on the file system that holds the data file.
+
+        If the file's directory has been removed, the nearest existing ancestor is measured.
+        """
+        return free_bytes(next(parent for parent in Path(self.data_path).parents if parent.exists()))
 
     def close(self) -> None:
-        """Close it; no transaction may be open."""
+        """Close the environment. No transaction may be open."""
         with opening:
             self.handle.close()
 
@@ -88,22 +118,22 @@ def open_environment(
     operator_key: OperatorKey | None = None,
     keyring: Keyring | None = None,
 ) -> Environment:
-    """Open or create the environment in `directory`, which exists. `keyring` is its own, if that is known.
+    """Open or create the environment in the existing `directory`. Pass `keyring` if the store's keys are known.
 
     Raises:
-        EncryptionKeyError: it is encrypted, and `operator_key` does not open it.
-        CorruptionError, FormatVersionError, IdentityError: it cannot be used.
-        StoreError: LMDB cannot open it.
+        EncryptionKeyError: the store is encrypted, and `operator_key` does not decrypt it.
+        CorruptionError, FormatVersionError, IdentityError: the store is damaged, too new, or another node's.
+        StoreError: LMDB cannot open the file.
 
     """
     data_path = directory / DATA_FILE
-    (directory / COMPACT_FILE).unlink(missing_ok=True)
-    with damage_named(str(data_path)):
+    remove_compact_files(directory)
+    with translate_errors(str(data_path)):
         handle = open_handle(directory, is_synced=is_synced)
         try:
-            with lengthened(handle, data_path) as is_lengthened:
+            with extend_if_short(handle, data_path) as is_extended:
                 databases = _open_databases(handle, identity, str(data_path))
-                if is_lengthened:
+                if is_extended:
                     with handle.begin() as transaction:
                         _read_all(transaction, databases, str(data_path))
             keyring = keyring or _open_keyring(handle, databases[layout.META], operator_key, str(data_path))
@@ -112,15 +142,21 @@ def open_environment(
             raise
     if (map_bytes := handle.info()["map_size"]) < MAP_MAX_BYTES:
         logger.warning(
-            "%s can grow to %d MiB only: this process has no more address space (ulimit -v)", data_path, map_bytes >> 20
+            "%s can grow to only %d MiB because the address space is limited (ulimit -v)", data_path, map_bytes >> 20
         )
     return Environment(handle, databases, str(data_path), identity, is_synced, keyring)
+
+
+def remove_compact_files(directory: Path) -> None:
+    """Remove the files that an unfinished compaction left in `directory`. Raises OSError."""
+    for name in (COMPACT_FILE, COMPACT_LOCK_FILE):
+        (directory / name).unlink(missing_ok=True)
 
 
 def _open_keyring(
     handle: lmdb.Environment, meta: "_Database", operator_key: OperatorKey | None, data_path: str
 ) -> Keyring | None:
-    """The store's keyring. What is new in it is stored before anything is encrypted with it."""
+    """Return the store's keyring. New keys are persisted before anything is encrypted with them."""
     with handle.begin() as transaction:
         wrapped = wrapped_keys(transaction, meta, data_path)
     keyring = open_keyring(wrapped, operator_key)
@@ -131,15 +167,18 @@ def _open_keyring(
 
 
 def wrapped_keys(transaction: "lmdb.Transaction[bytes]", meta: "_Database", data_path: str) -> bytes | None:
-    """The data keys as they are stored; None if nothing is encrypted. Raises CorruptionError."""
+    """Return the stored, wrapped data keys, or None if the store is not encrypted. Raises CorruptionError."""
     record = transaction.get(layout.KEYS_KEY, db=meta)
     return None if record is None else records.unseal(layout.KEYS_KEY, record, data_path)
 
 
 def read_meta(directory: Path, key: bytes) -> bytes | None:
-    """Content of a record of the meta database in `directory`, for which `read_store_identity` has found an owner."""
+    """Return the content of the meta record `key` of the store in `directory`, or None if there is no such record.
+
+    The caller must first have checked with `read_store_identity` that the store exists.
+    """
     data_path = str(directory / DATA_FILE)
-    with damage_named(data_path):
+    with translate_errors(data_path):
         handle = open_handle(directory, is_read_only=True)
         try:
             meta = handle.open_db(layout.META, create=False)
@@ -151,7 +190,7 @@ def read_meta(directory: Path, key: bytes) -> bytes | None:
 
 
 def put_keys(transaction: "lmdb.Transaction[bytes]", meta: "_Database", keyring: Keyring | None) -> None:
-    """Store the data keys, or that nothing is encrypted."""
+    """Store the wrapped data keys of `keyring`, or delete the stored keys if `keyring` is None."""
     if keyring is None:
         transaction.delete(layout.KEYS_KEY, db=meta)
     else:
@@ -159,30 +198,30 @@ def put_keys(transaction: "lmdb.Transaction[bytes]", meta: "_Database", keyring:
 
 
 def read_store_identity(directory: Path) -> StoreIdentity | None:
-    """Whose store lies in `directory`; None when there is none, or only the beginning of one.
+    """Return the identity of the store in `directory`, or None if there is no store or it was never initialised.
 
-    The file is open only meanwhile, and is not changed, except that one that is too short is dealt with as in
-    `open_environment`, which would not notice afterwards. It must not be open in this process.
+    The file must not be open in this process, and is closed again on return. It is not modified unless it is too short.
+    In that case it is extended and verified here, because `open_environment` could not detect the problem afterwards.
 
     Raises:
-        CorruptionError, FormatVersionError: it cannot be used.
-        StoreError: LMDB cannot open it.
+        CorruptionError, FormatVersionError: the store is damaged or has a newer format.
+        StoreError: LMDB cannot open the file.
 
     """
     data_path = directory / DATA_FILE
     if not data_path.exists() or not data_path.stat().st_size:
         return None
-    with damage_named(str(data_path)):
+    with translate_errors(str(data_path)):
         handle = open_handle(directory, is_read_only=True)
         try:
-            with lengthened(handle, data_path) as is_lengthened, handle.begin() as transaction:
+            with extend_if_short(handle, data_path) as is_extended, handle.begin() as transaction:
                 if transaction.stat()["entries"] == 0:
                     return None
                 meta = handle.open_db(layout.META, txn=transaction, create=False)
                 identity = checked_identity(transaction, meta, str(data_path))
                 names = layout.DATABASES
                 databases = {name: handle.open_db(name, txn=transaction, create=False) for name in names}
-                if is_lengthened:
+                if is_extended:
                     _read_all(transaction, databases, str(data_path))
         finally:
             handle.close()
@@ -190,8 +229,8 @@ def read_store_identity(directory: Path) -> StoreIdentity | None:
 
 
 @contextmanager
-def damage_named(data_path: str) -> "Iterator[None]":
-    """Turn what LMDB and the decoders say about damage into a CorruptionError that names the file."""
+def translate_errors(data_path: str) -> "Iterator[None]":
+    """Convert LMDB and decoding errors to store errors that name the file: CorruptionError if they indicate damage."""
     try:
         yield
     except (
@@ -213,9 +252,10 @@ def damage_named(data_path: str) -> "Iterator[None]":
 def open_handle(
     path: Path, *, is_synced: bool = True, is_read_only: bool = False, is_shared: bool = False
 ) -> lmdb.Environment:
-    """Open with as much address space as the system gives, half of it at most: a directory, or a data file of any name.
+    """Open the LMDB environment at `path`, which is a directory or a data file of any name.
 
-    What is only read must be nobody's to write, since it is not locked, unless `is_shared`.
+    The memory map is as large as the system allows, up to half of the address space limit. A read-only handle takes no
+    locks unless `is_shared` is set, so no other process may be writing to the file.
     """
     map_bytes = min(MAP_MAX_BYTES, max(address_limit() // 2, LMDB_MAP_MIN_BYTES))
     if not is_read_only:
@@ -224,7 +264,7 @@ def open_handle(
         try:
             with opening:
                 return lmdb.open(
-                    os.fsencode(path),  # it refuses text with bytes that are no UTF-8
+                    os.fsencode(path),  # lmdb rejects a str path that is not valid UTF-8
                     subdir=path.is_dir(),
                     map_size=map_bytes,
                     mode=0o600,
@@ -243,17 +283,22 @@ def open_handle(
 
 
 @contextmanager
-def lengthened(handle: lmdb.Environment, data_path: Path) -> "Iterator[bool]":
-    """Make sure that all pages of the newest transaction are within the file; True when they were not.
+def extend_if_short(handle: lmdb.Environment, data_path: Path) -> "Iterator[bool]":
+    """Extend the file if it ends before the last page of the newest transaction, and yield whether it was extended.
 
-    After an error it is as short as before, so that the next start finds the same.
+    If the `with` block raises, the original length is restored so that the next start detects the same problem.
     """
     expected = (handle.info()["last_pgno"] + 1) * handle.stat()["psize"]
     found = data_path.stat().st_size
     if found >= expected:
         yield False
         return
-    logger.warning("store file is short, reading all of it file=%s size=%d expected=%d", data_path, found, expected)
+    logger.warning(
+        "store file is shorter than expected, verifying all of it: file=%s size=%d expected=%d",
+        data_path,
+        found,
+        expected,
+    )
     os.truncate(data_path, expected)
     try:
         yield True
@@ -263,7 +308,7 @@ def lengthened(handle: lmdb.Environment, data_path: Path) -> "Iterator[bool]":
 
 
 def _open_databases(handle: lmdb.Environment, identity: StoreIdentity, data_path: str) -> "dict[bytes, _Database]":
-    """Open the databases after the checks, or create them with the identity, in one transaction."""
+    """Validate the store and open its databases, or create them with `identity`, in one transaction."""
     with handle.begin(write=True) as transaction:
         is_new = transaction.stat()["entries"] == 0
         meta = handle.open_db(layout.META, txn=transaction, create=is_new)
@@ -288,7 +333,7 @@ def _open_databases(handle: lmdb.Environment, identity: StoreIdentity, data_path
 
 
 def _check(transaction: "lmdb.Transaction[bytes]", meta: "_Database", identity: StoreIdentity, data_path: str) -> None:
-    """Refuse a newer format and foreign data."""
+    """Raise an error if the store has a newer format or its identity differs from `identity`."""
     recovered = checked_identity(transaction, meta, data_path)
     for field, given, found in (
         ("cluster ID", identity.cluster_id, recovered.cluster_id),
@@ -300,7 +345,7 @@ def _check(transaction: "lmdb.Transaction[bytes]", meta: "_Database", identity: 
 
 
 def checked_identity(transaction: "lmdb.Transaction[bytes]", meta: "_Database", data_path: str) -> StoreIdentity:
-    """Whose data it is; raises FormatVersionError for a newer format, and CorruptionError."""
+    """Return the stored identity. Raises FormatVersionError if the format is newer, or CorruptionError."""
     version = records.decode_version(meta_content(transaction, meta, layout.FORMAT_KEY, data_path))
     if version > STORE_FORMAT_VERSION:
         raise FormatVersionError(f"store {data_path}", version, STORE_FORMAT_VERSION)
@@ -309,12 +354,12 @@ def checked_identity(transaction: "lmdb.Transaction[bytes]", meta: "_Database", 
 
 
 def encoded_identity(identity: StoreIdentity) -> bytes:
-    """Content of the identity record."""
+    """Serialise the cluster ID, node ID and data directory ID for the record that identifies the store's owner."""
     return records.encode_identity(identity.cluster_id, identity.node_id, identity.incarnation)
 
 
 def meta_content(transaction: "lmdb.Transaction[bytes]", meta: "_Database", key: bytes, data_path: str) -> bytes:
-    """Content of a record of the meta database; raises CorruptionError when there is none."""
+    """Return the content of the meta record `key`. Raises CorruptionError if it is missing or damaged."""
     record = transaction.get(key, db=meta)
     if record is None:
         raise CorruptionError(data_path, f"a record {key.decode()}", "none")
@@ -322,7 +367,7 @@ def meta_content(transaction: "lmdb.Transaction[bytes]", meta: "_Database", key:
 
 
 def _read_all(transaction: "lmdb.Transaction[bytes]", databases: "Mapping[bytes, _Database]", data_path: str) -> None:
-    """Read every page: a missing one is an error of LMDB or of a checksum."""
+    """Read and verify every record and block, so that a missing page causes an LMDB error or a checksum error."""
     for name, database in databases.items():
         for key, value in transaction.cursor(database):
             if name == layout.MESSAGES:
@@ -332,20 +377,20 @@ def _read_all(transaction: "lmdb.Transaction[bytes]", databases: "Mapping[bytes,
 
 
 def verify_block(key: bytes, value: bytes, data_path: str, keyring: Keyring | None) -> None:
-    """Check a stored block as `stored.verify` does; raises CorruptionError naming channel and sequence."""
-    with place_named(key, data_path):
+    """Verify a stored block of messages. Raises CorruptionError that names the channel and sequence."""
+    with _locate_corruption(key, data_path):
         stored.verify(key, value, keyring)
 
 
-def opened_block(key: bytes, value: bytes, data_path: str, keyring: Keyring | None) -> bytes:
-    """The block that is stored; raises CorruptionError naming channel and sequence."""
-    with place_named(key, data_path):
+def decode_block(key: bytes, value: bytes, data_path: str, keyring: Keyring | None) -> bytes:
+    """Verify, decrypt and return a stored block. Raises CorruptionError that names the channel and sequence."""
+    with _locate_corruption(key, data_path):
         return stored.from_stored(key, value, keyring)
 
 
 @contextmanager
-def place_named(key: bytes, data_path: str) -> "Iterator[None]":
-    """Say in which block the damage is."""
+def _locate_corruption(key: bytes, data_path: str) -> "Iterator[None]":
+    """Add the location to a CorruptionError raised for the message block under `key`: file, channel and sequence."""
     try:
         yield
     except CorruptionError as error:

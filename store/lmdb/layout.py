@@ -1,14 +1,15 @@
-"""Names the databases and keys of the LMDB environment. Pure.
+"""Defines the databases and keys of the LMDB environment. Pure.
 
 | database | key | value |
 |---|---|---|
 | meta | `format`, `identity`, `applied`, `cluster`, and with encryption `keys` | record |
-| meta | `archived` and u64 channel id | record: u64 sequence behind the messages that were archived |
-| meta | `limits` and u64 channel id | record: limits that the leader alone enforces |
-| channels, clients, subscriptions, progress, groups, group_progress | u64 big-endian id (clients: number) | record |
-| messages | u64 channel id, u64 first sequence, both big-endian | block |
+| meta | `archived` and u64 channel ID | record: first sequence that is not yet archived, u64 |
+| meta | `limits` and u64 channel ID | record: limits that only the leader enforces |
+| channels, clients, subscriptions, progress, groups, group_progress | u64 big-endian ID (clients: number) | record |
+| messages | u64 channel ID, u64 first sequence, both big-endian | block |
 
-Records are sealed (`store.lmdb.records`); a block has its own checksum, and may be encrypted (`stored`). Big-endian keys sort like their numbers.
+Each record has a checksum (`store.lmdb.records`). A block has its own checksum and may be encrypted
+(`store.lmdb.stored`). Keys are big-endian so that they sort in numerical order.
 """
 
 import struct
@@ -30,7 +31,7 @@ IDENTITY_KEY: Final = b"identity"
 APPLIED_KEY: Final = b"applied"
 CLUSTER_KEY: Final = b"cluster"
 KEYS_KEY: Final = b"keys"
-"""The wrapped data keys of encryption at rest."""
+"""Key of the meta record that holds the wrapped data keys for encryption at rest."""
 
 ARCHIVED_KEY: Final = b"archived"
 
@@ -41,10 +42,13 @@ MESSAGE_KEY: Final = struct.Struct(">QQ")
 
 
 def limits_key(channel_id: int) -> bytes:
-    """The channel's limits that the leader alone enforces: versions before keep this record, and do not look at it."""
+    """Return the key of the record that holds the channel limits that only the leader enforces.
+
+    Earlier releases preserve this record but ignore it.
+    """
     return LIMITS_KEY + ID_KEY.pack(channel_id)
 
 
 def archived_key(channel_id: int) -> bytes:
-    """Where the channel's archived messages end."""
+    """Return the key of the record that holds the channel's first sequence that is not yet archived."""
     return ARCHIVED_KEY + ID_KEY.pack(channel_id)

@@ -1,17 +1,17 @@
-"""Reads an environment that another process may be writing: LMDB's own locks are in force, nothing is changed.
+"""Reads a store that another process may be writing. It uses LMDB's own locks and modifies no data.
 
-A member that installs another one's state puts a new data file and then a new lock file in the place of the old ones.
-A reader that has opened one old and one new file would not be seen by the writer, which then reuses pages under it. So a
-copy counts only if both names still stand for the same files when it is complete: the writer begins behind the second
-rename.
+Compaction and snapshot installation replace the data file and then the lock file. If a reader opens one old and one new
+file, the writer does not see the reader and may reuse pages that it is reading. A result is therefore valid only if
+both paths still refer to the same files when the read completes. This check suffices because the writer resumes only
+after the second rename.
 """
 
 import errno
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import lmdb
 
@@ -22,44 +22,61 @@ from store.lmdb.environment import (
     Environment,
     StoreIdentity,
     checked_identity,
-    damage_named,
     meta_content,
     open_handle,
+    translate_errors,
 )
 from store.lmdb.snapshot import LOCK_FILE, copy_environment
 
 COPY_TRIES: Final = 5
-"""How often a copy is begun before giving up: another member's state is installed once in a long while."""
+"""Maximum number of attempts to read the store while its files are being replaced, which is rare."""
+
+Result = TypeVar("Result")
 
 
 def read_applied(directory: Path) -> tuple[StoreIdentity, int]:
-    """Whose store lies in `directory` now, and the index of the last entry that it holds durably.
+    """Return the identity of the store in `directory` and the index of the last entry that it has persisted.
 
-    Raises CorruptionError, FormatVersionError, StoreError.
+    Raises CorruptionError, FormatVersionError or StoreError.
     """
-    with _opened(directory) as environment:
-        return environment.identity, _applied_index(environment)
+    return _read(directory, lambda environment: (environment.identity, _applied_index(environment)))
 
 
 def copy_live(directory: Path, target: Path) -> tuple[int, int]:
-    """Write a consistent copy of the store in `directory` into the directory `target`; index and term of its last entry.
+    """Copy the store in `directory` consistently into `target`, and return the index and term of its last entry.
 
-    Raises CorruptionError, FormatVersionError, StoreError; then no file is left.
+    Raises CorruptionError, FormatVersionError or StoreError, in which case no copy is left.
     """
+    try:
+        return _read(directory, lambda environment: copy_environment(environment, target))
+    except StoreError:
+        (target / DATA_FILE).unlink(missing_ok=True)
+        raise
+
+
+def _read(directory: Path, action: Callable[[Environment], Result]) -> Result:
+    """Run `action` on the store. If the files were replaced meanwhile, discard its result or error and retry."""
     for _ in range(COPY_TRIES):
         files = _files(directory)
-        with _opened(directory) as environment:
-            applied = copy_environment(environment, target)
-        if None not in files and files == _files(directory):
-            return applied
-        (target / DATA_FILE).unlink()
-    raise StoreError(f"{directory / DATA_FILE} was replaced {COPY_TRIES} times while it was copied")
+        try:
+            with _opened(directory) as environment:
+                result = action(environment)
+        except StoreError:
+            if files == _files(directory):
+                raise
+        else:
+            if None not in files and files == _files(directory):
+                return result
+    raise StoreError(
+        f"{directory / DATA_FILE} was replaced {COPY_TRIES} times while it was read,"
+        " by compactions or snapshots: try again"
+    )
 
 
 @contextmanager
 def _opened(directory: Path) -> "Iterator[Environment]":
     data_path = str(directory / DATA_FILE)
-    with damage_named(data_path):
+    with translate_errors(data_path):
         handle = _open_shared(directory)
         try:
             meta = handle.open_db(layout.META, create=False)
@@ -71,15 +88,19 @@ def _opened(directory: Path) -> "Iterator[Environment]":
 
 
 def _open_shared(directory: Path) -> lmdb.Environment:
-    """LMDB tells its users apart by their process ids, which may be the same in two containers: it refuses the second."""
+    """Open the store read-only with LMDB's locks, alongside a running server.
+
+    LMDB identifies readers by process ID. Processes in two containers may have the same ID, and LMDB then refuses the
+    second one.
+    """
     try:
         return open_handle(directory, is_read_only=True, is_shared=True)
     except lmdb.Error as error:
         if getattr(error, "code", 0) != errno.EAGAIN:
             raise
         raise StoreError(
-            f"{directory / DATA_FILE} is in use by a process of another container with the same process id as ours,"
-            f" {os.getpid()}: run this in the container of the server"
+            f"{directory / DATA_FILE} is in use by a process in another container that has the same process ID"
+            f" ({os.getpid()}): run this command in the server's container"
         ) from error
 
 
@@ -90,6 +111,12 @@ def _applied_index(environment: Environment) -> int:
 
 
 def _files(directory: Path) -> tuple[int | None, ...]:
-    """Which files the names stand for; None for one that does not exist."""
-    paths = (directory / DATA_FILE, directory / LOCK_FILE)
-    return tuple(path.stat().st_ino if path.exists() else None for path in paths)
+    """Return the inode numbers of the data file and the lock file, with None for a missing file."""
+    return _inode(directory / DATA_FILE), _inode(directory / LOCK_FILE)
+
+
+def _inode(path: Path) -> int | None:
+    try:
+        return path.stat().st_ino
+    except FileNotFoundError:
+        return None

@@ -1,4 +1,4 @@
-"""Rebuilds the state from its records at start. Messages stay on disk."""
+"""Rebuilds the in-memory state from the LMDB records at startup. Messages stay on disk."""
 
 from collections.abc import Callable
 from contextlib import contextmanager, suppress
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from store.errors import CorruptionError
 from store.lmdb import layout, records
-from store.lmdb.environment import Environment, damage_named, meta_content
+from store.lmdb.environment import Environment, meta_content, translate_errors
 from store.machine import subscribers
 from store.machine.state import State
 
@@ -19,27 +19,34 @@ if TYPE_CHECKING:
     from lmdb import _Database
 
 
-PART: Final = 500
-"""Records after which other threads get their turn: while a copy is loaded the event loop has to answer."""
+RECORDS_PER_PAUSE: Final = 500
+"""Number of records loaded between short sleeps that release the GIL.
+
+The sleeps keep the event loop responsive while another thread loads a snapshot.
+"""
 
 PAUSE_S: Final = 0.00005
-"""A shorter one, or none, would be over before another thread woke up."""
+"""Duration in seconds of each sleep that releases the GIL while the store is loaded.
+
+A shorter sleep would end before another thread, such as the event loop's, could wake up.
+"""
 
 OnDamage = Callable[[CorruptionError], None]
 
 
 def refuse(error: CorruptionError) -> None:
-    """The `OnDamage` of an ordinary start."""
+    """Raise `error`. This is the `OnDamage` callback for a normal start, which tolerates no damage."""
     raise error
 
 
 def load(environment: Environment, on_damage: OnDamage = refuse) -> tuple[State, int, int]:
-    """The state, and index and term of the last entry it contains; raises CorruptionError naming the file.
+    """Load the state, and return it with the index and term of its last entry.
 
-    When `on_damage` returns, the record that it was told of is left out.
+    `on_damage` is called for each damaged or inconsistent record. If it returns, the record is skipped. Raises
+    CorruptionError that names the file.
     """
     path = environment.data_path
-    with damage_named(path), environment.handle.begin() as transaction:
+    with translate_errors(path), environment.handle.begin() as transaction:
         meta = environment.databases[layout.META]
         index, term = records.decode_applied(meta_content(transaction, meta, layout.APPLIED_KEY, path))
         state = records.decode_cluster(meta_content(transaction, meta, layout.CLUSTER_KEY, path))
@@ -48,30 +55,34 @@ def load(environment: Environment, on_damage: OnDamage = refuse) -> tuple[State,
             state.channels[channel.name] = state.channels_by_id[channel_id] = channel
         _add_leader_limits(state, transaction, meta, path)
         for number, content in _contents(environment, transaction, layout.CLIENTS, on_damage):
-            # ascending: the later one wins
+            # Records are in ascending order, so the newest record of a client ID wins.
             client = subscribers.decode_client(number, content)
             state.clients[client.client_id] = client
             if client.conn_id:
                 state.clients_by_conn_id[client.conn_id] = client
         progress = dict(_contents(environment, transaction, layout.GROUP_PROGRESS, on_damage))
         for group_id, content in _contents(environment, transaction, layout.GROUPS, on_damage):
-            with _told(on_damage):
+            with _report_damage(on_damage):
                 _add_group(state, group_id, content, progress.pop(group_id, None), path)
-        with _told(on_damage):
-            _refuse_left_over(progress, "queue group", path)
+        with _report_damage(on_damage):
+            _refuse_orphans(progress, "queue group", path)
         progress = dict(_contents(environment, transaction, layout.PROGRESS, on_damage))
         for subscription_id, content in _contents(environment, transaction, layout.SUBSCRIPTIONS, on_damage):
-            with _told(on_damage):
+            with _report_damage(on_damage):
                 _add_subscription(state, subscription_id, content, progress.pop(subscription_id, None), path, on_damage)
-        with _told(on_damage):
-            _refuse_left_over(progress, "subscription", path)
+        with _report_damage(on_damage):
+            _refuse_orphans(progress, "subscription", path)
     for group in state.groups.values():
         state.channels_by_id[group.channel_id].offline_groups += not group.members
     return state, index, term
 
 
 def _add_leader_limits(state: State, transaction: "lmdb.Transaction[bytes]", meta: "_Database", path: str) -> None:
-    """Those of channels that are there: versions before leave the records of deleted ones. The next leader replaces a damaged one."""
+    """Load the per-channel limits that the leader enforces, rather than the state machine, into `state`.
+
+    They are stored in LMDB's meta database. Records of deleted channels, which earlier releases leave behind, are
+    ignored. So is a damaged record, because the next leader replaces it.
+    """
     cursor = transaction.cursor(meta)
     is_found = cursor.set_range(layout.LIMITS_KEY)
     while is_found and cursor.key().startswith(layout.LIMITS_KEY):
@@ -79,13 +90,13 @@ def _add_leader_limits(state: State, transaction: "lmdb.Transaction[bytes]", met
         channel = state.channels_by_id.get(*layout.ID_KEY.unpack_from(key, len(layout.LIMITS_KEY)))
         if channel is not None:
             with suppress(CorruptionError):
-                told = records.decode_leader_limits(records.unseal(key, record, path))
-                channel.limits = replace(channel.limits, by_leader=told)
+                limits = records.decode_leader_limits(records.unseal(key, record, path))
+                channel.limits = replace(channel.limits, by_leader=limits)
         is_found = cursor.next()
 
 
 @contextmanager
-def _told(on_damage: OnDamage) -> "Iterator[None]":
+def _report_damage(on_damage: OnDamage) -> "Iterator[None]":
     try:
         yield
     except CorruptionError as error:
@@ -95,9 +106,9 @@ def _told(on_damage: OnDamage) -> "Iterator[None]":
 def _contents(
     environment: Environment, transaction: "lmdb.Transaction[bytes]", name: bytes, on_damage: OnDamage
 ) -> "Iterator[tuple[int, bytes]]":
-    """Ids and contents of one database, ascending."""
+    """Yield the ID and verified content of each record in database `name`, in ascending order of ID."""
     for count, (key, record) in enumerate(transaction.cursor(environment.databases[name]), 1):
-        if not count % PART:
+        if not count % RECORDS_PER_PAUSE:
             sleep(PAUSE_S)
         (number,) = layout.ID_KEY.unpack(key)
         try:
@@ -108,9 +119,9 @@ def _contents(
             yield number, content
 
 
-def _refuse_left_over(progress: dict[int, bytes], kind: str, path: str) -> None:
+def _refuse_orphans(progress: dict[int, bytes], kind: str, path: str) -> None:
     if progress:
-        raise CorruptionError(path, f"a {kind} for each progress", f"none for {sorted(progress)}")
+        raise CorruptionError(path, f"a {kind} for each progress record", f"none for {sorted(progress)}")
 
 
 def _add_group(state: State, group_id: int, content: bytes, progress: bytes | None, path: str) -> None:

@@ -1,4 +1,7 @@
-"""Reads blocks of messages. One short read transaction per call: an open one would keep old pages from being reused."""
+"""Reads blocks of messages from LMDB.
+
+Each call uses its own short read transaction, because a long-lived one would prevent LMDB from reusing old pages.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, TypeVar
@@ -6,7 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 from store.entries import block
 from store.errors import CorruptionError
 from store.lmdb import layout, stored
-from store.lmdb.environment import Environment, damage_named
+from store.lmdb.environment import Environment, translate_errors
 
 if TYPE_CHECKING:
     import lmdb
@@ -15,16 +18,23 @@ Data = TypeVar("Data", bytes, memoryview)
 
 
 class LmdbReader:
-    """The port `BlockReader` on LMDB."""
+    """Implements the `BlockReader` interface on LMDB."""
 
     def __init__(self, environment: Environment) -> None:
+        self.switch_to(environment)
+
+    def switch_to(self, environment: Environment) -> None:
+        """Read from `environment` from now on."""
         self._environment = environment
         self._messages = environment.databases[layout.MESSAGES]
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        """First sequence and verified bytes of the block that holds `seq`; raises CorruptionError naming both."""
+        """Return the first sequence and verified data of the block that contains message `seq`.
+
+        Raises CorruptionError that names the channel and sequence.
+        """
         with (
-            damage_named(self._environment.data_path),
+            translate_errors(self._environment.data_path),
             self._environment.handle.begin(db=self._messages) as transaction,
         ):
             key, value = _find(transaction.cursor(), channel_id, seq)
@@ -38,13 +48,13 @@ class LmdbReader:
             raise CorruptionError(where, error.expected, error.found) from error
         last_seq = first_seq + block.count(data) - 1
         if last_seq < seq:
-            raise CorruptionError(where, "a block", f"one of {first_seq} to {last_seq}")
+            raise CorruptionError(where, "a block", f"a block with sequences {first_seq} to {last_seq}")
         return first_seq, data
 
     def next_block(self, channel_id: int, seq: int) -> int:
-        """Where the first block behind `seq` begins; 0 when there is none. Raises CorruptionError."""
+        """Return the first sequence of the next block that starts after `seq`, or 0 if none. Raises CorruptionError."""
         with (
-            damage_named(self._environment.data_path),
+            translate_errors(self._environment.data_path),
             self._environment.handle.begin(db=self._messages) as transaction,
         ):
             cursor = transaction.cursor()
@@ -53,7 +63,7 @@ class LmdbReader:
         return first_seq if found_channel_id == channel_id else 0
 
     def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
-        """Number and bytes of the messages of consecutive blocks, the first of which begins with `seq`."""
+        """Yield the message count and message bytes of each consecutive block, from the one that starts at `seq`."""
         with self._environment.handle.begin(db=self._messages, buffers=True) as transaction:
             cursor = transaction.cursor()
             if not cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, seq)):
@@ -66,12 +76,13 @@ class LmdbReader:
                 seq += number
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        """First sequence of the block that holds `seq`, and the lengths of its messages; raises as `block_at`.
+        """Return the first sequence and the message lengths of the block that contains `seq`. Raises CorruptionError.
 
-        Limits ask for each block that they remove, the oldest ones: of a plain one only the lengths are read, and checked by their sum.
+        Enforcing limits calls this for each old block that it removes. For an unencrypted block, only the lengths are
+        read, and they are validated by their sum instead of the block's checksum.
         """
         with (
-            damage_named(self._environment.data_path),
+            translate_errors(self._environment.data_path),
             self._environment.handle.begin(db=self._messages, buffers=True) as transaction,
         ):
             key, value = _find(transaction.cursor(), channel_id, seq)
@@ -86,7 +97,7 @@ class LmdbReader:
 
 
 def _find(cursor: "lmdb.Cursor[Data]", channel_id: int, seq: int) -> "tuple[Data | bytes, Data | bytes]":
-    """Key and value of the last block that begins at or before `seq`; both empty when there is none."""
+    """Return the key and value of the last block at or before (`channel_id`, `seq`), or empty bytes if none."""
     wanted = layout.MESSAGE_KEY.pack(channel_id, seq)
     if cursor.set_range(wanted):
         if cursor.key() != wanted and not cursor.prev():

@@ -1,7 +1,8 @@
-"""Encodes the records of the store, each with a checksum over its key and content. Pure.
+"""Encodes and decodes the LMDB records, each of which has a checksum over its key and content. Pure.
 
-`u32 little-endian crc32c of key and content | content`. What changes with every entry is fixed-size numbers, what holds
-texts is protobuf (records.proto). Clients, subscriptions and queue groups: `store.machine.subscribers`.
+The format is `u32 little-endian crc32c of key and content | content`. Records that change with every entry use
+fixed-size integers, and the identity and cluster records use protobuf (records.proto). Clients, subscriptions and queue
+groups are encoded in `store.machine.subscribers`.
 """
 
 import struct
@@ -26,12 +27,12 @@ _CLUSTER: Final = codec_of(State, pb.Cluster)
 
 
 def seal(key: bytes, content: bytes) -> bytes:
-    """The record of `content` under `key`."""
+    """Return the record to store under `key`: `content` prefixed with a checksum of the key and content."""
     return CHECKSUM.pack(google_crc32c.value(key + content)) + content
 
 
 def unseal(key: bytes, record: bytes, where: str) -> bytes:
-    """The content of `record`; raises CorruptionError naming `where`."""
+    """Verify the checksum of `record` and return its content. Raises CorruptionError that names `where`."""
     if len(record) < CHECKSUM.size:
         raise CorruptionError(where, f"at least {CHECKSUM.size} bytes under key {key.hex()}", f"{len(record)}")
     (expected,) = CHECKSUM.unpack_from(record)
@@ -43,50 +44,50 @@ def unseal(key: bytes, record: bytes, where: str) -> bytes:
 
 
 def encode_version(version: int) -> bytes:
-    """The format version of the store."""
+    """Encode the store's format version."""
     return VERSION.pack(version)
 
 
 def decode_version(content: bytes) -> int:
-    """What `encode_version` wrote."""
+    """Decode the store's format version."""
     (version,) = VERSION.unpack(content)
     return int(version)
 
 
 def encode_identity(cluster_id: str, node_id: str, incarnation: str) -> bytes:
-    """Whose store it is."""
+    """Encode the identity record, which names the cluster and node that the store belongs to."""
     return pb.Identity(cluster_id=cluster_id, node_id=node_id, incarnation=incarnation).SerializeToString()
 
 
 def decode_identity(content: bytes) -> tuple[str, str, str]:
-    """Cluster id, node id and incarnation."""
+    """Decode the identity record into the cluster ID, node ID and incarnation (the data directory's random ID)."""
     record = pb.Identity.FromString(content)
     return record.cluster_id, record.node_id, record.incarnation
 
 
 def encode_applied(index: int, term: int) -> bytes:
-    """The last applied entry."""
+    """Encode the index and term of the last applied entry."""
     return APPLIED.pack(index, term)
 
 
 def decode_applied(content: bytes) -> tuple[int, int]:
-    """Index and term."""
+    """Decode the index and term of the last applied entry."""
     index, term = APPLIED.unpack(content)
     return index, term
 
 
 def encode_cluster(state: State) -> bytes:
-    """The parts of the state that exist once."""
+    """Encode the cluster-wide fields of the state, such as the cluster ID and the ID counters."""
     return _CLUSTER.write(pb.Cluster(), state).SerializeToString()
 
 
 def decode_cluster(content: bytes) -> State:
-    """A state with those parts and nothing else."""
+    """Return a state that has the decoded cluster-wide fields and no channels, clients or subscriptions."""
     return _CLUSTER.read(pb.Cluster.FromString(content))
 
 
 def encode_channel(channel: Channel) -> bytes:
-    """A channel without its id, which is the key."""
+    """Encode a channel's record. The channel ID is omitted because it is the record's key."""
     limits = channel.limits
     return (
         CHANNEL.pack(
@@ -103,7 +104,7 @@ def encode_channel(channel: Channel) -> bytes:
 
 
 def decode_channel(channel_id: int, content: bytes) -> Channel:
-    """A channel without blocks and subscriptions."""
+    """Decode a channel's record. The returned channel has no blocks or subscriptions yet."""
     first_seq, last_seq, total_bytes, last_timestamp_ns, *limits = CHANNEL.unpack_from(content)
     return Channel(
         channel_id=channel_id,
@@ -117,14 +118,17 @@ def decode_channel(channel_id: int, content: bytes) -> Channel:
 
 
 def encode_leader_limits(limits: LeaderLimits) -> bytes:
-    """What a channel's own record has no room for."""
+    """Encode a channel's limits on subscriptions, message age and inactivity, which the Raft leader enforces.
+
+    They are stored in a record separate from the channel's main record.
+    """
     return LEADER_LIMITS.pack(limits.max_subs, limits.max_age_ns, limits.max_inactivity_ns)
 
 
 def decode_leader_limits(content: bytes) -> LeaderLimits:
-    """What `encode_leader_limits` wrote."""
+    """Decode a channel's limits on subscriptions, message age and inactivity, which the Raft leader enforces."""
     return LeaderLimits(*LEADER_LIMITS.unpack_from(content))
 
 
 DECODE_ERRORS: Final = (DecodeError, struct.error, ValueError)
-"""What the decoders raise for content that is not theirs."""
+"""The exceptions that the decode functions raise for malformed content."""

@@ -1,10 +1,12 @@
-"""Makes a damaged store usable: drops what cannot be read and says what it was (O556). Nobody else may have it open.
+"""Repairs a damaged store by dropping unreadable data and logging each loss (O556).
 
-For a node without others only: its state is not what the log says any more.
+No other process may have the store open. Repair is only for a standalone server, because the repaired state does not
+match the Raft log.
 
-Lost messages keep their places, so that all others keep their sequences; nobody gets them. When a record about clients or
-subscriptions is lost, all clients are closed, as after a long silence: each learns that it must connect again, and durables
-go on where they were. A channel's record is made anew from its messages. Damaged pages of LMDB itself cannot be repaired.
+Lost messages are replaced by placeholders, which are never delivered, so that all other messages keep their sequences.
+If a client or subscription record is lost, all clients are closed as if their heartbeats had timed out: each client
+learns that it must reconnect, and durables resume at their positions. A damaged channel record is rebuilt from the
+channel's messages. Damage to LMDB's own page structure cannot be repaired.
 """
 
 import logging
@@ -27,15 +29,15 @@ from store.lmdb.environment import (
     DATA_FILE,
     Environment,
     checked_identity,
-    damage_named,
-    lengthened,
+    decode_block,
+    extend_if_short,
     open_handle,
-    opened_block,
+    translate_errors,
     wrapped_keys,
 )
 from store.lmdb.load import load
-from store.machine import clients, groups
-from store.machine.state import Channel, State, all_of
+from store.machine import clients, queue_groups
+from store.machine.state import Channel, State, all_records_changed
 
 if TYPE_CHECKING:
     import lmdb
@@ -53,19 +55,19 @@ RECORDS = (
 
 
 def repair_store(directory: Path, operator_key: OperatorKey | None = None) -> tuple[int, int] | None:
-    """Repair the store in `directory`; index and term of its last entry, None when there is no store.
+    """Repair the store in `directory`. Return the index and term of its last entry, or None if there is no store.
 
-    Reads all of it. `operator_key` opens what is encrypted.
+    This reads the whole store. `operator_key` decrypts an encrypted store.
 
-    Raises EncryptionKeyError, CorruptionError when it cannot be repaired, FormatVersionError, StoreError.
+    Raises CorruptionError if the store cannot be repaired, or EncryptionKeyError, FormatVersionError or StoreError.
     """
     path = directory / DATA_FILE
     if not path.exists() or not path.stat().st_size:
         return None
-    with damage_named(str(path)):
+    with translate_errors(str(path)):
         handle = open_handle(directory, is_read_only=True)
         try:
-            with lengthened(handle, path):
+            with extend_if_short(handle, path):
                 check_structure(path)
         finally:
             handle.close()
@@ -97,7 +99,10 @@ def _repair(environment: Environment) -> tuple[int, int]:
 
 
 def _restore_channels(environment: Environment) -> None:
-    """Make damaged records of channels anew, where a message still says the name: all else that belongs to them needs one."""
+    """Rebuild each damaged channel record for which a readable message provides the channel's name.
+
+    This runs first, because a channel's subscriptions and messages cannot be loaded without its record.
+    """
     database = environment.databases[layout.CHANNELS]
     with environment.handle.begin(write=True) as transaction:
         damaged: dict[bytes, CorruptionError] = {}
@@ -107,19 +112,23 @@ def _restore_channels(environment: Environment) -> None:
             except CorruptionError as error:
                 damaged[key] = error
         for key, damage in damaged.items():
-            channel = _channel_of_messages(environment, transaction, *layout.ID_KEY.unpack(key))
+            channel = _rebuild_channel(environment, transaction, *layout.ID_KEY.unpack(key))
             if channel is not None:
                 transaction.put(key, records.seal(key, records.encode_channel(channel)), db=database)
                 logger.error(
-                    "made the record of channel %s anew from its messages %d to %d, some of which limits may have removed before: %s",
+                    "rebuilt the record of channel %s from its messages %d to %d,"
+                    " which may include messages that limits had removed: %s",
                     channel.name, channel.first_seq, channel.last_seq, damage,
                 )  # fmt: skip
 
 
-def _channel_of_messages(
+def _rebuild_channel(
     environment: Environment, transaction: "lmdb.Transaction[bytes]", channel_id: int
 ) -> Channel | None:
-    """A channel with all messages that are stored, and no limits: those are set anew by each start. None if no name is found."""
+    """Reconstruct a channel from all its stored messages, or return None if no message provides its name.
+
+    The channel has no limits, because the server sets them again at each start.
+    """
     cursor = transaction.cursor(environment.databases[layout.MESSAGES])
     name, first, messages = "", 0, _Messages(0)
     is_found = cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, 0))
@@ -127,8 +136,8 @@ def _channel_of_messages(
         found_id, first_seq = layout.MESSAGE_KEY.unpack(cursor.key())
         if found_id != channel_id:
             break
-        with suppress(CorruptionError):  # it is told of with all other blocks
-            data = opened_block(*cursor.item(), environment.data_path, environment.keyring)
+        with suppress(CorruptionError):  # `_repair_messages` logs damaged blocks later
+            data = decode_block(*cursor.item(), environment.data_path, environment.keyring)
             name = name or message.subject(block.split(data)[0])
             if not first:
                 first, messages = first_seq, _Messages(first_seq)
@@ -148,18 +157,18 @@ def _channel_of_messages(
 
 
 def _close_clients(state: State) -> None:
-    """End all clients, and groups that have neither members nor a reason to be."""
-    logger.error("all clients are closed and must connect again: subscriptions may be among what was dropped")
+    """Close all clients, and remove the queue groups that are not durable."""
+    logger.error("all clients are closed and must connect again: the dropped records may include subscriptions")
     for client_id in list(state.clients):
         clients.close(state, CloseClient(client_id))
     for group in list(state.groups.values()):
         if not group.durable_name:
-            groups.remove(state, group)
+            queue_groups.remove(state, group)
 
 
 def _write_records(environment: Environment, state: State, index: int, term: int) -> None:
-    """Replace all records by those of `state`."""
-    state.changes = all_of(state)
+    """Replace all channel, client, subscription and queue group records with those of `state`."""
+    state.changes = all_records_changed(state)
     batch = collect(state, index, term)
     with environment.handle.begin(write=True) as transaction:
         for name in RECORDS:
@@ -171,17 +180,17 @@ def _write_records(environment: Environment, state: State, index: int, term: int
 
 @dataclass(slots=True)
 class _Messages:
-    """What is there of a channel's messages, as far as its blocks were seen."""
+    """The size and the gaps of a channel's messages, accumulated while its blocks are scanned in order."""
 
     next_seq: int
     size: int = 0
-    """Bytes of those that live, without the lost ones."""
+    """Total bytes of the retained messages, excluding the gaps."""
     last_timestamp_ns: int = 0
     lost: list[tuple[int, int, int]] = field(default_factory=list)
-    """First and last sequence, and the time of the message before."""
+    """The gaps found, each as its first sequence, its last sequence and the timestamp of the preceding message."""
 
     def add(self, first_seq: int, data: bytes) -> None:
-        """The next block."""
+        """Account for the next intact block, and record any gap before it."""
         messages = block.split(data)
         end = first_seq + len(messages)
         if end > self.next_seq:
@@ -191,32 +200,37 @@ class _Messages:
         self.last_timestamp_ns = message.timestamp_ns(messages[-1])
 
     def reach(self, seq: int) -> None:
-        """All blocks before `seq` were seen."""
+        """Advance the scan to `seq`, recording any unseen sequences before it as lost."""
         if seq > self.next_seq:
             self.lost.append((self.next_seq, seq - 1, self.last_timestamp_ns))
             self.next_seq = seq
 
 
 def _repair_messages(environment: Environment, transaction: "lmdb.Transaction[bytes]", state: State) -> None:
-    """Remove damaged blocks, and those of unknown channels; put something in the place of what is missing."""
+    """Delete damaged blocks and blocks of unknown channels, and fill the gaps with placeholders."""
     database = environment.databases[layout.MESSAGES]
     found = {number: _Messages(channel.first_seq) for number, channel in state.channels_by_id.items()}
-    useless = []
+    dropped_keys = []
     for key, value in transaction.cursor(database):
         channel_id, first_seq = layout.MESSAGE_KEY.unpack(key)
         try:
-            data = opened_block(key, value, environment.data_path, environment.keyring)
+            data = decode_block(key, value, environment.data_path, environment.keyring)
         except CorruptionError as error:
             logger.error("dropped messages that cannot be read: %s", error)  # noqa: TRY400
-            useless.append(key)
+            dropped_keys.append(key)
             continue
         if channel_id in found:
             found[channel_id].add(first_seq, data)
         else:
             last_seq = first_seq + block.count(data) - 1
-            logger.error("dropped messages %d to %d of the lost channel %d", first_seq, last_seq, channel_id)
-            useless.append(key)
-    for key in useless:
+            logger.error(
+                "dropped messages %d to %d: the record of their channel (ID %d) is lost",
+                first_seq,
+                last_seq,
+                channel_id,
+            )
+            dropped_keys.append(key)
+    for key in dropped_keys:
         transaction.delete(key, db=database)
     for channel_id, messages in found.items():
         channel = state.channels_by_id[channel_id]
@@ -225,7 +239,7 @@ def _repair_messages(environment: Environment, transaction: "lmdb.Transaction[by
             continue
         for first_seq, last_seq, time_ns in messages.lost:
             logger.error("messages %d to %d of channel %s are lost", first_seq, last_seq, channel.name)
-            for key, data in _stand_ins(channel, first_seq, last_seq, time_ns):
+            for key, data in _placeholders(channel, first_seq, last_seq, time_ns):
                 transaction.put(key, data, db=database)
                 messages.size += block.message_bytes(data)
         channel.total_bytes = messages.size
@@ -235,10 +249,13 @@ def _repair_messages(environment: Environment, transaction: "lmdb.Transaction[by
         )
 
 
-def _stand_ins(channel: Channel, first_seq: int, last_seq: int, time_ns: int) -> Iterator[tuple[bytes, bytes]]:
-    """Keys and blocks that keep the places of lost messages. Their time is that of the message before: times never fall."""
-    one = message.lost(time_ns)
-    count_max = BLOCK_MAX_BYTES // block.encoded_bytes(1, len(one))
+def _placeholders(channel: Channel, first_seq: int, last_seq: int, time_ns: int) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the keys and blocks of placeholder messages for the lost sequences `first_seq` to `last_seq`.
+
+    The placeholders get `time_ns`, the timestamp of the preceding message, because timestamps must never decrease.
+    """
+    placeholder = message.lost(time_ns)
+    count_max = BLOCK_MAX_BYTES // block.encoded_bytes(1, len(placeholder))
     for first in range(first_seq, last_seq + 1, count_max):
         count = min(count_max, last_seq + 1 - first)
-        yield layout.MESSAGE_KEY.pack(channel.channel_id, first), block.encode([one] * count)
+        yield layout.MESSAGE_KEY.pack(channel.channel_id, first), block.encode([placeholder] * count)

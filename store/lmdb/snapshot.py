@@ -1,8 +1,8 @@
-"""Copies the environment for another node, and makes a copy that came from another node this node's own.
+"""Creates snapshots of the LMDB environment, and verifies and installs snapshots received from other nodes.
 
-Rules: a copy is trusted only after its structure, all checksums and every channel's blocks were checked, since LMDB has
-no checksums and reading damaged pages kills the process. It becomes the store by one rename, after everything in it is
-durable: whenever the process dies, the data file is the old one or the new one.
+A received copy is trusted only after its page structure, all checksums and every channel's blocks have been verified,
+because LMDB has no checksums and reading a damaged page can crash the process. The copy is made durable and then
+becomes the store in one rename, so after a crash the data file is either the old one or the new one.
 """
 
 import logging
@@ -29,12 +29,12 @@ from store.lmdb.environment import (
     Environment,
     StoreIdentity,
     checked_identity,
-    damage_named,
     encoded_identity,
     meta_content,
     open_environment,
     open_handle,
     put_keys,
+    translate_errors,
     wrapped_keys,
 )
 from store.lmdb.load import load
@@ -46,28 +46,34 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 LOCK_FILE: Final = "lock.mdb"
-"""Name that LMDB gives its lock file. It holds nothing: a missing or foreign one is made anew by the first to open."""
+"""Name of LMDB's lock file. It holds no data: the first process to open the store recreates or resets it."""
 
 
 @dataclass(slots=True)
 class PreparedCopy:
-    """A copy that is this node's own, open, and owned by whoever holds this: to `install` or to `discard`."""
+    """A verified, open copy of a store, such as a received snapshot, that is ready to replace this node's store.
+
+    It already has this node's identity. The caller must `install` or `discard` it.
+    """
 
     directory: Path
     environment: Environment
     state: State
     index: int
     term: int
-    is_over: bool = field(default=False, init=False)
-    """Installed or discarded."""
+    is_consumed: bool = field(default=False, init=False)
+    """Whether this temporary copy of the store has been installed as the node's store or discarded."""
 
     @property
     def configuration(self) -> bytes:
-        """Encoded configuration as of `index`; empty if none."""
+        """The encoded Raft configuration as of entry `index`, or empty bytes if there is none."""
         return self.state.configuration
 
     def begin_cluster(self, configuration: bytes) -> None:
-        """Make it, durably, what a new cluster begins with: one of this configuration, an encoded one that only the log understands."""
+        """Durably turn the copy into the initial state of a new cluster with the given Raft `configuration`.
+
+        The configuration is encoded by the Raft layer and is opaque to the store.
+        """
         self.state.configuration = configuration
         self.index = max(self.index, NEW_STORE_INDEX)
         changed = {
@@ -79,32 +85,35 @@ class PreparedCopy:
                 transaction.put(key, records.seal(key, content), db=self.environment.databases[layout.META])
 
     def discard(self) -> None:
-        """Close it and remove its files; does nothing once it is installed. Any thread, but one at a time."""
-        if self.is_over:
+        """Close the copy and remove its files, unless it is already installed or discarded.
+
+        May be called from any thread, but not concurrently.
+        """
+        if self.is_consumed:
             return
-        self.is_over = True
+        self.is_consumed = True
         self.environment.close()
         _remove(self.directory)
 
     def install(self, store_directory: Path | None) -> Environment:
-        """Put the data file into `store_directory` in place of what is there; None: it loses its name and lives on.
+        """Replace the data file in `store_directory` with this copy, and return the copy's environment.
 
-        The environment stays open meanwhile, where that can be; else the old one must be closed before. Raises WriteError: the old file or the new one is there.
+        If `store_directory` is None (the MEMORY store), the file is unlinked and stays open. On platforms that cannot
+        rename open files, the caller must close the old environment first, and the copy is reopened. Raises WriteError,
+        after which the data file is either the old one or the new one.
         """
-        assert not self.is_over
-        self.is_over = True
+        assert not self.is_consumed
+        self.is_consumed = True
         environment = self.environment
         if store_directory is not None:
             data_path = store_directory / DATA_FILE
             if not MOVES_OPEN_FILES:
                 environment.close()
             try:
-                (self.directory / DATA_FILE).replace(data_path)
-                (self.directory / LOCK_FILE).replace(store_directory / LOCK_FILE)
-                sync_directory(store_directory)
-            except OSError as error:
+                replace_store_files(self.directory / DATA_FILE, self.directory / LOCK_FILE, store_directory)
+            except WriteError:
                 environment.close()
-                raise WriteError(str(data_path), error) from error
+                raise
             if MOVES_OPEN_FILES:
                 environment = replace(environment, data_path=str(data_path))
             else:
@@ -118,12 +127,28 @@ class PreparedCopy:
         return environment
 
 
-LETTING_GO: Final = "store-letting-go"
-"""Name of the threads that free what an installation has replaced."""
+def replace_store_files(data: Path, lock: Path, store_directory: Path) -> None:
+    """Durably rename the files `data` and `lock` over the store's data file and lock file.
+
+    Raises WriteError, after which the data file is either the old one or the new one.
+    """
+    try:
+        # Remove the old lock file first. While a backup holds it open, it records the last transaction of the old
+        # data file, so a server that restarted between the renames would resume the new file from the wrong commit.
+        (store_directory / LOCK_FILE).unlink(missing_ok=True)
+        data.replace(store_directory / DATA_FILE)
+        lock.replace(store_directory / LOCK_FILE)
+        sync_directory(store_directory)
+    except OSError as error:
+        raise WriteError(str(store_directory / DATA_FILE), error) from error
+
+
+CLOSER_THREAD_NAME: Final = "store-letting-go"
+"""Name of the threads that close a data file that has been replaced by a snapshot or by compaction."""
 
 
 class SharedEnvironment:
-    """Closes an environment when its owner is done with it and nobody copies it any more."""
+    """Counts the users of an LMDB environment, and closes it once its owner has called `close` and no user remains."""
 
     def __init__(self, environment: Environment) -> None:
         self._environment = environment
@@ -133,7 +158,10 @@ class SharedEnvironment:
 
     @contextmanager
     def in_use(self) -> Iterator[Environment]:
-        """Keeps it open within the block; raises StoreError when its owner is done with it. Any thread."""
+        """Keep the environment open for the duration of a `with` block, on any thread.
+
+        Raises StoreError if `close` has already been called.
+        """
         with self._changed:
             if self._is_closing:
                 raise StoreError("the store is closed")
@@ -147,9 +175,10 @@ class SharedEnvironment:
                 self._changed.notify_all()
 
     def close(self, *, must_wait: bool) -> None:
-        """Its owner is done with it. `must_wait`: return only when it is closed, which may take as long as a copy.
+        """Close the environment as soon as it has no users.
 
-        Else it is closed in a thread: with a large file that has lost its name this takes long (measured: 0.3 s for 400 MB).
+        With `must_wait`, block until it is closed, which may take as long as a copy in progress. Otherwise it is closed
+        on another thread, because closing a large unlinked file is slow (measured: 0.3 s for 400 MB).
         """
         with self._changed:
             if self._is_closing:
@@ -159,7 +188,7 @@ class SharedEnvironment:
                 self._close_if_unused()
                 self._changed.wait_for(lambda: not self._users)
             elif not self._users:
-                threading.Thread(target=self._environment.close, name=LETTING_GO).start()
+                threading.Thread(target=self._environment.close, name=CLOSER_THREAD_NAME).start()
 
     def _close_if_unused(self) -> None:
         if self._is_closing and not self._users:
@@ -167,16 +196,17 @@ class SharedEnvironment:
 
 
 def copy_environment(environment: Environment, directory: Path) -> tuple[int, int]:
-    """Write a copy of the last committed transaction into `directory`; index and term it contains.
+    """Copy the last committed state into `directory`, and return the index and term of its last entry.
 
-    Raises StoreError; then no file is left.
+    Raises StoreError, in which case no file is left.
     """
     path = directory / DATA_FILE
     try:
         descriptor = open_file(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
         try:
-            # Free pages are left out: after messages expired they are most of the file, and it is sent to other nodes.
-            # Measured with 115 MB, none free: 60 ms, without `compact` 250 ms (40 ms by direct I/O, which `copy` does).
+            # Omit free pages: after messages expire they can be most of the file, which is sent to other nodes.
+            # Measured on 115 MB with no free pages: 60 ms with `compact` and 250 ms without it
+            # (40 ms with direct I/O, which `copy` uses).
             environment.handle.copyfd(descriptor, compact=True)
         finally:
             os.close(descriptor)
@@ -190,8 +220,8 @@ def copy_environment(environment: Environment, directory: Path) -> tuple[int, in
 
 
 def _read_applied(directory: Path, path: Path) -> tuple[int, int]:
-    """Index and term of the last entry that the copy in `directory` contains."""
-    with damage_named(str(path)):
+    """Return the index and term of the last entry that the copy in `directory` contains."""
+    with translate_errors(str(path)):
         handle = open_handle(directory, is_read_only=True)
         try:
             with handle.begin() as transaction:
@@ -208,23 +238,24 @@ def prepare_copy(
     is_synced: bool,
     keyring_of: Callable[[bytes | None], Keyring | None] = lambda wrapped: open_keyring(wrapped, None),
 ) -> PreparedCopy:
-    """Check and load the copy in `directory`, and make it that of `identity`, durably if `is_synced`.
+    """Verify and load the store copy in `directory`, and write `identity` into it, durably if `is_synced`.
 
-    Takes `directory` over: it is gone when this raises. `keyring_of` gets the wrapped data keys that are in it, and returns the
-    keyring it is to have: what that would not leave plain is encrypted, and if it cannot be stored, everything is decrypted.
+    The function takes ownership of `directory` and removes it on failure. `keyring_of` receives the copy's wrapped data
+    keys and returns the keyring that the copy should use. If that keyring encrypts, unencrypted blocks are encrypted.
+    If it cannot be stored, because there is no key to wrap it with, all blocks are decrypted.
 
     Raises:
-        EncryptionKeyError: it is encrypted, and the keyring does not open it.
-        CorruptionError, FormatVersionError: it cannot be used.
-        IdentityError: it is of another cluster.
-        StoreError: LMDB cannot open it, or the disk is full.
+        EncryptionKeyError: the copy is encrypted, and the keyring does not decrypt it.
+        CorruptionError, FormatVersionError: the copy is damaged or has a newer format.
+        IdentityError: the copy belongs to another cluster.
+        StoreError: LMDB cannot open the copy, or the disk is full.
 
     """
     path = directory / DATA_FILE
     try:
         check_structure(path)
-        with damage_named(str(path)):
-            environment = _opened(directory, identity, is_synced=is_synced, keyring_of=keyring_of)
+        with translate_errors(str(path)):
+            environment = _open_copy(directory, identity, is_synced=is_synced, keyring_of=keyring_of)
             try:
                 state, index, term = load(environment)
                 check_blocks(environment, state)
@@ -235,7 +266,7 @@ def prepare_copy(
             if is_converted:
                 environment.close()
                 compact(directory, is_synced=is_synced)
-                environment = _opened(directory, identity, is_synced=is_synced, keyring_of=lambda _: keyring)
+                environment = _open_copy(directory, identity, is_synced=is_synced, keyring_of=lambda _: keyring)
     except BaseException:
         _remove(directory)
         raise
@@ -243,14 +274,15 @@ def prepare_copy(
 
 
 def _convert(environment: Environment) -> tuple[bool, Keyring | None]:
-    """Let the copy have no plain blocks on a node that encrypts, and no others on one that cannot keep the keys.
+    """Make the encryption of a copy of the store, such as a received snapshot, match this node's settings.
 
-    Whether anything was stored anew, and the keyring with what the copy needs of it.
+    Unencrypted message blocks are encrypted if this node encrypts, and all blocks are decrypted if it has no encryption
+    key. Returns whether blocks were rewritten, and a keyring with only the keys that the copy still needs.
     """
     keyring, used = environment.keyring, data_key_ids(environment)
     if keyring is None:
         if used - {stored.PLAIN_ID}:
-            raise EncryptionKeyError(f"{environment.data_path} is encrypted, and its data keys did not come with it")
+            raise EncryptionKeyError(f"{environment.data_path} is encrypted, but its data keys were not provided")
         return False, None
     if keyring.wrapping is None:
         convert(environment, None, {stored.PLAIN_ID})
@@ -264,10 +296,10 @@ def _convert(environment: Environment) -> tuple[bool, Keyring | None]:
     return must_convert, keyring
 
 
-def _opened(
+def _open_copy(
     directory: Path, identity: StoreIdentity, *, is_synced: bool, keyring_of: Callable[[bytes | None], Keyring | None]
 ) -> Environment:
-    """Open the copy in `directory` and make it that of `identity`."""
+    """Open the copy of an LMDB store in `directory`, and make it this node's by writing `identity` into it."""
     path = str(directory / DATA_FILE)
     handle = open_handle(directory, is_synced=is_synced)
     try:
@@ -284,7 +316,10 @@ def _opened(
 
 
 def _adopt(handle: lmdb.Environment, identity: StoreIdentity, data_path: str) -> "dict[bytes, _Database]":
-    """Open the databases after the checks and write `identity`. The commit makes the whole file durable."""
+    """Make a copied store this node's own: check its format and cluster ID, and write `identity` into it.
+
+    Returns its open LMDB databases. The commit makes the whole file durable.
+    """
     with handle.begin(write=True) as transaction:
         meta = handle.open_db(layout.META, txn=transaction, create=False)
         recovered = checked_identity(transaction, meta, data_path)
@@ -299,8 +334,8 @@ def _adopt(handle: lmdb.Environment, identity: StoreIdentity, data_path: str) ->
 
 
 def _remove(directory: Path) -> None:
-    """Remove a directory of ours. What cannot be removed is removed with the next start, and costs only room."""
+    """Remove the directory of a store copy. A failure only wastes disk space until the next start removes it."""
     try:
         shutil.rmtree(directory)
     except OSError as error:
-        logger.warning("a copy of the store cannot be removed directory=%s error=%s", directory, error)
+        logger.warning("cannot remove a temporary copy of the store: directory=%s error=%s", directory, error)

@@ -1,8 +1,9 @@
-"""Blocks as they lie in the database: plain, or sealed as a whole. Pure.
+"""Converts blocks of messages to and from their stored form, which is plain or sealed (encrypted as a whole). Pure.
 
-A plain one is what `store.entries.block` makes, which begins with its number of messages, never 0. A sealed one is
-`u32 0 | u32 count | u32 crc32c of count and what follows | sealed block`, little-endian, bound to its key and count: so it cannot be taken for
-plain (O575), is counted without a key, and damage is told from a wrong key.
+A plain block is stored as `store.entries.block` encodes it. It begins with its message count, which is never 0. A
+sealed block is stored little-endian as `u32 0 | u32 count | u32 crc32c of count and what follows | sealed block`, and
+is authenticated together with its LMDB key and count. As a result, it cannot be mistaken for a plain block (O575), its
+messages can be counted without the encryption key, and damage can be distinguished from a wrong key.
 """
 
 import struct
@@ -17,22 +18,25 @@ from store.errors import CorruptionError, DecryptionError, EncryptionKeyError
 
 HEAD: Final = struct.Struct("<III")
 COUNTS: Final = struct.Struct("<II")
-"""Where the number of messages is: in the first place, or behind a 0."""
+"""The first two u32 of a stored block. The message count is the first, or the second if the block is encrypted.
+
+An encrypted block has 0 in place of the first.
+"""
 
 assert HEAD.size + OVERHEAD_BYTES <= SEALING_BYTES
 
 SEALED: Final = bytes(4)
 PLAIN_ID: Final = b""
-"""Stands for the data key of what is not sealed."""
+"""The data key ID that is reported for an unencrypted block."""
 
 
 def count(value: bytes | memoryview) -> int:
-    """Number of messages in a stored block."""
+    """Return the number of messages in a stored block."""
     return block.count(value) or int.from_bytes(value[4:8], "little")
 
 
 def sizes(value: bytes | memoryview) -> tuple[int, int]:
-    """Number of messages in a stored block, and their bytes together."""
+    """Return the number of messages in a stored block and their total size in bytes."""
     sealing = 0
     number, second = COUNTS.unpack_from(value)
     if not number:
@@ -41,36 +45,39 @@ def sizes(value: bytes | memoryview) -> tuple[int, int]:
 
 
 def data_key_id(value: bytes | memoryview) -> bytes:
-    """Which data key opens it; PLAIN_ID if none is needed."""
+    """Return the ID of the key that decrypts a stored block of messages, or PLAIN_ID if it is not encrypted."""
     return PLAIN_ID if value[:4] != SEALED else key_id(value[HEAD.size :])
 
 
 def to_stored(key: bytes, data: bytes | memoryview, keyring: Keyring | None) -> bytes | memoryview:
-    """How the block `data` is stored under `key`."""
+    """Return the value to store under `key` for the block `data`, encrypted if `keyring` is set to encrypt."""
     if keyring is None or not keyring.is_sealing:
         return data
     number = block.count(data)
-    head, sealed = keyring.seal(data, _bound_to(key, number))
-    checksum = google_crc32c.extend(google_crc32c.value(_counted(number) + head), sealed)
+    head, sealed = keyring.seal(data, _associated_data(key, number))
+    checksum = google_crc32c.extend(google_crc32c.value(_encode_count(number) + head), sealed)
     return b"".join((HEAD.pack(0, number, checksum), head, sealed))
 
 
 def from_stored(key: bytes, value: bytes, keyring: Keyring | None) -> bytes:
-    """The block that is stored under `key`, verified. Raises CorruptionError, EncryptionKeyError."""
+    """Verify, decrypt and return the block stored under `key`. Raises CorruptionError or EncryptionKeyError."""
     if value[:4] != SEALED:
         block.verify(value)
         return value
     number = _verify_sealed(value)
     if keyring is None:
-        raise EncryptionKeyError("a block is encrypted, and its key is not there")
+        raise EncryptionKeyError("a block of messages is encrypted, but no encryption key is available")
     try:
-        return keyring.open(value[HEAD.size :], _bound_to(key, number))
+        return keyring.open(value[HEAD.size :], _associated_data(key, number))
     except DecryptionError as error:
-        raise CorruptionError("block", "one that its data key opens", str(error)) from error
+        raise CorruptionError("block", "data that its data key can decrypt", str(error)) from error
 
 
 def verify(key: bytes, value: bytes, keyring: Keyring | None) -> None:
-    """Check a stored block, a sealed one without its keyring by its checksum only; raises CorruptionError."""
+    """Verify a stored block. Raises CorruptionError.
+
+    Without a keyring, only the outer checksum of an encrypted block is verified.
+    """
     if keyring is None and value[:4] == SEALED:
         _verify_sealed(value)
     else:
@@ -78,19 +85,19 @@ def verify(key: bytes, value: bytes, keyring: Keyring | None) -> None:
 
 
 def _verify_sealed(value: bytes) -> int:
-    """The number of messages; raises CorruptionError."""
+    """Verify the checksum of an encrypted block and return its message count. Raises CorruptionError."""
     if len(value) < HEAD.size:
         raise CorruptionError("block", f"at least {HEAD.size} bytes", f"{len(value)}")
     _, number, checksum = HEAD.unpack_from(value)
-    found = google_crc32c.extend(google_crc32c.value(_counted(number)), value[HEAD.size :])
+    found = google_crc32c.extend(google_crc32c.value(_encode_count(number)), value[HEAD.size :])
     if found != checksum:
         raise CorruptionError("block", f"checksum {checksum:08x}", f"{found:08x}")
     return int(number)
 
 
-def _bound_to(key: bytes, number: int) -> bytes:
-    return key + _counted(number)
+def _associated_data(key: bytes, number: int) -> bytes:
+    return key + _encode_count(number)
 
 
-def _counted(number: int) -> bytes:
+def _encode_count(number: int) -> bytes:
     return number.to_bytes(4, "little")

@@ -1,4 +1,8 @@
-"""Writes one batch in one transaction: dead blocks go, records and new blocks come, merged with small neighbours."""
+"""Writes one batch in one LMDB transaction.
+
+The transaction deletes blocks that limits have removed, updates the records, and stores the new blocks, merging small
+adjacent ones.
+"""
 
 import errno
 import os
@@ -19,27 +23,34 @@ if TYPE_CHECKING:
 
 SEQ_MAX = (1 << 64) - 1
 
+NEARLY_FULL_BYTES = 1024 * 1024
+"""Free bytes below which an LMDB error is reported as a full disk.
 
-def write(environment: Environment, batch: Batch, archiver: "Archiver | None" = None) -> None:
-    """Write `batch` and commit, synced unless the environment is not; raises lmdb.Error, and OSError when the disk is full.
+The threshold is above 0 because ext4 cuts writes short while it still reports some free blocks.
+"""
 
-    With an archiver dead blocks stay until it has written their messages.
+
+def write(environment: Environment, batch: Batch, archiver: "Archiver | None" = None) -> list[bytes]:
+    """Write and commit `batch`, and return the keys of the blocks that were stored or deleted.
+
+    The commit is fsynced unless the LMDB environment was opened without fsync. With an archiver, blocks that limits
+    have removed are kept until their messages are archived. Raises lmdb.Error, or OSError if the disk is full.
     """
     try:
-        _write(environment, batch, archiver)
-    except lmdb.Error as error:  # it knows only of an input/output error
-        if not environment.disk_free_bytes():
+        return _write(environment, batch, archiver)
+    except lmdb.Error as error:  # LMDB reports a full disk as a generic I/O error
+        if environment.disk_free_bytes() < NEARLY_FULL_BYTES:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)) from error
         raise
 
 
-def _write(environment: Environment, batch: Batch, archiver: "Archiver | None") -> None:
+def _write(environment: Environment, batch: Batch, archiver: "Archiver | None") -> list[bytes]:
     databases = environment.databases
-    environment.handle.reader_check()  # a backup that was killed would keep old pages from being reused for ever
+    # Clear stale readers, such as a killed backup, which would block page reuse forever.
+    environment.handle.reader_check()
     with environment.handle.begin(write=True, buffers=True) as transaction:
         messages = transaction.cursor(databases[layout.MESSAGES])
-        if archiver is None:
-            _delete_dead(messages, batch, batch.first_seqs)
+        deleted = _delete_dead(messages, batch, batch.first_seqs) if archiver is None else []
         for name, items in batch.records.items():
             for key, record in items:
                 if record == REMOVED:
@@ -56,32 +67,41 @@ def _write(environment: Environment, batch: Batch, archiver: "Archiver | None") 
         messages.putmulti(values)
         if archiver is not None:
             meta, keyring = databases[layout.META], environment.keyring
-            _delete_dead(messages, batch, archiver.archive(transaction, meta, messages, batch.ends, keyring))
+            deleted = _delete_dead(messages, batch, archiver.archive(transaction, meta, messages, batch.ends, keyring))
+    return deleted + [key for key, _ in values]
 
 
-def _delete_dead(cursor: "lmdb.Cursor[memoryview]", batch: Batch, first_seqs: list[tuple[int, int]]) -> None:
-    """Delete the blocks of deleted channels, and of others those below a sequence."""
+def _delete_dead(cursor: "lmdb.Cursor[memoryview]", batch: Batch, first_seqs: list[tuple[int, int]]) -> list[bytes]:
+    """Delete the message blocks of deleted channels, and those that limits have removed. Return the deleted keys.
+
+    `first_seqs` holds (channel ID, first sequence to keep) pairs.
+    """
+    deleted: list[bytes] = []
     for channel_id in batch.deleted_channels:
-        _delete_below(cursor, channel_id, SEQ_MAX)
+        deleted += _delete_below(cursor, channel_id, SEQ_MAX)
     for channel_id, first_seq in first_seqs:
-        _delete_below(cursor, channel_id, first_seq)
+        deleted += _delete_below(cursor, channel_id, first_seq)
+    return deleted
 
 
-def _delete_below(cursor: "lmdb.Cursor[memoryview]", channel_id: int, first_seq: int) -> None:
-    """Delete the channel's blocks that end before `first_seq`."""
-    found = cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, 0))
-    while found:
-        found_channel_id, block_first_seq = layout.MESSAGE_KEY.unpack(cursor.key())
+def _delete_below(cursor: "lmdb.Cursor[memoryview]", channel_id: int, first_seq: int) -> list[bytes]:
+    """Delete the channel's blocks of messages that end before sequence `first_seq`. Return their keys."""
+    deleted = []
+    key = bytes(cursor.key()) if cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, 0)) else b""
+    while key:
+        found_channel_id, block_first_seq = layout.MESSAGE_KEY.unpack(key)
         if found_channel_id != channel_id or block_first_seq + stored.count(cursor.value()) > first_seq:
-            return
+            break
         cursor.delete()
-        found = bool(cursor.key())
+        deleted.append(key)
+        key = bytes(cursor.key())
+    return deleted
 
 
 def _small_predecessor(
     cursor: "lmdb.Cursor[memoryview]", channel_id: int, first_seq: int, keyring: Keyring | None
 ) -> list[Stored]:
-    """The channel's last stored block, if it is small, intact and ends before `first_seq`."""
+    """Return the stored block just before `first_seq` if it is small, intact and can be merged, else an empty list."""
     if not (cursor.prev() if cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, first_seq)) else cursor.last()):
         return []
     found_channel_id, previous_first_seq = layout.MESSAGE_KEY.unpack(cursor.key())
@@ -90,6 +110,6 @@ def _small_predecessor(
     try:
         data = stored.from_stored(bytes(cursor.key()), bytes(cursor.value()), keyring)
     except CorruptionError:
-        return []  # stays as it is, so that its reader is told
+        return []  # leave the damaged block unchanged, so that reading it reports the damage
     is_followed = previous_first_seq + block.count(data) == first_seq
     return [(previous_first_seq, data)] if is_followed and not block.is_lost(data) else []

@@ -1,4 +1,15 @@
-"""The deterministic state machine: the same entries give the same state on every node.
+"""The deterministic state machine: the same log entries produce the same state on every node.
 
-`apply` takes an entry, and a handler for each kind of operation changes the `state`.
+Start with `state`, which defines the replicated data, and `apply`, which passes each operation to its handler. The
+handlers are grouped by subject:
+
+- `cluster`: the cluster's identity and changes of leadership
+- `channels`, `messages`, `limits`: channels, publishing and retention
+- `clients`, `subscriptions`, `progress`, `queue_groups`: subscribers and their positions
+- `channel_moves`: moving a channel to another Raft cluster (cluster group)
+
+A handler validates its operation, updates the state in memory, and notes the modified records in `State.changes` for
+the backend to write. If the operation is invalid, the handler returns a `Refusal` and changes nothing.
+
+`tail` keeps recent messages in memory, `reading` looks messages up, and `subscribers` serializes subscriber records.
 """

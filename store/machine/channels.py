@@ -1,12 +1,15 @@
 """Creates and deletes channels (B200, B336). Pure."""
 
 from store.entries.operations import CreateChannel, DeleteChannel, ReceiveChannel
-from store.machine import groups, refusals, subscriptions
+from store.machine import queue_groups, refusals, subscriptions
 from store.machine.state import Channel, Refusal, Result, State
 
 
 def create(state: State, operation: CreateChannel | ReceiveChannel) -> Result:
-    """A new channel; refused when the name exists or the id was used before, since records of it may still be on disk."""
+    """Create a channel, unless its name exists or its ID has been used before.
+
+    An ID cannot be reused because records of a deleted channel may still be on disk.
+    """
     if operation.name in state.channels:
         return Refusal(f'channel "{operation.name}" exists already')
     if operation.channel_id < state.next_channel_id:
@@ -23,13 +26,13 @@ def create(state: State, operation: CreateChannel | ReceiveChannel) -> Result:
 
 
 def delete(state: State, operation: DeleteChannel) -> Result:
-    """The channel goes with its messages and subscriptions, online ones too."""
+    """Delete a channel with its messages, queue groups and subscriptions, including those that are online."""
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None:
         return refusals.UNKNOWN_CHANNEL
     subscriptions.remove(state, [state.subscriptions[subscription_id] for subscription_id in channel.subscription_ids])
-    for group_id in list(channel.group_ids):  # those without members
-        groups.remove(state, state.groups[group_id])
+    for group_id in list(channel.group_ids):  # only offline queue groups remain
+        queue_groups.remove(state, state.groups[group_id])
     state.tail.drop_all(channel.tail)
     for moving in (state.arriving, state.offered):
         if moving.pop(channel.name, None) is not None:

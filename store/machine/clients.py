@@ -1,4 +1,4 @@
-"""Registers clients and ends them (B44, B345). Pure."""
+"""Registers and unregisters clients (B44, B345). Pure."""
 
 from store.entries.operations import CloseClient, ConnectClient
 from store.machine import refusals, subscriptions
@@ -6,7 +6,7 @@ from store.machine.state import Client, Result, State
 
 
 def connect(state: State, operation: ConnectClient) -> Result:
-    """Register a client; refused while one of that id is registered."""
+    """Register a client, unless a client with the same ID is already registered."""
     if operation.client_id in state.clients:
         return refusals.DUPLICATE_CLIENT_ID
     client = Client(
@@ -20,21 +20,21 @@ def connect(state: State, operation: ConnectClient) -> Result:
     )
     state.next_client_number += 1
     state.clients[client.client_id] = client
-    if client.conn_id:  # clients of protocol 0 have none (B45)
+    if client.conn_id:  # protocol 0 has no connection ID (B45)
         state.clients_by_conn_id[client.conn_id] = client
     state.changes.clients[client.number] = client
     state.changes.is_cluster_changed = True
     return None
 
 
-def close(state: State, operation: CloseClient) -> Result:
-    """End a client: plain subscriptions go, durables go offline (B345, B350)."""
+def close(state: State, operation: CloseClient, time_ns: int = 0) -> Result:
+    """Unregister a client. Its durables go offline at `time_ns`; its other subscriptions are removed (B345, B350)."""
     client = state.clients.get(operation.client_id)
     if client is None:
         return refusals.UNKNOWN_CLIENT_ID
-    subscriptions.end(state, [state.subscriptions[subscription_id] for subscription_id in client.subscription_ids])
+    subscriptions.end(state, [state.subscriptions[one] for one in client.subscription_ids], time_ns)
     del state.clients[client.client_id]
-    if state.clients_by_conn_id.get(client.conn_id) is client:  # a later client may have sent the same (B46)
+    if state.clients_by_conn_id.get(client.conn_id) is client:  # a later client may use the same conn_id (B46)
         del state.clients_by_conn_id[client.conn_id]
     state.changes.clients[client.number] = None
     return None

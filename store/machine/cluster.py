@@ -1,8 +1,11 @@
-"""The cluster's identity and configuration, and what an earlier leader may have sent beyond the replicated progress. Pure.
+"""Records the cluster's identity and Raft configuration, and handles changes of leadership. Pure.
 
-Progress is exact from an entry that ends with a CleanStop until the next entry. A leader that begins without it must take
-everything that may have been sent as sent: BeginLeadership is its first entry, before it sends anything (B394).
-Entries of the log itself, no-ops and configurations, leave it as it is: with them nothing is sent.
+Deliveries and acks are replicated with a delay. The replicated state includes all of them only between an entry that
+ends with a leader's clean shutdown (CleanStop) and the next entry. In any other case, a new leader must assume that its
+predecessor sent every message that it was allowed to send. The new leader's first entry is therefore a BeginLeadership,
+which marks those messages as possible redeliveries before anything is delivered (B394).
+
+Raft's own entries (no-ops and configurations) do not cause deliveries, so the state remains complete across them.
 """
 
 from store.entries.operations import BeginLeadership, InitCluster
@@ -10,7 +13,10 @@ from store.machine.state import Refusal, Result, State
 
 
 def init(state: State, operation: InitCluster) -> Result:
-    """Set the identity, once. Saying the same again changes nothing."""
+    """Initialize the cluster's identity: its ID, and the token used in the subjects on which subscribers send acks.
+
+    Repeating the same values is a no-op. Other values are refused.
+    """
     given = (operation.cluster_id, operation.ack_inbox_token)
     recovered = (state.cluster_id, state.ack_inbox_token)
     if state.cluster_id:
@@ -23,23 +29,28 @@ def init(state: State, operation: InitCluster) -> Result:
 
 
 def configure(state: State, configuration: bytes) -> None:
-    """Keep what a configuration entry says, which only the log understands, until the next one."""
+    """Store the latest Raft configuration. The bytes are opaque to the state machine."""
     state.configuration = configuration
     state.changes.is_cluster_changed = True
 
 
 def begin_leadership(state: State, operation: BeginLeadership) -> Result:
-    """Mark what online subscriptions and groups may have been sent. Offline ones have exact progress: it came with their end."""
+    """Record which messages the previous leader may have sent without replicating that fact.
+
+    The new leader flags these messages as redelivered when it sends them. The highest such sequence is stored in
+    `suspect_to` of each online subscription and queue group. Offline durables are skipped, because their exact position
+    was replicated when they were closed.
+    """
     if state.progress_is_exact:
         return None
     last_seqs = {channel_id: channel.last_seq for channel_id, channel in state.channels_by_id.items()}
     changed = []
-    for subscription in state.subscriptions.values():  # many: most are up to date, and passed over at once
+    for subscription in state.subscriptions.values():  # there can be many, but most are caught up and skipped early
         last_sent, last_seq = subscription.last_sent, last_seqs[subscription.channel_id]
         if last_sent >= last_seq or not subscription.is_online or subscription.queue_group:
             continue
         suspect_to = last_sent + operation.send_ahead
-        if suspect_to > last_seq:  # noqa: PLR1730  a call would cost as much as the rest of the loop
+        if suspect_to > last_seq:  # noqa: PLR1730  calling min() would double the cost of the loop
             suspect_to = last_seq
         if suspect_to > last_sent and suspect_to > subscription.suspect_to:
             subscription.suspect_to = suspect_to
@@ -55,7 +66,11 @@ def begin_leadership(state: State, operation: BeginLeadership) -> Result:
 
 
 def end_entry(state: State, *, is_clean_stop: bool) -> None:
-    """An entry was applied; `is_clean_stop`: its last operation is a CleanStop."""
+    """Record after each log entry whether the replicated state includes every delivery and ack.
+
+    These are normally replicated with a delay. The state is complete only if the entry ends with the operation that a
+    leader writes when it shuts down cleanly (`is_clean_stop`).
+    """
     if state.progress_is_exact != is_clean_stop:
         state.progress_is_exact = is_clean_stop
         state.changes.is_cluster_changed = True

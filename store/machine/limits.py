@@ -1,8 +1,9 @@
-"""Decides which of the oldest messages a channel loses by count, bytes and age (B326 to B328, O503, O508).
+"""Removes a channel's oldest messages to enforce its count, size and age limits (B326 to B328, O503, O508).
 
-Pure but for reading the lengths of old messages.
-Rule: count and counted bytes stay within the limits, but the newest message always stays; only expiry takes it too.
-Invariant: `total_bytes` is the size of exactly the messages that are left.
+Pure, except that it reads the lengths of old messages from the backend.
+
+The count and size limits never remove the newest message, even if it exceeds `max_bytes` by itself. Only an Expire
+operation can remove it. Invariant: `Channel.total_bytes` is the exact size of the remaining messages.
 """
 
 from bisect import bisect_left
@@ -17,17 +18,17 @@ from store.machine.state import Channel, HeadLengths, Refusal, Result, State
 
 
 def enforce(state: State, channel: Channel, reader: BlockReader) -> None:
-    """Remove what exceeds the limits. Costs a comparison while nothing does."""
+    """Remove the oldest messages until the channel is within its count and size limits. Cheap if it already is."""
     limits = channel.limits
     excess_count = channel.count - limits.max_msgs if limits.max_msgs else 0
     excess_bytes = channel.counted_bytes - limits.max_bytes if limits.max_bytes else 0
     if (excess_count > 0 or excess_bytes > 0) and channel.count > 1:
         _remove(channel, excess_count, excess_bytes, channel.last_seq - 1, reader)
-        _first_moved(state, channel)
+        _record_trim(state, channel)
 
 
 def replace(state: State, operation: SetLimits, reader: BlockReader) -> Result:
-    """Other limits, enforced at once; what they remove does not come back."""
+    """Replace the channel's limits and enforce them. Raising a limit does not restore removed messages."""
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None:
         return refusals.UNKNOWN_CHANNEL
@@ -40,7 +41,7 @@ def replace(state: State, operation: SetLimits, reader: BlockReader) -> Result:
 
 
 def expire(state: State, operation: Expire, reader: BlockReader) -> Result:
-    """Messages below `first_seq` are gone, the newest one too if it is below. Nothing to do when they are gone already."""
+    """Remove all messages below `first_seq`, which may empty the channel. Does nothing if they are already removed."""
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None:
         return refusals.UNKNOWN_CHANNEL
@@ -53,33 +54,40 @@ def expire(state: State, operation: Expire, reader: BlockReader) -> Result:
         channel.total_bytes = 0
     else:
         _remove(channel, operation.first_seq - channel.first_seq, 0, operation.first_seq - 1, reader)
-    _first_moved(state, channel)
+    _record_trim(state, channel)
     return None
 
 
 def _remove(channel: Channel, excess_count: int, excess_bytes: int, last: int, reader: BlockReader) -> None:
-    """Remove the oldest messages, at most up to `last`, until both excesses are gone; a block at a time."""
+    """Remove the oldest messages until at least `excess_count` messages and `excess_bytes` bytes are freed.
+
+    Works one block at a time, and never removes a sequence above `last`.
+    """
     overhead = channel.limits.message_overhead
     while (excess_count > 0 or excess_bytes > 0) and channel.first_seq <= last:
         head = _head(channel, reader)
         begin = channel.first_seq - head.first_seq
         available = min(head.last_seq, last) - channel.first_seq + 1
-        number = min(max(excess_count, _enough(head.ends, begin, excess_bytes, overhead, available)), available)
+        number = min(max(excess_count, _count_to_free(head.ends, begin, excess_bytes, overhead, available)), available)
         freed = head.ends[begin + number] - head.ends[begin]
         channel.first_seq += number
         channel.total_bytes -= freed
         excess_count -= number
         excess_bytes -= freed + overhead * number
-        if excess_count > available or excess_bytes > head.ends[-1]:  # else the next block is probably the last one
+        if excess_count > available or excess_bytes > head.ends[-1]:  # otherwise the next block is probably the last
             excess_count, excess_bytes = _remove_blocks(channel, excess_count, excess_bytes, last, reader)
 
 
 def _remove_blocks(
     channel: Channel, excess_count: int, excess_bytes: int, last: int, reader: BlockReader
 ) -> tuple[int, int]:
-    """Remove blocks of which nothing can stay, without looking at their messages: there may be very many. What is left of both excesses."""
+    """Remove the oldest whole blocks that the channel has in excess of its limits. Return the excess that remains.
+
+    The excess is a message count and a number of bytes. There can be very many such blocks, so the lengths of their
+    individual messages are not read.
+    """
     overhead = channel.limits.message_overhead
-    for number, size in _blocks(channel, reader):
+    for number, size in _block_sizes(channel, reader):
         counted = size + overhead * number
         if channel.first_seq + number - 1 > last or (excess_count < number and excess_bytes < counted):
             break
@@ -90,8 +98,12 @@ def _remove_blocks(
     return excess_count, excess_bytes
 
 
-def _blocks(channel: Channel, reader: BlockReader) -> Iterator[tuple[int, int]]:
-    """Number and bytes of the messages of each block from where the channel begins, as long as one begins there."""
+def _block_sizes(channel: Channel, reader: BlockReader) -> Iterator[tuple[int, int]]:
+    """Yield (message count, message bytes) for each of the channel's stored blocks of messages, oldest first.
+
+    The caller must remove each block before taking the next, because a block is yielded only if it starts exactly at
+    the channel's current first sequence.
+    """
     oldest = channel.tail.oldest()
     if oldest is None or channel.first_seq < oldest.first_seq:
         yield from reader.sizes_from(channel.channel_id, channel.first_seq)
@@ -100,8 +112,11 @@ def _blocks(channel: Channel, reader: BlockReader) -> Iterator[tuple[int, int]]:
             yield recent.count, block.message_bytes(recent.data)
 
 
-def _enough(ends: list[int], begin: int, excess_bytes: int, overhead: int, available: int) -> int:
-    """How many messages from `begin` on free `excess_bytes`; all available ones when they do not."""
+def _count_to_free(ends: list[int], begin: int, excess_bytes: int, overhead: int, available: int) -> int:
+    """Return how many messages, starting at index `begin`, must be removed to free `excess_bytes`.
+
+    The result exceeds `available` if removing all available messages is not enough.
+    """
     if excess_bytes <= 0:
         return 0
     base = ends[begin]
@@ -110,7 +125,10 @@ def _enough(ends: list[int], begin: int, excess_bytes: int, overhead: int, avail
 
 
 def _head(channel: Channel, reader: BlockReader) -> HeadLengths:
-    """Lengths of the block where the channel begins, from memory or, once for each block, from disk."""
+    """Return the cumulative message sizes of the channel's oldest block.
+
+    The result is cached in the channel, so each block is read from memory or disk only once.
+    """
     seq = channel.first_seq
     head = channel.head
     if head is None or not head.first_seq <= seq <= head.last_seq:
@@ -125,7 +143,8 @@ def _head(channel: Channel, reader: BlockReader) -> HeadLengths:
     return head
 
 
-def _first_moved(state: State, channel: Channel) -> None:
-    state.tail.drop_dead(channel.tail, channel.first_seq)
+def _record_trim(state: State, channel: Channel) -> None:
+    """Drop the blocks below the channel's new first sequence from memory, and mark the channel as changed."""
+    state.tail.drop_before(channel.tail, channel.first_seq)
     state.changes.channels.add(channel.channel_id)
     state.changes.trimmed.add(channel.channel_id)

@@ -1,4 +1,4 @@
-"""Appends blocks of messages to channels (B200, B203). Pure but for enforcing limits."""
+"""Appends blocks of messages to channels (B200, B203). Pure, except that enforcing limits may read old blocks."""
 
 from typing import Final
 
@@ -10,18 +10,22 @@ from store.machine.ports import BlockReader
 from store.machine.state import Block, Refusal, Result, State
 
 KEPT_SHARE: Final = 4
-"""A block keeps its entry in memory, uncopied, when it is at least this fraction of it; small ones are copied, so that the
-bound of the tail means something."""
+"""A message block is kept as a memoryview of its log entry if it makes up at least 1/KEPT_SHARE of the entry.
+
+A view keeps the whole entry in memory. Smaller blocks are therefore copied, so that the size limit of the cache of
+recent blocks also bounds its real memory use.
+"""
 
 
 def append(
     state: State, operation: Append, data: memoryview, index: int, reader: BlockReader, *, is_own: bool = False
 ) -> Result:
-    """Add a block to a channel, then enforce its limits. A block that `is_own` was encoded by this process just now.
+    """Append a block to a channel, enforce the channel's limits, and return the new Block.
+
+    `is_own` means that this process has just encoded the block, so verification is skipped.
 
     Raises:
-        CorruptionError, InvariantError: the block is not what the operation says.
-
+        CorruptionError, InvariantError: the block is damaged or does not match the operation.
     """
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None:
@@ -43,7 +47,8 @@ def append(
         count, size = block.verify(data)
         if count != operation.count:
             raise InvariantError(
-                f"entry {index}, channel {channel.name}: block of {count} messages, its operation says {operation.count}"
+                f"entry {index}, channel {channel.name}: block has {count} messages, "
+                f"but its operation specifies {operation.count}"
             )
     channel.last_seq = created.last_seq
     channel.total_bytes += size

@@ -1,31 +1,32 @@
-"""What the state machine needs of the durable form: the blocks that are no longer in memory."""
+"""The interface through which the state machine reads blocks of stored messages that are no longer in memory."""
 
 from collections.abc import Iterator, Sequence
 from typing import Protocol
 
 
 class BlockReader(Protocol):
-    """Reads blocks that are durable."""
+    """Reads blocks (consecutive messages of one channel, stored together) from LMDB or the SQL database."""
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        """First sequence and verified bytes of the block that holds `seq`.
+        """Return the first sequence and the verified bytes of the block that contains `seq`.
 
         Raises:
-            CorruptionError: it is damaged or missing.
-
+            CorruptionError: the block is damaged or missing.
         """
         ...
 
     def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
-        """Number and bytes of the messages of consecutive blocks, the first of which begins with `seq`, unverified.
+        """Yield (message count, message bytes) for a channel's consecutive stored blocks, starting at `seq`.
 
-        May end at any of them, or have none: `lengths_at` knows the rest.
+        Checksums are not verified. The iterator may stop early or yield nothing, in which case the caller gets the
+        remaining sizes block by block from `lengths_at`.
         """
         ...
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        """First sequence of a block that holds `seq`, and the lengths of its messages, bytes.
+        """Return the first sequence of a block that contains `seq`, and the byte lengths of its messages.
 
-        For the state machine, which cannot go on without: waits for a durable form that does not answer. Raises as `block_at`.
+        The state machine cannot continue without the result, so this method waits if the backend is unavailable. Raises
+        CorruptionError if the block is damaged or missing.
         """
         ...

@@ -1,16 +1,20 @@
-"""Moves what a subscription was sent and has acked (B245, B381). Pure.
+"""Applies Progress operations, which record a plain subscription's deliveries and acks (B245, B381). Pure.
 
-Nothing goes back: last sent and floor become the larger of old and new, acked ranges are added. A report that says more
-than can be is refused as a whole: acks beyond what was sent, or sending beyond the channel's end, would lose messages.
+Progress never moves backwards: `last_sent` and `floor` become the maximum of the old and new values, and acknowledged
+ranges are only added. An operation that acknowledges unsent messages, or reports deliveries beyond the end of the
+channel, is refused as a whole, because applying it would lose messages.
 """
 
 from store.entries.operations import Progress
 from store.machine import refusals
-from store.machine.state import Refusal, Result, State
+from store.machine.state import Refusal, Result, State, Subscription
 
 
 def advance(state: State, operation: Progress) -> Result:
-    """Take over the progress; what continues the floor becomes part of it."""
+    """Merge the reported deliveries and acks into the subscription.
+
+    Acks contiguous with the ack floor, the sequence up to which all messages are acknowledged, raise the floor.
+    """
     subscription = state.subscriptions.get(operation.subscription_id)
     if subscription is None or subscription.queue_group:
         return refusals.INVALID_SUBSCRIPTION
@@ -30,11 +34,27 @@ def advance(state: State, operation: Progress) -> Result:
     subscription.floor = acked.advance_floor(floor)
     subscription.last_sent = last_sent
     state.changes.progress.add(subscription.subscription_id)
+    if operation.tallies or operation.lost or subscription.tallies:
+        _update_counts(state, subscription, operation)
     return None
 
 
+def _update_counts(state: State, subscription: Subscription, operation: Progress) -> None:
+    """Update how many messages limits removed unacknowledged, and how often each unacknowledged one was delivered."""
+    tallies, floor = subscription.tallies, subscription.floor
+    is_changed = tallies.drop(0, floor) | (operation.lost > subscription.lost)
+    subscription.lost = max(subscription.lost, operation.lost)
+    for first, last in operation.acked:
+        is_changed |= tallies.drop(first, last)
+    for seq, value in operation.tallies:
+        if floor < seq <= subscription.last_sent and seq not in subscription.acked:
+            is_changed |= tallies.put(seq, value)
+    if is_changed:
+        state.changes.counts.add(subscription.subscription_id)
+
+
 def _is_ascending(ranges: tuple[tuple[int, int], ...]) -> bool:
-    """Whether the ranges are inclusive, disjoint and in order."""
+    """Return whether the inclusive ranges are non-empty, disjoint and in ascending order."""
     previous = 0
     for first, last in ranges:
         if not previous < first <= last:

@@ -1,7 +1,7 @@
-"""Finds messages by sequence and time, in memory or on disk. Pure but for reading blocks.
+"""Looks up messages by sequence or timestamp, in memory or in the backend. Pure, except that it reads blocks.
 
-What was read from disk is kept split for the next reader, one block per channel, bounded in bytes: a slow subscriber
-comes back for the rest of its block.
+A slow subscriber reads a block in several steps. The last block read for each channel is therefore cached, split into
+messages. The cache is limited in bytes and evicts the least recently used block.
 """
 
 from collections import OrderedDict
@@ -16,14 +16,14 @@ from store.machine.ports import BlockReader
 from store.machine.state import Channel
 
 SPLIT_OVERHEAD_BYTES: Final = 64
-"""Memory of a message beside its bytes, in a list."""
+"""The memory that a cached message needs in addition to its content, in bytes."""
 
 Split = tuple[int, list[bytes], int]
-"""First sequence, messages, memory in bytes."""
+"""A cached block: its first sequence, its messages, and its estimated memory use in bytes."""
 
 
-class Reading:
-    """Reads messages of channels."""
+class ChannelReader:
+    """Reads a channel's messages from the recent blocks in memory, the read cache or the backend."""
 
     def __init__(self, reader: BlockReader, cache_max_bytes: int = READ_CACHE_MAX_BYTES) -> None:
         self._reader = reader
@@ -32,11 +32,11 @@ class Reading:
         self._cache_max_bytes = cache_max_bytes
 
     def messages(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
-        """Consecutive messages from the first one at or behind `seq` that exists, and its sequence.
+        """Return the first existing sequence at or after `seq`, and consecutive messages starting there.
 
-        At most `max_count`, and `max_bytes` together unless the first one alone is larger; fewer before an unreadable one,
-        and before one that was lost.
-        Behind the end: no messages. Raises CorruptionError when the first one cannot be read.
+        The result has at most `max_count` messages and `max_bytes` bytes, but a first message that is larger is still
+        returned. It ends early at an unreadable or lost message, and is empty beyond the end of the channel. Raises
+        CorruptionError if the first message cannot be read.
         """
         assert max_count > 0
         first = max(seq, channel.first_seq)
@@ -50,7 +50,7 @@ class Reading:
                 if found:
                     break
                 raise
-            if is_lost(taken[0]):  # with it the rest of its block
+            if is_lost(taken[0]):  # the rest of this block is lost too
                 if found:
                     break
                 position += len(taken)
@@ -67,18 +67,21 @@ class Reading:
         return first, found
 
     def _from_block(self, channel: Channel, seq: int, last: int) -> list[bytes]:
-        """Messages `seq` to `last` as far as they are in one block."""
+        """Return the messages from `seq` to `last`, or to the end of the block if that comes first."""
         first_seq, messages = self._split_at(channel, seq)
         taken = messages[seq - first_seq : last + 1 - first_seq]
         if not taken:
-            raise CorruptionError(f"channel {channel.name}, sequence {seq}", "a block that holds it", "none")
+            raise CorruptionError(
+                f"channel {channel.name}, sequence {seq}", "a block that contains the message", "none"
+            )
         return taken
 
     def timestamp_ns(self, channel: Channel, seq: int) -> int:
-        """Timestamp of a message that exists."""
+        """Return the timestamp of message `seq`, which must exist, in Unix nanoseconds."""
         if not channel.first_seq <= seq <= channel.last_seq:
             raise InvariantError(
-                f"timestamp of {channel.name}:{seq} was asked for, it has {channel.first_seq} to {channel.last_seq}"
+                f"cannot read the timestamp of {channel.name}:{seq}: "
+                f"the channel has sequences {channel.first_seq} to {channel.last_seq}"
             )
         first_seq, messages = self._split_at(channel, seq)
         try:
@@ -87,10 +90,10 @@ class Reading:
             raise CorruptionError(f"channel {channel.name}, sequence {seq}", error.expected, error.found) from error
 
     def first_at_or_after(self, channel: Channel, time_ns: int) -> int:
-        """Sequence of the first message with a timestamp >= `time_ns`; behind the last one when there is none (B221).
+        """Return the first sequence with a timestamp >= `time_ns`, or `last_seq + 1` if there is none (B221).
 
-        Timestamps never fall within a channel (B203). The search widens from the oldest message on, so that expiry, which
-        looks for something near it, reads a block or two however long the channel is.
+        Timestamps never decrease within a channel (B203). The search is exponential from the oldest message. Expiry
+        searches for a message near the start, so it reads only one or two blocks, however long the channel is.
         """
         low, end = channel.first_seq, channel.last_seq + 1
         if channel.last_timestamp_ns < time_ns:
@@ -109,7 +112,7 @@ class Reading:
         return low
 
     def _split_at(self, channel: Channel, seq: int) -> tuple[int, list[bytes]]:
-        """First sequence and messages of the block that holds `seq`."""
+        """Return the first sequence and the messages of the block that contains `seq`."""
         recent = channel.tail.find(seq)
         if recent is not None and recent.messages is not None:
             return recent.first_seq, recent.messages
@@ -122,10 +125,10 @@ class Reading:
         else:
             first_seq, data = self._reader.block_at(channel.channel_id, seq)
         messages = block.split(data)
-        self._keep(channel.channel_id, (first_seq, messages, len(data) + SPLIT_OVERHEAD_BYTES * len(messages)))
+        self._add_to_cache(channel.channel_id, (first_seq, messages, len(data) + SPLIT_OVERHEAD_BYTES * len(messages)))
         return first_seq, messages
 
-    def _keep(self, channel_id: int, split: Split) -> None:
+    def _add_to_cache(self, channel_id: int, split: Split) -> None:
         replaced = self._cache.pop(channel_id, None)
         if replaced is not None:
             self._cache_bytes -= replaced[2]

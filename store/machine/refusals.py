@@ -1,4 +1,7 @@
-"""The texts of refused operations. Those that a client of the original knows are the original's (B120)."""
+"""Error texts that several state machine handlers use to refuse an invalid operation.
+
+Where the original Go server has an equivalent error, the text is the same (B120).
+"""
 
 from typing import Final
 

@@ -1,7 +1,7 @@
-"""The replicated state in memory, and the results of operations. Only the handlers of `store.machine` change it.
+"""The replicated state in memory, and the results of operations. Only the handlers in `store.machine` change it.
 
-A channel that never had a message has first_seq 1 and last_seq 0; with all messages removed first_seq is last_seq + 1
-and last_seq stays (B200, B202). The indexes are derived: they are not stored and not part of equality.
+Fields marked "Not persisted" and the lookup indexes of `State` are rebuilt from the stored records when the state is
+loaded.
 """
 
 from dataclasses import dataclass, field
@@ -9,23 +9,25 @@ from dataclasses import dataclass, field
 from store.entries.holders import Holders
 from store.entries.operations import Limits, Subscribe
 from store.entries.ranges import Ranges
+from store.entries.tallies import Tallies
 from store.machine.tail import Block, ChannelTail, Tail
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """The operation changed nothing, on every node alike. `text` may be shown to a client."""
+    """The result of an invalid operation. Every node refuses it, and the state is unchanged."""
 
     text: str
+    """The reason for the refusal, which may be sent to a client."""
 
 
 Result = Block | Refusal | None
-"""None: done. A Block: what an Append created."""
+"""The result of an operation: the new Block for an Append, a Refusal, or None for any other success."""
 
 
 @dataclass(slots=True)
 class Client:
-    """A registered client (B44). `number` grows with every registration in the cluster's life."""
+    """A registered client connection (B44)."""
 
     client_id: str
     conn_id: bytes
@@ -34,15 +36,16 @@ class Client:
     ping_interval_s: int
     ping_max_out: int
     number: int
+    """A serial number that increases with every registration in the cluster. It is the key of the stored record."""
     subscription_ids: dict[int, None] = field(default_factory=dict)
-    """Its online subscriptions, in the order they came online. Derived."""
+    """The IDs of the client's online subscriptions, in the order they came online. Not persisted."""
 
 
 @dataclass(slots=True)
 class HeadLengths:
-    """Sizes of the messages of the block where a channel begins, so that removal reads each block once.
+    """The message sizes of a channel's oldest block, cached so that enforcing limits reads each block once.
 
-    `ends[i]` is the size of the first `i` messages together, bytes.
+    `ends[i]` is the total size in bytes of the block's first `i` messages.
     """
 
     first_seq: int
@@ -52,7 +55,11 @@ class HeadLengths:
 
 @dataclass(slots=True)
 class Channel:
-    """A channel: its limits and the range of its messages."""
+    """A channel's limits and its range of sequences. The messages themselves are in `tail` or in the backend.
+
+    A channel that never had a message has `first_seq` 1 and `last_seq` 0. When all messages have been removed,
+    `last_seq` is unchanged and `first_seq` is `last_seq + 1` (B200, B202).
+    """
 
     channel_id: int
     name: str
@@ -60,44 +67,49 @@ class Channel:
     first_seq: int = 1
     last_seq: int = 0
     total_bytes: int = 0
-    """Encoded size of the messages from first_seq to last_seq, without overhead."""
+    """The encoded size of the messages from `first_seq` to `last_seq`, excluding the per-message overhead."""
     last_timestamp_ns: int = 0
-    """Timestamp of the newest message ever; never goes back (B203)."""
+    """The timestamp of the newest message, even if it has been removed. It never decreases (B203)."""
     tail: ChannelTail = field(default_factory=ChannelTail)
-    """Recent blocks. Derived."""
+    """The channel's most recent blocks, kept in memory. Not persisted."""
     head: HeadLengths | None = None
-    """Cache of `store.machine.limits`."""
+    """The message sizes of the oldest block, cached by `store.machine.limits`. Not persisted."""
     subscription_ids: dict[int, None] = field(default_factory=dict)
-    """All its subscriptions, online or not, members of queue groups included. Derived."""
+    """The IDs of all the channel's subscriptions, including offline durables and queue members. Not persisted."""
     group_ids: dict[int, None] = field(default_factory=dict)
-    """All its queue groups. Derived."""
+    """The IDs of the channel's queue groups. Not persisted."""
     offline_groups: int = 0
-    """Durable queue groups without members: each counts like a subscription (B330). Derived."""
+    """The number of durable queue groups without members. Each counts as a subscription (B330). Not persisted."""
     hidden: int = 0
-    """Newest messages that nobody may get yet, since they are not durable: only where the store is the commit point. Derived."""
+    """The number of newest messages that must not be delivered because they are not durable yet. Not persisted.
+
+    It is always 0 on a node that keeps its Raft log on disk, where messages are durable before they are applied.
+    """
 
     @property
     def count(self) -> int:
-        """Number of messages."""
+        """The number of messages in the channel."""
         return self.last_seq - self.first_seq + 1
 
     @property
     def deliverable_seq(self) -> int:
-        """The last sequence that may be delivered."""
+        """The highest sequence that may be delivered."""
         return self.last_seq - self.hidden
 
     @property
     def counted_bytes(self) -> int:
-        """What max_bytes is compared with: encoded size and overhead (O511)."""
+        """The size that `max_bytes` limits: the encoded messages plus the per-message overhead (O511)."""
         return self.total_bytes + self.limits.message_overhead * self.count
 
 
 @dataclass(slots=True)
 class Subscription:
-    """A subscription and its progress. Pending: sequences in (floor, last_sent] that are not in `acked`.
+    """A subscription and its delivery progress.
 
-    A member of a queue group is always online, and its progress is the group's.
-    Invariant: floor <= last_sent; `acked` lies in (floor + 1, last_sent].
+    The sequences in (floor, last_sent] that are not in `acked` are pending. Invariants: floor <= last_sent, and `acked`
+    is a subset of (floor + 1, last_sent].
+
+    A queue member is always online, and its progress is recorded in its `Group` instead.
     """
 
     subscription_id: int
@@ -111,64 +123,93 @@ class Subscription:
     ack_wait_s: int
     is_online: bool
     last_sent: int
+    """The highest sequence that is known to have been sent to the subscriber."""
     floor: int
+    """The ack floor: all sequences up to and including this one are acknowledged."""
     acked: Ranges
+    """The sequences that were acknowledged out of order, while an earlier message is still unacknowledged.
+
+    All of them are above `floor`.
+    """
     suspect_to: int = 0
-    """Up to here a leader that did not stop in order may have sent more than `last_sent` says (B394)."""
+    """The highest sequence that an earlier leader may have sent without recording it (B394).
+
+    Messages up to this sequence are flagged as redelivered.
+    """
     group_id: int = 0
+    """The ID of the subscription's queue group, or 0 if it is not in a queue group."""
     slot: int = 0
-    """Names the member in its group's `holders`."""
+    """The number that identifies this queue member in `Group.holders`, or 0 if it is not in a queue group."""
+    offline_since_ns: int = 0
+    """The time of the log entry that closed the durable, in Unix nanoseconds. 0 if online or not recorded."""
+    lost: int = 0
+    """The number of messages that limits removed before they were acknowledged. 0 for a queue member."""
+    tallies: Tallies = field(default_factory=Tallies)
+    """How often each unacknowledged message was delivered, from `Progress.tallies`. Empty for a queue member."""
 
 
 @dataclass(frozen=True, slots=True)
 class FormerMember:
-    """The last member of a queue group that is offline, for monitoring (O340). Empty where an earlier version wrote the group."""
+    """The last member of an offline queue group, kept for monitoring (O340).
+
+    The fields are empty if an earlier release wrote the queue group's record.
+    """
 
     client_id: str = ""
     inbox: str = ""
     ack_inbox: str = ""
     max_in_flight: int = 0
     ack_wait_s: int = 0
+    offline_since_ns: int = 0
+    """The time of the log entry that removed the member, in Unix nanoseconds. 0 if not recorded."""
 
 
 @dataclass(slots=True)
 class Group:
-    """A queue group: one progress for all members (B303). Without members it is offline (B315).
+    """A queue group. Its members share one position in the channel (B303). Without members it is offline (B315).
 
-    Invariant: while there are members, `holders` knows no other slots than theirs.
+    Invariant: while the queue group has members, every slot (member number) in `holders` belongs to one of them.
     """
 
     group_id: int
-    """Id of the subscription that founded it."""
+    """The ID of the subscription that created the queue group."""
     channel_id: int
     durable_name: str
     name: str
     holders: Holders
+    """The queue group's delivery state: the last sequence sent, and which member has each unacknowledged message."""
     suspect_to: int = 0
-    """As in `Subscription`."""
+    """The highest sequence that an earlier leader may have sent without recording it (B394).
+
+    Messages up to this sequence are flagged as redelivered.
+    """
     last_member: FormerMember = FormerMember()
-    """Who left last; empty while there are members."""
+    """The member that left last. Empty while the queue group has members."""
+    lost: int = 0
+    """The number of messages that limits removed before they were acknowledged."""
+    tallies: Tallies = field(default_factory=Tallies)
+    """How often each unacknowledged message was delivered, from `GroupProgress.tallies`."""
     members: dict[int, Subscription] = field(default_factory=dict)
-    """By slot, in the order they joined. Derived."""
+    """The queue members, keyed by slot (their identifying number), in the order they joined. Not persisted."""
     free_slot: int = field(default=1, compare=False)
-    """No member lacks below. Derived."""
+    """Where the search for an unused member number (slot) starts: all lower ones are taken. Not persisted."""
 
 
 DurableKey = tuple[str, int, str]
-"""Client id, channel id and durable name (B280)."""
+"""The identity of a durable: client ID, channel ID and durable name (B280)."""
 
 GroupKey = tuple[int, str, str]
-"""Channel id, durable name and group name (B300 to B302)."""
+"""The identity of a queue group: channel ID, durable name and queue group name (B300 to B302)."""
 
 
 def group_key(member: Subscription | Subscribe) -> GroupKey:
-    """Of the queue group that `member` names."""
+    """Return the key of the queue group that `member` subscribes to."""
     return member.channel_id, member.durable_name, member.queue_group
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientSubjects:
-    """Where another server was reached, whose data this cluster goes on with: its clients still use them (B12)."""
+    """The request subjects of the server whose data was imported. Its clients continue to use them (B12)."""
 
     connect: str
     publish_prefix: str
@@ -180,34 +221,49 @@ class ClientSubjects:
 
 @dataclass(slots=True)
 class Changes:
-    """What changed since the last transaction was made, so that only that is written.
+    """The records that have changed since the last backend transaction was built. Only these need to be written.
 
-    A record is read from the state when the transaction is made: one that is not there any more is deleted.
+    Most fields contain only IDs. The backend reads each record from the state when it builds the transaction, and
+    deletes the stored record if the ID no longer exists.
     """
 
     is_cluster_changed: bool = False
+    """True if a cluster-wide field of `State` has changed, such as an ID counter or the configuration."""
     channels: set[int] = field(default_factory=set)
     limits: set[int] = field(default_factory=set)
-    """Channels with other `by_leader` limits."""
+    """The IDs of the channels with a change in `by_leader`: the limits that only the leader enforces."""
     trimmed: set[int] = field(default_factory=set)
-    """Channels whose first sequence moved."""
+    """The IDs of the channels whose oldest messages were removed."""
     deleted: list[Channel] = field(default_factory=list)
-    """Channels that were deleted, as they were then."""
+    """The deleted channels, as they were at the time of deletion."""
     clients: dict[int, Client | None] = field(default_factory=dict)
-    """By number; None: gone."""
+    """The changed clients, keyed by `Client.number`. The value is None if the client was unregistered."""
     subscriptions: set[int] = field(default_factory=set)
     removed: list[Subscription] = field(default_factory=list, compare=False)
-    """Those of them that are gone. They are freed as their changes are taken: all at once would take as long as removing them."""
+    """References to the removed subscriptions, which delay their deallocation until the changes are persisted.
+
+    They are then freed gradually. Freeing them all at once would take as long as removing them.
+    """
     progress: set[int] = field(default_factory=set)
-    """Subscriptions whose last sent, floor or acked ranges changed. Members of queue groups have none of their own."""
+    """The IDs of the subscriptions outside queue groups whose deliveries or acks have changed.
+
+    Deliveries and acks are recorded in the fields `last_sent`, `floor` and `acked`.
+    """
     groups: set[int] = field(default_factory=set)
     group_progress: set[int] = field(default_factory=set)
+    counts: set[int] = field(default_factory=set)
+    """The IDs of the subscriptions and queue groups whose `lost` or `tallies` counters have changed.
+
+    These count the messages that limits removed unacknowledged, and the deliveries of each unacknowledged message.
+
+    A queue group shares its ID with the subscription that created it. Such an ID refers to the queue group.
+    """
     blocks: list[Block] = field(default_factory=list)
     block_bytes: int = 0
 
     @property
     def record_count(self) -> int:
-        """Changed records, but of what exists once."""
+        """The number of changed records to persist, excluding message blocks or the record of cluster-wide fields."""
         return (
             len(self.channels)
             + len(self.limits)
@@ -216,12 +272,13 @@ class Changes:
             + len(self.progress)
             + len(self.groups)
             + len(self.group_progress)
+            + len(self.counts)
         )
 
 
 @dataclass(slots=True)
 class State:
-    """Everything that is replicated. A new one is the state before the first entry."""
+    """The complete replicated state. A new instance is the state before the first log entry."""
 
     cluster_id: str = ""
     ack_inbox_token: str = ""
@@ -229,20 +286,30 @@ class State:
     next_subscription_id: int = 1
     next_client_number: int = 1
     progress_is_exact: bool = False
-    """The last entry ended with a CleanStop: nothing was sent or acked that the subscriptions' progress does not have."""
+    """True if the state records every delivery and ack, which are normally replicated with a delay.
+
+    That is the case only if the last log entry ended with the operation that a leader writes when it stops cleanly.
+    """
     configuration: bytes = b""
-    """The newest configuration entry, as the log encoded it: opaque here. Empty: there was none."""
+    """The latest Raft configuration entry, opaque to the state machine. Empty if there has been none."""
     former_subjects: ClientSubjects | None = None
-    """Of an import; never changes. None: the cluster began here."""
+    """The NATS subjects on which the server whose data was imported took client requests, so its clients still work.
+
+    None without an import. The value never changes.
+    """
     homes: dict[str, str] = field(default_factory=dict)
-    """By name, the cluster group of each channel that has moved, here or away: this counts, not the options (O476)."""
+    """The Raft cluster (cluster group) that now owns each channel that was moved between clusters, by channel name.
+
+    This overrides the configured assignment of channels (O476).
+    """
     arriving: dict[str, str] = field(default_factory=dict)
-    """By name, the cluster group of each channel that is being copied from there."""
+    """The channels being moved here from another Raft cluster (cluster group): channel name to that cluster's name."""
     offered: dict[str, str] = field(default_factory=dict)
-    """By name, the cluster group that may copy a channel of ours, to take it over."""
+    """The channels being moved from here to another Raft cluster (cluster group): channel name to that cluster's name.
+    """
     clients: dict[str, Client] = field(default_factory=dict)
     clients_by_conn_id: dict[bytes, Client] = field(default_factory=dict)
-    """Of several clients with one conn id the later one (B46)."""
+    """The clients, keyed by connection ID. If several use the same ID, the most recent one is listed (B46)."""
     channels: dict[str, Channel] = field(default_factory=dict)
     channels_by_id: dict[int, Channel] = field(default_factory=dict)
     subscriptions: dict[int, Subscription] = field(default_factory=dict)
@@ -251,11 +318,11 @@ class State:
     groups_by_key: dict[GroupKey, Group] = field(default_factory=dict)
     tail: Tail = field(default_factory=Tail)
     changes: Changes = field(default_factory=Changes)
-    """What the durable form does not have yet."""
+    """The records that have changed in memory and have yet to be passed to the storage backend (LMDB or SQL)."""
 
 
-def all_of(state: State) -> Changes:
-    """As if everything were new, but the messages."""
+def all_records_changed(state: State) -> Changes:
+    """Return a Changes that marks every record as changed, so that the whole state except the messages is written."""
     return Changes(
         is_cluster_changed=True,
         channels=set(state.channels_by_id),
@@ -283,6 +350,6 @@ __all__ = [
     "Result",
     "State",
     "Subscription",
-    "all_of",
+    "all_records_changed",
     "group_key",
 ]

@@ -1,6 +1,7 @@
-"""Encodes clients, subscriptions and queue groups as records of their own. Pure.
+"""Serializes clients, subscriptions and queue groups for storage and for channel moves. Pure.
 
-What changes with every entry is fixed-size numbers, what holds texts is protobuf (subscribers.proto).
+A subscription or queue group has two records. Its delivery state (what was sent and acknowledged) can change with every
+entry and is packed as plain integers. Its other fields rarely change and are encoded with protobuf (subscribers.proto).
 """
 
 import struct
@@ -9,39 +10,48 @@ from typing import Final
 from store.codec import codec_of
 from store.entries.holders import Holders
 from store.entries.ranges import Ranges
+from store.entries.tallies import Tallies
 from store.machine import subscribers_pb2 as pb
 from store.machine.state import Client, Group, Subscription
 
 PROGRESS: Final = struct.Struct("<QQ")
 
-# What is not in a record is its key, or has a record of its own.
+# The fields named here are not copied automatically: they form the record's key, or are encoded separately.
 _CLIENT: Final = codec_of(Client, pb.Client, "number")
-_SUBSCRIPTION: Final = codec_of(Subscription, pb.Subscription, "subscription_id", "last_sent", "floor", "acked")
-_GROUP: Final = codec_of(Group, pb.Group, "group_id", "holders")
+_SUBSCRIPTION: Final = codec_of(
+    Subscription, pb.Subscription, "subscription_id", "last_sent", "floor", "acked", "tallies"
+)
+_GROUP: Final = codec_of(Group, pb.Group, "group_id", "holders", "tallies")
 
 
 def encode_client(client: Client) -> bytes:
-    """A client without its number, which is the key."""
+    """Serialize a client, except for its number, which is the record's key."""
     return _CLIENT.write(pb.Client(), client).SerializeToString()
 
 
 def decode_client(number: int, content: bytes) -> Client:
-    """A client without subscriptions."""
+    """Decode a client record. The client's `subscription_ids` is left empty."""
     return _CLIENT.read(pb.Client.FromString(content), number=number)
 
 
 def encode_subscription(subscription: Subscription) -> bytes:
-    """A subscription without its id, which is the key, and without its progress."""
-    return _SUBSCRIPTION.write(pb.Subscription(), subscription).SerializeToString()
+    """Serialize a subscription for storage, without its delivery state and its ID, which is the record's key."""
+    record = pb.Subscription()
+    if subscription.tallies:
+        record.tallies = subscription.tallies.encode()
+    return _SUBSCRIPTION.write(record, subscription).SerializeToString()
 
 
 def encode_progress(subscription: Subscription) -> bytes:
-    """What was sent and acked."""
+    """Serialize a subscription's last sent sequence, ack floor and acknowledged ranges."""
     return PROGRESS.pack(subscription.last_sent, subscription.floor) + subscription.acked.encode()
 
 
 def decode_subscription(subscription_id: int, content: bytes, progress: bytes | None) -> Subscription:
-    """A subscription of both its records; a member of a queue group has no progress."""
+    """Decode a stored subscription from its settings (`content`) and its delivery state (`progress`).
+
+    `progress` is None for a queue member, whose delivery state is stored with its queue group.
+    """
     record = pb.Subscription.FromString(content)
     last_sent, floor = PROGRESS.unpack_from(progress) if progress is not None else (0, 0)
     return _SUBSCRIPTION.read(
@@ -50,12 +60,13 @@ def decode_subscription(subscription_id: int, content: bytes, progress: bytes | 
         last_sent=last_sent,
         floor=floor,
         acked=Ranges.decode(progress[PROGRESS.size :] if progress is not None else b""),
+        tallies=Tallies.decode(record.tallies),
     )
 
 
 def encode_group(group: Group) -> bytes:
-    """A queue group without its id, which is the key, without its progress and its members."""
-    record = pb.Group()
+    """Serialize a queue group for storage, without its delivery state, its members and its ID (the record's key)."""
+    record = pb.Group(tallies=group.tallies.encode())
     _GROUP.write(record, group)
     if group.members:
         record.ClearField("last_member")
@@ -63,10 +74,16 @@ def encode_group(group: Group) -> bytes:
 
 
 def encode_group_progress(group: Group) -> bytes:
-    """What was sent, and who holds it."""
+    """Serialize a queue group's delivery state: the last sent sequence, and who has each unacknowledged message."""
     return group.holders.encode()
 
 
 def decode_group(group_id: int, content: bytes, progress: bytes) -> Group:
-    """A queue group of both its records, without members."""
-    return _GROUP.read(pb.Group.FromString(content), group_id=group_id, holders=Holders.decode(progress))
+    """Decode a stored queue group from its settings (`content`) and its delivery state (`progress`).
+
+    The queue group's `members` is left empty.
+    """
+    record = pb.Group.FromString(content)
+    return _GROUP.read(
+        record, group_id=group_id, holders=Holders.decode(progress), tallies=Tallies.decode(record.tallies)
+    )

@@ -24,7 +24,7 @@ class Client(_message.Message):
     def __init__(self, client_id: _Optional[str] = ..., conn_id: _Optional[bytes] = ..., heartbeat_inbox: _Optional[str] = ..., protocol: _Optional[int] = ..., ping_interval_s: _Optional[int] = ..., ping_max_out: _Optional[int] = ...) -> None: ...
 
 class Subscription(_message.Message):
-    __slots__ = ("channel_id", "client_id", "inbox", "ack_inbox", "durable_name", "queue_group", "max_in_flight", "ack_wait_s", "is_online", "suspect_to", "group_id", "slot")
+    __slots__ = ("channel_id", "client_id", "inbox", "ack_inbox", "durable_name", "queue_group", "max_in_flight", "ack_wait_s", "is_online", "suspect_to", "group_id", "slot", "tallies", "lost", "offline_since_ns")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
     INBOX_FIELD_NUMBER: _ClassVar[int]
@@ -37,6 +37,9 @@ class Subscription(_message.Message):
     SUSPECT_TO_FIELD_NUMBER: _ClassVar[int]
     GROUP_ID_FIELD_NUMBER: _ClassVar[int]
     SLOT_FIELD_NUMBER: _ClassVar[int]
+    TALLIES_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
+    OFFLINE_SINCE_NS_FIELD_NUMBER: _ClassVar[int]
     channel_id: int
     client_id: str
     inbox: str
@@ -49,35 +52,44 @@ class Subscription(_message.Message):
     suspect_to: int
     group_id: int
     slot: int
-    def __init__(self, channel_id: _Optional[int] = ..., client_id: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., durable_name: _Optional[str] = ..., queue_group: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ..., is_online: _Optional[bool] = ..., suspect_to: _Optional[int] = ..., group_id: _Optional[int] = ..., slot: _Optional[int] = ...) -> None: ...
+    tallies: bytes
+    lost: int
+    offline_since_ns: int
+    def __init__(self, channel_id: _Optional[int] = ..., client_id: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., durable_name: _Optional[str] = ..., queue_group: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ..., is_online: _Optional[bool] = ..., suspect_to: _Optional[int] = ..., group_id: _Optional[int] = ..., slot: _Optional[int] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ..., offline_since_ns: _Optional[int] = ...) -> None: ...
 
 class Group(_message.Message):
-    __slots__ = ("channel_id", "durable_name", "name", "suspect_to", "last_member")
+    __slots__ = ("channel_id", "durable_name", "name", "suspect_to", "last_member", "tallies", "lost")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     DURABLE_NAME_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     SUSPECT_TO_FIELD_NUMBER: _ClassVar[int]
     LAST_MEMBER_FIELD_NUMBER: _ClassVar[int]
+    TALLIES_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
     channel_id: int
     durable_name: str
     name: str
     suspect_to: int
     last_member: FormerMember
-    def __init__(self, channel_id: _Optional[int] = ..., durable_name: _Optional[str] = ..., name: _Optional[str] = ..., suspect_to: _Optional[int] = ..., last_member: _Optional[_Union[FormerMember, _Mapping]] = ...) -> None: ...
+    tallies: bytes
+    lost: int
+    def __init__(self, channel_id: _Optional[int] = ..., durable_name: _Optional[str] = ..., name: _Optional[str] = ..., suspect_to: _Optional[int] = ..., last_member: _Optional[_Union[FormerMember, _Mapping]] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ...) -> None: ...
 
 class FormerMember(_message.Message):
-    __slots__ = ("client_id", "inbox", "ack_inbox", "max_in_flight", "ack_wait_s")
+    __slots__ = ("client_id", "inbox", "ack_inbox", "max_in_flight", "ack_wait_s", "offline_since_ns")
     CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
     INBOX_FIELD_NUMBER: _ClassVar[int]
     ACK_INBOX_FIELD_NUMBER: _ClassVar[int]
     MAX_IN_FLIGHT_FIELD_NUMBER: _ClassVar[int]
     ACK_WAIT_S_FIELD_NUMBER: _ClassVar[int]
+    OFFLINE_SINCE_NS_FIELD_NUMBER: _ClassVar[int]
     client_id: str
     inbox: str
     ack_inbox: str
     max_in_flight: int
     ack_wait_s: int
-    def __init__(self, client_id: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ...) -> None: ...
+    offline_since_ns: int
+    def __init__(self, client_id: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ..., offline_since_ns: _Optional[int] = ...) -> None: ...
 
 class Handover(_message.Message):
     __slots__ = ("clients", "groups", "subscriptions")

@@ -1,38 +1,38 @@
-"""Makes, resumes and ends subscriptions (B280 to B291, B350). Pure."""
+"""Creates, resumes, closes and removes subscriptions (B280 to B291, B350). Pure."""
 
 from collections.abc import Iterable, Sequence
 
 from store.entries.operations import CloseSubscription, Subscribe, Unsubscribe
 from store.entries.ranges import Ranges
-from store.machine import groups, refusals
+from store.machine import queue_groups, refusals
 from store.machine.state import Channel, Refusal, Result, State, Subscription
 
 
 def subscribe(state: State, operation: Subscribe) -> Result:
-    """A new subscription or member of a queue group, or an offline durable comes online: the id says which."""
+    """Resume an offline durable if the subscription ID exists; otherwise create a subscription or queue member."""
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None:
         return refusals.UNKNOWN_CHANNEL
     if operation.client_id not in state.clients:
         return refusals.UNKNOWN_CLIENT_ID
-    known = state.subscriptions.get(operation.subscription_id)
-    if known is not None:
-        return _resume(state, known, operation)
+    existing = state.subscriptions.get(operation.subscription_id)
+    if existing is not None:
+        return _resume(state, existing, operation)
     return _create(state, channel, operation)
 
 
-def close(state: State, operation: CloseSubscription) -> Result:
-    """A durable goes offline, any other subscription is removed. Refused when it is not online."""
+def close(state: State, operation: CloseSubscription, time_ns: int) -> Result:
+    """Close an online subscription. A durable goes offline at `time_ns`, and any other subscription is removed."""
     subscription = state.subscriptions.get(operation.subscription_id)
     if subscription is None or not subscription.is_online:
         return refusals.INVALID_SUBSCRIPTION
-    _leave_client(state, subscription)
-    end(state, [subscription])
+    _detach_from_client(state, subscription)
+    end(state, [subscription], time_ns)
     return None
 
 
 def unsubscribe(state: State, operation: Unsubscribe) -> Result:
-    """The subscription is removed, online or not."""
+    """Remove a subscription, whether it is online or offline."""
     subscription = state.subscriptions.get(operation.subscription_id)
     if subscription is None:
         return refusals.INVALID_SUBSCRIPTION
@@ -40,35 +40,44 @@ def unsubscribe(state: State, operation: Unsubscribe) -> Result:
     return None
 
 
-def end(state: State, subscriptions: Iterable[Subscription]) -> None:
-    """Close subscriptions that have left their client; a durable keeps its progress (B282), and so does a durable group (B315)."""
+def end(state: State, subscriptions: Iterable[Subscription], time_ns: int) -> None:
+    """Close subscriptions that the caller has already removed from their client's list.
+
+    Durables (B282) and durable queue groups (B315) go offline and retain their position and acks. Others are deleted.
+    """
     removed = []
     for subscription in subscriptions:
         if subscription.queue_group or not subscription.durable_name:
             removed.append(subscription)
         else:
-            subscription.is_online = False
+            subscription.is_online, subscription.offline_since_ns = False, time_ns
             state.changes.subscriptions.add(subscription.subscription_id)
-    _remove(state, removed, is_unsubscribe=False)
+    _remove(state, removed, is_unsubscribe=False, time_ns=time_ns)
 
 
 def remove(state: State, subscriptions: Iterable[Subscription]) -> None:
-    """Remove subscriptions with their progress (B288); with its last member goes a group (B315)."""
+    """Delete subscriptions with their positions and acks (B288).
+
+    A queue group is removed with its last member (B315).
+    """
     removed = list(subscriptions)
     for subscription in removed:
         if subscription.is_online:
-            _leave_client(state, subscription)
+            _detach_from_client(state, subscription)
     _remove(state, removed, is_unsubscribe=True)
 
 
-def _leave_client(state: State, subscription: Subscription) -> None:
+def _detach_from_client(state: State, subscription: Subscription) -> None:
     del state.clients[subscription.client_id].subscription_ids[subscription.subscription_id]
 
 
-def _remove(state: State, subscriptions: Sequence[Subscription], *, is_unsubscribe: bool) -> None:
-    """With a client thousands of them end in one step: little is done for each."""
+def _remove(state: State, subscriptions: Sequence[Subscription], *, is_unsubscribe: bool, time_ns: int = 0) -> None:
+    """Delete subscriptions from the state and from their queue groups.
+
+    Closing a client can remove thousands of subscriptions at once, so the work per subscription is kept small.
+    """
     members: dict[int, list[Subscription]] = {}
-    channels, known = state.channels_by_id, state.subscriptions
+    channels, existing = state.channels_by_id, state.subscriptions
     for subscription in subscriptions:
         subscription_id = subscription.subscription_id
         if subscription.queue_group:
@@ -76,16 +85,19 @@ def _remove(state: State, subscriptions: Sequence[Subscription], *, is_unsubscri
         elif subscription.durable_name:
             del state.durables[subscription.client_id, subscription.channel_id, subscription.durable_name]
         del channels[subscription.channel_id].subscription_ids[subscription_id]
-        del known[subscription_id]
+        del existing[subscription_id]
     state.changes.removed += subscriptions
     state.changes.subscriptions.update([one.subscription_id for one in subscriptions])
     state.changes.progress.update([one.subscription_id for one in subscriptions if not one.queue_group])
     for group_id, leaving in members.items():
-        groups.leave(state, state.groups[group_id], leaving, is_unsubscribe=is_unsubscribe)
+        queue_groups.leave(state, state.groups[group_id], leaving, is_unsubscribe=is_unsubscribe, time_ns=time_ns)
 
 
 def _create(state: State, channel: Channel, operation: Subscribe) -> Result:
-    """A new subscription starts behind `last_sent`, which the leader resolved (B223)."""
+    """Create a subscription whose delivery starts after sequence `operation.last_sent`.
+
+    The leader has already computed that sequence from the start position that the client requested (B223).
+    """
     if operation.subscription_id < state.next_subscription_id:
         return Refusal(f"subscription id {operation.subscription_id} is not above all earlier ones")
     is_durable = bool(operation.durable_name) and not operation.queue_group
@@ -110,11 +122,11 @@ def _create(state: State, channel: Channel, operation: Subscribe) -> Result:
         acked=Ranges(),
     )
     if subscription.queue_group:
-        group = groups.find_or_create(state, channel, subscription, operation.last_sent)
-        if groups.is_full(group):
+        group = queue_groups.find_or_create(state, channel, subscription, operation.last_sent)
+        if queue_groups.is_full(group):
             return refusals.TOO_MANY_SUBSCRIPTIONS
         subscription.last_sent = subscription.floor = 0
-        groups.join(state, group, subscription)
+        queue_groups.join(state, group, subscription)
     else:
         state.changes.progress.add(subscription.subscription_id)
     if is_durable:
@@ -128,7 +140,7 @@ def _create(state: State, channel: Channel, operation: Subscribe) -> Result:
 
 
 def _resume(state: State, subscription: Subscription, operation: Subscribe) -> Result:
-    """The durable keeps its progress; the rest is the request's (B283)."""
+    """Bring an offline durable online. It retains its position and acks, and takes the request's settings (B283)."""
     identity = (subscription.client_id, subscription.channel_id, subscription.durable_name)
     if identity != (operation.client_id, operation.channel_id, operation.durable_name):
         return Refusal(f"subscription id {operation.subscription_id} belongs to another subscription")
@@ -138,7 +150,7 @@ def _resume(state: State, subscription: Subscription, operation: Subscribe) -> R
     subscription.ack_inbox = operation.ack_inbox
     subscription.max_in_flight = operation.max_in_flight
     subscription.ack_wait_s = operation.ack_wait_s
-    subscription.is_online = True
+    subscription.is_online, subscription.offline_since_ns = True, 0
     _set_online(state, subscription)
     return None
 

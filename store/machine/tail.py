@@ -1,6 +1,7 @@
-"""Keeps recent blocks in memory, bounded in bytes over all channels, oldest first out.
+"""Caches the newest blocks of messages in memory, within a size limit for all channels. The oldest are evicted first.
 
-Rule: a block leaves only when LMDB has it, so a reader finds every message in one of the two. Dead blocks leave at once.
+A block is evicted only after the backend has written it, so a reader always finds a message in one of the two places. A
+block whose messages have all been removed from the channel is dropped immediately.
 """
 
 from bisect import bisect_left, bisect_right
@@ -12,15 +13,15 @@ from typing import Final
 from store.constants import SPLIT_MAX_BYTES, TAIL_MAX_BYTES
 
 BLOCK_OVERHEAD_BYTES: Final = 512
-"""Memory of a block beside its bytes: objects and index entries (measured: about 450 bytes)."""
+"""The memory that a block's objects and index entries need in addition to its data (measured: about 450 bytes)."""
 
 COMPACT_MIN: Final = 64
-"""Removed places at the front of a channel's list before it is rewritten."""
+"""The number of evicted message blocks at the front of a channel's list from which the list may be compacted."""
 
 
 @dataclass(slots=True, eq=False)
 class Block:
-    """A block that an Append created. `messages`, when set, are those of `data`; whoever has them may set them."""
+    """Consecutive messages of one channel that one log entry appended, cached in memory in their encoded form."""
 
     channel_id: int
     first_seq: int
@@ -28,19 +29,20 @@ class Block:
     size: int
     data: bytes | memoryview
     messages: list[bytes] | None
+    """An optional cache of `data` split into messages. Any code that already has the messages may set it."""
     index: int
-    """Index of the log entry that holds it."""
+    """The index of the log entry that contains the block."""
     number: int = 0
-    """Place in the tail."""
+    """The block's serial number among the in-memory blocks of all channels, in the order they were applied."""
 
     @property
     def last_seq(self) -> int:
-        """Sequence of its last message."""
+        """The sequence of the block's last message."""
         return self.first_seq + self.count - 1
 
 
 class ChannelTail:
-    """The blocks of one channel that are in memory: consecutive, ending with the channel's newest."""
+    """The cached blocks of messages of one channel. They are consecutive and end with the channel's newest message."""
 
     __slots__ = ("_blocks", "_first_seqs", "_start")
 
@@ -50,7 +52,7 @@ class ChannelTail:
         self._start = 0
 
     def find(self, seq: int) -> Block | None:
-        """The block that holds `seq`, if it is here."""
+        """Return the block that contains `seq`, or None if it is not in memory."""
         if self._start == len(self._blocks):
             return None
         newest = self._blocks[-1]
@@ -60,16 +62,16 @@ class ChannelTail:
         return self._blocks[position] if position >= self._start else None
 
     def append(self, block: Block) -> None:
-        """Add the channel's newest block."""
+        """Add `block` as the channel's newest block."""
         self._blocks.append(block)
         self._first_seqs.append(block.first_seq)
 
     def oldest(self) -> Block | None:
-        """The first block, if there is one."""
+        """Return the channel's oldest cached block of messages, or None if there is none."""
         return self._blocks[self._start] if self._start < len(self._blocks) else None
 
     def remove_oldest(self, number: int = 1) -> list[Block]:
-        """Remove the first `number` blocks, at most all; these."""
+        """Remove up to `number` of the channel's oldest message blocks from the cache, and return them."""
         begin, self._start = self._start, min(self._start + number, len(self._blocks))
         removed = self._blocks[begin : self._start]
         if self._start >= COMPACT_MIN and self._start * 2 > len(self._blocks):
@@ -81,8 +83,8 @@ class ChannelTail:
         return removed
 
     def count_before(self, seq: int) -> int:
-        """Number of blocks that end before `seq`."""
-        position = bisect_left(self._first_seqs, seq, self._start)  # only the one before it may reach up to there
+        """Return the number of this channel's cached message blocks that end before the sequence `seq`."""
+        position = bisect_left(self._first_seqs, seq, self._start)  # only the preceding block can still contain `seq`
         if position > self._start and self._blocks[position - 1].last_seq >= seq:
             position -= 1
         return position - self._start
@@ -95,11 +97,14 @@ class ChannelTail:
 
 
 _REMOVED: Final = Block(0, 0, 0, 0, b"", None, 0)
-"""Stands where a block was, so that its memory is free."""
+"""A placeholder that replaces a removed block in the list, so that the block's memory can be freed."""
 
 
 class Tail:
-    """The blocks of all channels in the order they were applied. `used_bytes` counts their memory."""
+    """The in-memory cache of all channels' newest blocks of messages, in the order they were applied.
+
+    `used_bytes` is its memory use.
+    """
 
     __slots__ = ("_blocks", "_next_number", "_split", "_split_bytes", "max_bytes", "used_bytes")
 
@@ -112,7 +117,7 @@ class Tail:
         self._split_bytes = 0
 
     def add(self, tail: ChannelTail, block: Block) -> None:
-        """`block` is the newest of its channel, whose tail is `tail`."""
+        """Add `block` as the newest block of the channel that `tail` belongs to."""
         block.number = self._next_number
         self._next_number += 1
         self._blocks[block.number] = (block, tail)
@@ -125,22 +130,28 @@ class Tail:
             older.messages = None
             self._split_bytes -= older.size + BLOCK_OVERHEAD_BYTES
 
-    def drop_dead(self, tail: ChannelTail, first_seq: int) -> None:
-        """The channel of `tail` now begins at `first_seq`."""
+    def drop_before(self, tail: ChannelTail, first_seq: int) -> None:
+        """Free the cached message blocks that end before `first_seq`, the channel's oldest remaining message."""
         self._drop(tail.remove_oldest(tail.count_before(first_seq)))
 
     def drop_all(self, tail: ChannelTail) -> None:
-        """The channel of `tail` is deleted."""
+        """Drop all blocks of a channel that is being deleted."""
         self._drop(tail.remove_oldest(len(tail)))
 
     def _drop(self, removed: list[Block]) -> None:
-        """There may be a hundred thousand, of a message each."""
+        """Remove evicted or deleted message blocks from the cache's index, and subtract their size from `used_bytes`.
+
+        This must be fast, as there can be 100,000 small blocks.
+        """
         self.used_bytes -= sum([block.size for block in removed]) + BLOCK_OVERHEAD_BYTES * len(removed)
         for block in removed:
             del self._blocks[block.number]
 
     def evict(self, durable_index: int) -> None:
-        """Make room below the bound with blocks of entries up to `durable_index`."""
+        """Evict the oldest blocks until memory use is within `max_bytes`, keeping those that are not yet on disk.
+
+        Blocks from log entries up to `durable_index` are on disk.
+        """
         while self.used_bytes > self.max_bytes:
             block, tail = next(iter(self._blocks.values()))
             if block.index > durable_index:

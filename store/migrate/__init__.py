@@ -1,1 +1,1 @@
-"""Reads what the original server kept, in its own formats, and says what it becomes here. Pure."""
+"""Reads the storage formats of the original Go server, and converts their contents for import into a new store."""

@@ -1,4 +1,4 @@
-"""The checksum of the original's records: CRC-32 with a polynomial that its operator may have chosen (O547). Pure."""
+"""Computes the checksum of the original Go server's records: CRC-32 with a configurable polynomial (O547). Pure."""
 
 import zlib
 from collections.abc import Callable
@@ -7,7 +7,7 @@ from typing import Final
 import google_crc32c
 
 IEEE: Final = 0xEDB88320
-"""Polynomials as Go writes them, lowest power first. This one is the default."""
+"""The default CRC-32 polynomial. All polynomials here are in reversed bit order, as Go writes them."""
 CASTAGNOLI: Final = 0x82F63B78
 KOOPMAN: Final = 0xEB31D82E
 
@@ -15,7 +15,10 @@ Checksum = Callable[[bytes], int]
 
 
 def checksum(polynomial: int) -> Checksum:
-    """The function for `polynomial`. All but IEEE and Castagnoli are computed byte by byte: about 10 MB a second."""
+    """Return a function that computes CRC-32 with `polynomial`.
+
+    Polynomials other than IEEE and Castagnoli are computed byte by byte in Python, at about 10 MB/s.
+    """
     if polynomial == IEEE:
         return zlib.crc32
     if polynomial == CASTAGNOLI:
@@ -32,7 +35,7 @@ def checksum(polynomial: int) -> Checksum:
 
 
 def guess(data: bytes, found: int) -> int | None:
-    """The known polynomial with which `data` has the checksum `found`."""
+    """Return the well-known polynomial with which `data` has the checksum `found`, or None."""
     return next((one for one in (IEEE, CASTAGNOLI, KOOPMAN) if checksum(one)(data) == found), None)
 
 

@@ -1,10 +1,10 @@
-"""Reads the messages of a channel from its slices, the original's `msgs.<n>.dat`, and says what of them is lost. Pure.
+"""Reads a channel's messages from the original Go server's file slices (`msgs.<n>.dat`), and reports any losses. Pure.
 
-Rules:
-- A message is taken over byte for byte when its encoding is canonical, which the original's always is.
-- Sequences have no gaps here. Where one is missing something takes its place that nobody gets: subscriptions skip it (B204).
-- Damage raises CorruptionError, unless the reader salvages: then it goes on at the next record that is intact.
-- What the original's own index passes over is neither a message nor damage.
+- A message is imported byte for byte if its encoding is canonical, which the original Go server's always is.
+- This server allows no gaps in sequences. A missing message is replaced by a placeholder that is never delivered:
+  subscriptions skip it (B204).
+- Damage raises CorruptionError, unless the reader is salvaging, in which case it resumes at the next intact record.
+- Bytes that the original Go server's own index skips are treated as neither messages nor damage.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -27,69 +27,74 @@ from store.migrate.slice_index import SliceIndex
 from store.migrate.texts import readable
 
 TIMESTAMP_BYTES: Final = 10
-"""Field 5 with its tag, at the end of every message of the years 1972 to 2262."""
+"""Size of the timestamp (protobuf field 5) with its tag. It ends every message dated from 1972 to 2262."""
 
 CANONICAL_MIN_BYTES: Final = TIMESTAMP_BYTES + 5
-"""Size of the smallest message with that field."""
+"""Size in bytes of the smallest encoded message that has a full-length timestamp."""
 
 FILL_MAX: Final = 10_000_000
-"""Most messages that are put in the place of missing ones, in one gap."""
+"""Maximum number of placeholders that are inserted for one gap in the sequences."""
 
-PAGE: Final = 1 << 14
-"""Sequences whose encodings differ in their lowest two bytes only."""
+SEQ_SPAN: Final = 1 << 14
+"""Number of consecutive sequences whose varint encodings differ only in their first two bytes."""
 
 
 class Run(NamedTuple):
-    """Consecutive messages, encoded; together they fit into a block, or it is one."""
+    """Consecutive encoded messages that fit into one block, or a single larger message."""
 
     first_seq: int
     messages: list[bytes]
     offset: int
-    """Where in the file the next one begins."""
+    """File offset at which the record after these messages begins."""
 
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """Something that is in the source no more, or cannot be read."""
+    """Data that is missing from the import source or cannot be read. `what` describes it for the import report."""
 
     where: str
-    """File and byte, or channel."""
+    """Location of the loss: a file and byte offset, or a channel."""
     what: str
 
 
 @dataclass(slots=True)
 class MessageReader:
-    """Reads one channel, slice by slice in their order. `next_seq` is 0 until the first message was read."""
+    """Reads one channel's messages, in order, from the original Go server's message files (slices) for import.
+
+    `next_seq` is the next expected sequence, and is 0 until a message is read.
+    """
 
     channel: str
     checksum: Checksum
     is_salvaging: bool = False
     decrypt: Callable[[bytes], bytes] | None = None
-    """Opens the data of a message; raises DecryptionError."""
+    """Function that decrypts a message's payload, or None without a key. It raises DecryptionError."""
     is_plain: bool = False
-    """The operator says that nothing is encrypted, even if it looks so."""
+    """Whether the operator has declared that no payload is encrypted, even if one looks encrypted."""
     next_seq: int = 0
     last_timestamp_ns: int = 0
-    unopened: tuple[str, int] | None = None
-    """File and sequence of the first message that the key does not open."""
+    first_undecryptable: tuple[str, int] | None = None
+    """File name and sequence of the first message that the key failed to decrypt."""
     losses: list[Loss] = field(default_factory=list)
     changes: list[Change] = field(default_factory=list)
 
     @property
     def subject_field(self) -> bytes:
-        """Field 2 of every message of the channel."""
+        """The encoded subject (protobuf field 2), which is the same in every message of the channel."""
         name = self.channel.encode()
         return b"\x12" + varint(len(name)) + name
 
     def read(self, data: Buffer, name: str, index: SliceIndex | None = None) -> Iterator[Run]:
-        """The messages of the slice `name`, whose content is `data`. Raises CorruptionError."""
+        """Yield the messages of the file slice `name`, whose content is `data`. Raises CorruptionError."""
         if self.is_salvaging and len(data) < VERSION_FIELD.size:
-            self.losses.extend([Loss(f"{name}, byte 0", f"{len(data)} bytes: no version")] * bool(data))
+            self.losses.extend(
+                [Loss(f"{name}, byte 0", f"{len(data)} bytes: the version field is truncated")] * bool(data)
+            )
             return
         offset = first_offset(data, name)
         while offset < len(data):
             if index is not None:
-                offset = self._passed_over(index, offset, name)
+                offset = self._skip_unindexed(index, offset, name)
             first_seq = self.next_seq
             messages, offset = self._read_expected(data, offset, index)
             if messages:
@@ -102,7 +107,7 @@ class MessageReader:
             try:
                 found = self._read_one(data, offset, name)
             except CorruptionError as error:
-                offset = self._behind(error, data, offset, name, index)
+                offset = self._resume_offset(error, data, offset, name, index)
                 continue
             if found is None:
                 return
@@ -111,17 +116,26 @@ class MessageReader:
                 yield run._replace(offset=offset)
 
     def _read_expected(self, data: Buffer, offset: int, index: SliceIndex | None) -> tuple[list[bytes], int]:
-        """As many messages as can be read at once, none perhaps, and where they end."""
+        """Read the next messages that are intact, in sequence and need no re-encoding, possibly none.
+
+        This is the fast path. Return the messages and the offset after them.
+        """
         first_seq = self.next_seq
         if not first_seq or self.decrypt is not None:
             return [], offset
-        messages, end = take_expected(data, offset, first_seq, self.subject_field, self.checksum)
-        return messages, end if index is None else index.agreed(first_seq, messages, end)
+        messages, end = read_canonical_run(data, offset, first_seq, self.subject_field, self.checksum)
+        return messages, end if index is None else index.trim_unindexed(first_seq, messages, end)
 
-    def _behind(self, error: CorruptionError, data: Buffer, offset: int, name: str, index: SliceIndex | None) -> int:
-        """Where to go on when `error` was found at `offset`. Raises it unless the reader salvages, or nothing is missing."""
+    def _resume_offset(
+        self, error: CorruptionError, data: Buffer, offset: int, name: str, index: SliceIndex | None
+    ) -> int:
+        """Return the offset at which to resume reading after `error` was found at `offset`.
+
+        Raises `error` unless the reader is salvaging (set to skip damaged data) or all messages in the index have
+        already been read.
+        """
         if index is not None and self.next_seq > index.last_seq:
-            self._leave(name, offset, len(data))
+            self._note_skipped(name, offset, len(data))
             return len(data)
         if not self.is_salvaging:
             raise error
@@ -129,20 +143,23 @@ class MessageReader:
         self.losses.append(Loss(error.where, f"{found - offset} bytes: expected {error.expected}, found {error.found}"))
         return found
 
-    def _passed_over(self, index: SliceIndex, offset: int, name: str) -> int:
-        """Where the next message is: at `offset`, or further on."""
+    def _skip_unindexed(self, index: SliceIndex, offset: int, name: str) -> int:
+        """Return the offset of the next message according to `index`, and report any bytes skipped after `offset`."""
         found = index.offset(self.next_seq or index.first_seq)
         if found is None or found <= offset:
             return offset
-        self._leave(name, offset, found)
+        self._note_skipped(name, offset, found)
         return found
 
-    def _leave(self, name: str, begin: int, end: int) -> None:
-        what = f"left out: {end - begin} bytes that the original has not finished writing, and passes over, too"
+    def _note_skipped(self, name: str, begin: int, end: int) -> None:
+        what = f"skipped: {end - begin} bytes of an incomplete write, which the original also ignores"
         self.changes.append(Change(f"{name}, byte {begin}", what))
 
     def take(self, encoded: bytes, name: str) -> Iterator[Run]:
-        """One more message, from `name`; nothing if it is there already. Raises CorruptionError."""
+        """Yield the message `encoded` from file `name` for import, preceded by placeholders for any missing sequences.
+
+        Nothing is yielded if its sequence was already read. Raises CorruptionError.
+        """
         seq = read_seq(encoded)
         if self.next_seq and seq < self.next_seq:
             return
@@ -153,37 +170,43 @@ class MessageReader:
         yield Run(seq, [encoded], 0)
 
     def fill(self, last_seq: int, time_ns: int, name: str) -> Iterator[Run]:
-        """Keep the places of missing messages up to `last_seq`. Raises CorruptionError if they are too many, or not wanted."""
+        """Yield placeholders for the missing messages from `next_seq` to `last_seq`.
+
+        Raises CorruptionError if the reader is not salvaging (set to skip damaged data), or the gap exceeds FILL_MAX.
+        """
         first_seq = self.next_seq
         count = last_seq + 1 - first_seq
-        found = f"none of {first_seq} to {last_seq}"
+        found = f"a gap from {first_seq} to {last_seq}"
         if not self.is_salvaging or count > FILL_MAX:
             raise CorruptionError(f'{name}, channel "{self.channel}"', f"a message with sequence {first_seq}", found)
         self.losses.append(
             Loss(name, f'messages {first_seq} to {last_seq} of channel "{self.channel}": subscriptions skip them')
         )
-        one = lost(time_ns)
-        step = BLOCK_MAX_BYTES // encoded_bytes(1, len(one))
+        placeholder = lost(time_ns)
+        step = BLOCK_MAX_BYTES // encoded_bytes(1, len(placeholder))
         for begin in range(first_seq, last_seq + 1, step):
             self.next_seq = min(begin + step, last_seq + 1)
-            yield Run(begin, [one] * (self.next_seq - begin), 0)
+            yield Run(begin, [placeholder] * (self.next_seq - begin), 0)
 
     def _read_one(self, data: Buffer, offset: int, name: str) -> tuple[bytes, int] | None:
-        """Any message that is acceptable, encoded canonically, and where it ends; None at the end."""
+        """Read one message on the slow path. Return its canonical encoding and end offset, or None at end of file."""
         record = read_record(data, offset, name, self.checksum, is_typed=False)
         if record is None:
             return None
         return self.accepted(record.payload, name, offset), offset + HEAD.size + len(record.payload)
 
     def accepted(self, payload: bytes, name: str, offset: int) -> bytes:
-        """What the original has stored as its next message, or a later one, as it is stored here. Raises CorruptionError."""
+        """Validate and decrypt a message stored by the original Go server, and return its canonical encoding.
+
+        The message must belong to the channel and have the next sequence or a later one. Raises CorruptionError.
+        """
         try:
             message = Message.FromString(payload)
         except DecodeError:
             raise damage(name, offset, "a message", "something else") from None
         if message.subject != self.channel:
             raise damage(
-                name, offset, f'a message of channel "{self.channel}"', f'one of "{readable(message.subject)}"'
+                name, offset, f'a message of channel "{self.channel}"', f'one of channel "{readable(message.subject)}"'
             )
         seq = message.sequence
         if seq < max(self.next_seq, 1):
@@ -192,9 +215,10 @@ class MessageReader:
             try:
                 message.data = self.decrypt(message.data)
             except DecryptionError as error:
-                if looks_encrypted(message.data, seq):  # else it is older than the key, and begins like that by chance
-                    self.unopened = self.unopened or (name, seq)
-                    expected = f"message {seq} encrypted with the given key, or not at all"
+                # Otherwise it predates encryption, and only begins with a cipher number by chance.
+                if looks_encrypted(message.data, seq):
+                    self.first_undecryptable = self.first_undecryptable or (name, seq)
+                    expected = f"message {seq} to be unencrypted or encrypted with the given key"
                     raise damage(name, offset, expected, str(error)) from error
         message.DiscardUnknownFields()
         encoded = message.SerializeToString()
@@ -203,9 +227,9 @@ class MessageReader:
         return encoded
 
     def _find_next(self, data: Buffer, offset: int) -> int:
-        """Where, behind `offset`, an intact record of the channel begins; the end if there is none.
+        """Return the offset of the next intact record after `offset`, or the file's length if there is none.
 
-        A record is found by the channel's name in its message, before which are only the sequence and the record's head.
+        The search looks for the channel's name, which is preceded in a record only by the header and the sequence.
         """
         subject_field = self.subject_field
         found = data.find(subject_field, offset + 1)
@@ -218,7 +242,7 @@ class MessageReader:
 
 
 def packed(runs: Iterable[Run]) -> Iterator[Run]:
-    """The same messages in runs as long as they may be."""
+    """Merge consecutive runs of messages into the longest runs that still fit into a block."""
     messages: list[bytes] = []
     first_seq = size = 0
     for run in runs:
@@ -236,32 +260,33 @@ def packed(runs: Iterable[Run]) -> Iterator[Run]:
         yield Run(first_seq, messages, 0)
 
 
-def take_expected(
+def read_canonical_run(
     data: Buffer, offset: int, seq: int, subject_field: bytes, checksum: Checksum
 ) -> tuple[list[bytes], int]:
-    """Messages from `offset` on, at most a block of them, and where they end; at the first that is not as expected it stops.
+    """Read up to one block of messages that can be imported without re-encoding. Return them and their end offset.
 
-    Expected: whole, intact, the next sequence, and the fields that a canonical encoding has. Called for every message: a
-    loop over local names, about 0.7 microseconds each.
+    Reading stops at the first record that is truncated, fails its checksum, is out of sequence or is not in canonical
+    protobuf encoding. This fast path runs for every imported message, so the loop uses local names. It takes about 0.7
+    microseconds per message.
     """
     messages: list[bytes] = []
     add = messages.append
     unpack = HEAD.unpack_from
     end = len(data)
-    room = BLOCK_MAX_BYTES - HEADER.size
-    table = _LOW if seq >= PAGE else _SMALL
-    rest = (varint(seq >> 14) if seq >= PAGE else b"") + subject_field
-    for low in range(seq % PAGE, PAGE):
+    remaining_bytes = BLOCK_MAX_BYTES - HEADER.size
+    table = _LOW if seq >= SEQ_SPAN else _SMALL
+    rest = (varint(seq >> 14) if seq >= SEQ_SPAN else b"") + subject_field
+    for low in range(seq % SEQ_SPAN, SEQ_SPAN):
         if offset + 8 > end:
             break
         size, expected = unpack(data, offset)
         start = offset + 8
         stop = start + size
         message = data[start:stop]
-        room -= size + LENGTH_BYTES
+        remaining_bytes -= size + LENGTH_BYTES
         if (
             stop > end
-            or (room < 0 and messages)
+            or (remaining_bytes < 0 and messages)
             or size < CANONICAL_MIN_BYTES
             or checksum(message) != expected
             or not message.startswith(table[low] + rest)
@@ -273,11 +298,11 @@ def take_expected(
     return messages, offset
 
 
-_SMALL: Final = [b"\x08" + varint(seq) for seq in range(PAGE)]
-"""Field 1 of sequences below PAGE."""
+_SMALL: Final = [b"\x08" + varint(seq) for seq in range(SEQ_SPAN)]
+"""The encoded sequence field (protobuf field 1) for each sequence below SEQ_SPAN."""
 
-_LOW: Final = [bytes((0x08, low & 0x7F | 0x80, low >> 7 | 0x80)) for low in range(PAGE)]
-"""Its first three bytes for larger ones."""
+_LOW: Final = [bytes((0x08, low & 0x7F | 0x80, low >> 7 | 0x80)) for low in range(SEQ_SPAN)]
+"""The first three bytes of the encoded sequence field for sequences of 16384 and up, indexed by `seq % SEQ_SPAN`."""
 
 
 def _is_intact(data: Buffer, offset: int, checksum: Checksum) -> bool:
@@ -287,7 +312,7 @@ def _is_intact(data: Buffer, offset: int, checksum: Checksum) -> bool:
 
 
 def _check_plain(message: bytes, name: str) -> None:
-    """Raise EncryptedSourceError if the data looks encrypted."""
+    """Raise EncryptedSourceError if the message's payload looks encrypted."""
     content = Message.FromString(message)
     if looks_encrypted(content.data, content.sequence):
         raise EncryptedSourceError(name, content.sequence)

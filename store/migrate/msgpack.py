@@ -1,4 +1,4 @@
-"""Decodes MessagePack, in which the original's Raft library writes its log entries. Pure."""
+"""Decodes MessagePack, the format of the original Go server's Raft log entries, for data import. Pure."""
 
 import struct
 from typing import Final
@@ -9,21 +9,24 @@ NUMBERS: Final = {
 }  # fmt: skip
 CONSTANTS: Final = {0xC0: None, 0xC2: False, 0xC3: True}
 SIZES: Final = {0xC4: 1, 0xC5: 2, 0xC6: 4, 0xD9: 1, 0xDA: 2, 0xDB: 4}
-"""Bytes of the length before texts and binary data, which are alike in the older form that is used there."""
+"""Width in bytes of the length prefix of strings and binary data, by type byte.
+
+The original Go server uses the older MessagePack format, which does not distinguish the two.
+"""
 
 EXTENSION_SIZES: Final = {0xC7: 1, 0xC8: 2, 0xC9: 4}
 COLLECTION_SIZES: Final = {0xDC: 2, 0xDD: 4, 0xDE: 2, 0xDF: 4}
 
 
 def decode(data: bytes) -> object:
-    """The value that `data` begins with; texts are bytes. Raises ValueError."""
+    """Decode the first MessagePack value in `data`. Strings are returned as bytes. Raises ValueError."""
     try:
         return _value(data, 0)[0]
     except (IndexError, struct.error) as error:
-        raise ValueError(f"{len(data)} bytes end within a value") from error
+        raise ValueError(f"MessagePack value is truncated after {len(data)} bytes") from error
 
 
-def _value(data: bytes, at: int) -> tuple[object, int]:  # noqa: PLR0911 - a table
+def _value(data: bytes, at: int) -> tuple[object, int]:  # noqa: PLR0911 - one return per MessagePack type
     kind = data[at]
     at += 1
     if kind < 0x80 or kind >= 0xE0:
@@ -47,7 +50,7 @@ def _value(data: bytes, at: int) -> tuple[object, int]:  # noqa: PLR0911 - a tab
         return _bytes(data, at + width + 1, int.from_bytes(data[at : at + width]))
     if 0xD4 <= kind <= 0xD8:
         return _bytes(data, at + 1, 1 << kind - 0xD4)
-    raise ValueError(f"{kind:#x} begins no value")
+    raise ValueError(f"invalid MessagePack type byte {kind:#x}")
 
 
 def _bytes(data: bytes, at: int, size: int) -> tuple[bytes, int]:

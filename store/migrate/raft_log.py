@@ -1,7 +1,7 @@
-"""Reads the original's Raft log, `raft.log`: what a clustered server did behind its last snapshot. Pure.
+"""Reads the original Go server's `raft.log`, which holds a cluster node's operations since its last snapshot. Pure.
 
-Entries that were never committed may be at its end. They count, too: nobody can tell them from those that were, and what
-was acknowledged must not be lost.
+The log may end with entries that were never committed. They are imported too, because they cannot be distinguished from
+committed entries, and acknowledged messages must not be lost.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -12,7 +12,7 @@ from typing import Final, cast
 from cryptography.exceptions import InvalidTag
 from google.protobuf.message import DecodeError
 
-from store.encryption.ciphers import NONCE_BYTES, Cipher, authenticated
+from store.encryption.ciphers import NONCE_BYTES, Cipher, create_aead
 from store.errors import CorruptionError, DecryptionError, EncryptedSourceError
 from store.migrate.bolt import BoltFile
 from store.migrate.msgpack import decode
@@ -21,10 +21,10 @@ from store.migrate.record import Buffer
 
 LOGS: Final = b"logs"
 COMMAND: Final = 0
-"""Type of the entries that are the server's; others are Raft's own."""
+"""Type of the log entries that hold server operations. All other types are internal to Raft."""
 
 CONFIGURATION: Final = 5
-"""Type of those that say who is in the cluster."""
+"""Type of the log entries that hold the cluster membership."""
 
 VOTER: Final = 0
 
@@ -35,23 +35,28 @@ Opener = Callable[[bytes], bytes]
 
 @dataclass(frozen=True, slots=True, order=True)
 class LogEnd:
-    """The last entry of a node's log, and who votes in its cluster then.
+    """The term and index of the last entry in a node's log, and the cluster's voters as of that entry.
 
-    What was acknowledged is in the logs of a majority. So of any majority the node with the highest end has all of it (Raft, 5.4.1).
+    Every acknowledged entry is in the logs of a quorum. In any quorum, the node whose log end compares highest
+    therefore has all acknowledged entries (Raft paper, section 5.4.1).
     """
 
     term: int = 0
     index: int = 0
     voters: tuple[str, ...] = ()
 
-    def rivals(self, compared: Collection[str]) -> list[str] | None:
-        """Who may have more when this is the highest end of the nodes `compared`; None: nobody."""
+    def possibly_ahead(self, compared: Collection[str]) -> list[str] | None:
+        """Return the voting nodes that may have acknowledged entries which this log lacks, or None if none can.
+
+        This log must be the most recent among the nodes in `compared`. If those nodes form a quorum, it has every
+        acknowledged entry. Otherwise all other voters are returned.
+        """
         others = [one for one in self.voters if one not in compared]
         return None if 2 * len(others) < len(self.voters) else others
 
 
 def read_end(data: Buffer, name: str, snapshot: LogEnd) -> LogEnd:
-    """Where the log ends that goes on behind `snapshot`. Raises CorruptionError."""
+    """Return the end of the log in `data`, or `snapshot` if no entry follows the snapshot. Raises CorruptionError."""
     end = snapshot
     for index, value in _entries(data, name, snapshot.index):
         try:
@@ -64,13 +69,17 @@ def read_end(data: Buffer, name: str, snapshot: LogEnd) -> LogEnd:
 
 
 def _voters(configuration: bytes) -> tuple[str, ...]:
-    """Their node ids. Raises KeyError, TypeError, ValueError."""
+    """Return the node IDs of the voters in an encoded configuration. Raises KeyError, TypeError or ValueError."""
     servers = cast("dict[bytes, list[dict[bytes, object]]]", decode(configuration))[b"Servers"]
     return tuple(cast("bytes", one[b"ID"]).decode() for one in servers if one[b"Suffrage"] == VOTER)
 
 
 def log_opener(key_text: bytes) -> Opener:
-    """Decrypts entries (O580), which have the form of payloads and a key of their own; raises DecryptionError."""
+    """Return a function that decrypts the original Go server's Raft log entries (O580).
+
+    The function raises DecryptionError on failure. Encrypted entries have the same format as encrypted message
+    payloads, but their key is derived differently.
+    """
     key = sha256(key_text).digest()
 
     def opened(data: bytes) -> bytes:
@@ -78,7 +87,7 @@ def log_opener(key_text: bytes) -> Opener:
             return data
         end = 1 + NONCE_BYTES
         try:
-            return authenticated(Cipher(data[0]), key).decrypt(data[1:end], data[end:], None)
+            return create_aead(Cipher(data[0]), key).decrypt(data[1:end], data[end:], None)
         except InvalidTag:
             raise DecryptionError("an entry") from None
 
@@ -86,7 +95,7 @@ def log_opener(key_text: bytes) -> Opener:
 
 
 def read_log(data: Buffer, name: str, after_index: int, opener: Opener) -> Iterator[RaftOperation]:
-    """The server's entries behind `after_index`, in order. Raises CorruptionError, EncryptedSourceError."""
+    """Yield the server operations after `after_index`, in order. Raises CorruptionError or EncryptedSourceError."""
     has_opened = False
     for index, value in _entries(data, name, after_index):
         try:
@@ -108,7 +117,7 @@ def read_log(data: Buffer, name: str, after_index: int, opener: Opener) -> Itera
 
 
 def _entries(data: Buffer, name: str, after_index: int) -> Iterator[tuple[int, bytes]]:
-    """Those behind `after_index`, encoded."""
+    """Yield the index and encoded value of each log entry after `after_index`."""
     for key, value in BoltFile(data, name).items(LOGS):
         index = int.from_bytes(key)
         if index > after_index:
@@ -116,16 +125,16 @@ def _entries(data: Buffer, name: str, after_index: int) -> Iterator[tuple[int, b
 
 
 def _damaged(name: str, index: int, error: Exception) -> CorruptionError:
-    return CorruptionError(f"{name}, entry {index}", "an entry of the replication log", str(error))
+    return CorruptionError(f"{name}, entry {index}", "a Raft log entry", str(error))
 
 
 def _command(entry: object) -> bytes | None:
-    """What the entry asks the server to do; None: it is Raft's own."""
+    """Return the encoded server operation in a log entry, or None if the entry is internal to Raft."""
     if not isinstance(entry, dict) or not isinstance(content := entry.get(b"Data") or b"", bytes):
-        raise ValueError("something else")  # noqa: TRY004  as the decoders do
+        raise ValueError("a value that is not a map with binary Data")  # noqa: TRY004  as the decoders do
     return content if entry.get(b"Type") == COMMAND else None
 
 
 def _is_sealed(content: bytes) -> bool:
-    """Whether it is encrypted: no operation begins with the number of a cipher."""
+    """Return whether an entry is encrypted. No unencrypted operation begins with a byte that is a cipher number."""
     return bool(content) and content[0] in CIPHERS

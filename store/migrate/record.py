@@ -1,8 +1,8 @@
-"""Reads the records of the original's files. Pure.
+"""Reads the checksummed records of the original Go server's file store. Pure.
 
-A file is `u32 version = 1`, then records `u32 head | u32 checksum of the payload | payload`, little-endian. The head is the
-size, in some files with the record's type in its highest byte. A head and a checksum of 0 are zeros that a file was
-extended with: nothing follows them.
+A file begins with `u32 version = 1`, followed by records of the form `u32 head | u32 payload checksum | payload`, all
+little-endian. The head is the payload size, and in some files its highest byte is the record type. A head and checksum
+that are both 0 mark the zero padding at the end of a file, after which no record may follow.
 """
 
 import mmap
@@ -14,19 +14,19 @@ from store.errors import CorruptionError
 from store.migrate.checksum import Checksum, guess
 
 Buffer = bytes | mmap.mmap
-"""A whole file."""
+"""The entire content of a file, in memory or memory-mapped."""
 
 VERSION: Final = 1
 VERSION_FIELD: Final = struct.Struct("<I")
 HEAD: Final = struct.Struct("<II")
 SIZE_BITS: Final = 24
-"""Of the head, when a type is above them."""
+"""Number of low bits of a record's head that hold the size, in files whose records have a type."""
 
 ZEROS_CHUNK_BYTES: Final = 1 << 20
 
 
 class Record(NamedTuple):
-    """One record; `kind` is 0 where the file has no types."""
+    """One record of a data file of the original Go server. `kind` is its type, or 0 if the file has no record types."""
 
     offset: int
     kind: int
@@ -34,7 +34,7 @@ class Record(NamedTuple):
 
 
 def read_records(data: Buffer, name: str, checksum: Checksum, *, is_typed: bool) -> Iterator[Record]:
-    """All records of the file `name`; raises CorruptionError at the first one that is not whole and intact."""
+    """Yield all records of the file `name`. Raises CorruptionError at the first truncated or damaged record."""
     offset = first_offset(data, name)
     while offset < len(data):
         record = read_record(data, offset, name, checksum, is_typed=is_typed)
@@ -45,7 +45,7 @@ def read_records(data: Buffer, name: str, checksum: Checksum, *, is_typed: bool)
 
 
 def first_offset(data: Buffer, name: str) -> int:
-    """Where the records begin: behind the version, which is checked. A file without a byte has none."""
+    """Check the file's version field and return the offset of the first record. An empty file has no version."""
     if not data:
         return 0
     if len(data) < VERSION_FIELD.size:
@@ -57,10 +57,10 @@ def first_offset(data: Buffer, name: str) -> int:
 
 
 def read_record(data: Buffer, offset: int, name: str, checksum: Checksum, *, is_typed: bool) -> Record | None:
-    """The record at `offset`; None when the file ends there. Raises CorruptionError."""
+    """Return the record at `offset`, or None if only zero padding follows. Raises CorruptionError."""
     left = len(data) - offset
     if left < HEAD.size:
-        raise damage(name, offset, f"the {HEAD.size} bytes before a record", f"{left} bytes to the end of the file")
+        raise damage(name, offset, f"a record header of {HEAD.size} bytes", f"{left} bytes to the end of the file")
     head, expected = HEAD.unpack_from(data, offset)
     if head == expected == 0:
         _check_zeros(data, offset, name)
@@ -74,22 +74,22 @@ def read_record(data: Buffer, offset: int, name: str, checksum: Checksum, *, is_
     found_sum = checksum(payload)
     if found_sum != expected:
         other = guess(payload, expected)
-        hint = "" if other is None else f", which is right with -file_crc_poly {other}"
+        hint = "" if other is None else f", which matches with -file_crc_poly {other}"
         raise damage(name, offset, f"a record with checksum {expected:08x}{hint}", f"{found_sum:08x}")
     return Record(offset, kind, payload)
 
 
 def damage(name: str, offset: int, expected: str, found: str) -> CorruptionError:
-    """What is wrong in the file `name`, and where."""
+    """Return a CorruptionError for byte `offset` of the file `name`."""
     return CorruptionError(f"{name}, byte {offset}", expected, found)
 
 
 def _check_zeros(data: Buffer, offset: int, name: str) -> None:
-    """From `offset` on there is nothing but zeros: else something follows what looks like the end."""
+    """Raise CorruptionError unless the file contains only zeros from `offset` to its end."""
     for start in range(offset, len(data), ZEROS_CHUNK_BYTES):
         chunk = data[start : start + ZEROS_CHUNK_BYTES]
         rest = chunk.lstrip(b"\0")
         if rest:
             raise damage(
-                name, offset, "zeros up to the end of the file", f"others at byte {start + len(chunk) - len(rest)}"
+                name, offset, "zeros up to the end of the file", f"other data at byte {start + len(chunk) - len(rest)}"
             )

@@ -1,8 +1,11 @@
-"""Decides what becomes of the original's clients and subscriptions, as operations that a leader could have proposed. Pure.
+"""Converts the original Go server's clients and subscriptions to operations that recreate them in this server. Pure.
 
-The rules are the original's own at a restart: a plain subscription lives as long as its client is registered, a durable and a
-durable queue group stay without one. So whoever is connected sees nothing but a restart. One thing is ours: what a member of a
-durable group held whose client is gone stays with the group, since the original may have ended before it gave that to others.
+The rules are those that the original applies at a restart. A non-durable subscription survives only if its client is
+registered, while durables and durable queue groups survive without a client. Connected clients therefore see only a
+restart.
+
+This server adds one rule. If the client of a member of a durable queue group is not registered, the member's pending
+messages stay with the queue group, because the original may have stopped before it reassigned them.
 """
 
 from array import array
@@ -25,18 +28,21 @@ from store.entries.operations import (
 from store.machine.state import Channel, State
 from store.migrate.original_pb2 import ClientInfo, SubscriptionRequest, SubState
 from store.migrate.stored import ChannelState, StoredSubscription
-from store.migrate.texts import NO_UTF8, is_text, readable
+from store.migrate.texts import NOT_UTF8_REASON, is_text, readable
 
 HOLDERS_MAX: Final = 1 << 20
-"""Sequences in one operation about a queue group."""
+"""Maximum number of message sequences covered by one operation that imports a queue group's unacknowledged messages."""
 
-NOBODY: Final = ""
-"""Client that queue groups without members are made with, for nobody has this id; it is gone when others are registered."""
+PLACEHOLDER_CLIENT: Final = ""
+"""ID of a temporary client that the import registers in order to create queue groups that have no members.
+
+No real client can have this ID. The client is closed before the real clients are registered.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """Something that is here not as it was."""
+    """A difference between the source and the imported store, with its location, for the import report."""
 
     where: str
     what: str
@@ -44,22 +50,26 @@ class Change:
 
 @dataclass(slots=True)
 class Recovery:
-    """Makes the operations for `state`, which has all channels with their messages."""
+    """Generates the operations that add clients and subscriptions to `state`, which already has all the channels."""
 
     state: State
     clients: Mapping[str, ClientInfo]
     changes: list[Change] = field(default_factory=list)
     _offline: dict[str, list[Operation]] = field(default_factory=lambda: defaultdict(list))
-    """By client id: durables that wait for it, and groups that wait for anybody."""
+    """Operations that create offline durables and durable queue groups, by client ID.
+
+    A subscription can only be created for a registered client, so the import registers each client temporarily while it
+    applies that client's list.
+    """
     _online: list[Operation] = field(default_factory=list)
     _last_id: int = 0
 
     def operations(self, channels: Mapping[str, ChannelState]) -> Iterator[Operation]:
-        """Everything that was stored of clients and of the subscriptions of `channels`, by name."""
+        """Yield the operations that recreate the clients, and the subscriptions of `channels` (keyed by name)."""
         numbers: dict[int, int] = {}
         for operation in self._in_order(channels):
             match operation:
-                case Subscribe(subscription_id=number):  # ids grow in the log
+                case Subscribe(subscription_id=number):  # subscription IDs must increase in log order
                     numbers[number] = self.state.next_subscription_id + len(numbers)
                     yield replace(operation, subscription_id=numbers[number])
                 case Progress(subscription_id=number):
@@ -87,7 +97,7 @@ class Recovery:
                 ping_max_out=max(info.ping_max_out, 0),
             )
         yield from self._online
-        yield CleanStop()  # nothing was sent that is not recorded, as far as the original knows, either
+        yield CleanStop()  # like the original, assume that every delivery was recorded
 
     def _add(self, channel: Channel, stored: Sequence[StoredSubscription]) -> None:
         durables: dict[tuple[str, str], StoredSubscription] = {}
@@ -95,7 +105,7 @@ class Recovery:
         for one in stored:
             state = one.state
             if not is_text(state):
-                self._note(channel, state, f"dropped: {NO_UTF8}")
+                self._note(channel, state, f"dropped: {NOT_UTF8_REASON}")
             elif state.queue_group:
                 groups[_group_key(state)].append(one)
             elif state.durable_name:
@@ -106,7 +116,7 @@ class Recovery:
             elif state.client_id in self.clients:
                 self._online += self._plain(channel, one)
             else:
-                self._note(channel, state, "dropped: its client is gone, and it is no durable")
+                self._note(channel, state, "dropped: it is not durable, and its client is not registered")
         for one in durables.values():
             is_online = one.state.client_id in self.clients and not one.state.is_closed
             target = self._online if is_online else self._offline[one.state.client_id]
@@ -115,7 +125,7 @@ class Recovery:
             self._add_group(channel, durable_name, name, members)
 
     def _plain(self, channel: Channel, stored: StoredSubscription) -> Iterator[Operation]:
-        """A subscription of one client, with its progress."""
+        """Yield the operations that recreate a non-queue subscription, including which messages it has acknowledged."""
         last_sent = stored.state.last_sent
         pending = self._pending(channel, stored)
         floor = pending[0] - 1 if pending else last_sent
@@ -127,24 +137,27 @@ class Recovery:
         yield Progress(subscription_id=subscribe.subscription_id, last_sent=last_sent, floor=floor, acked=acked)
 
     def _add_group(self, channel: Channel, durable_name: str, name: str, stored: Sequence[StoredSubscription]) -> None:
-        """A queue group with all that its members hold; what nobody holds is distributed to them in turn."""
+        """Add the operations that recreate a queue group, its members and their pending messages.
+
+        In a durable queue group, the pending messages of offline members are distributed round-robin to online members.
+        """
         members = [one for one in stored if one.state.client_id in self.clients]
-        resting = [one for one in stored if one.state.client_id not in self.clients]
+        offline = [one for one in stored if one.state.client_id not in self.clients]
         if not durable_name:
-            for one in resting:
-                self._note(channel, one.state, "dropped: its client is gone")
-            resting = []
-        if not members and not resting:
+            for one in offline:
+                self._note(channel, one.state, "dropped: its client is not registered")
+            offline = []
+        if not members and not offline:
             return
-        last_sent = max(one.state.last_sent for one in members + resting)
+        last_sent = max(one.state.last_sent for one in members + offline)
         holders = {seq: slot for slot, one in enumerate(members, 1) for seq in self._pending(channel, one)}
-        left = sorted({seq for one in resting for seq in self._pending(channel, one)} - holders.keys())
-        holders |= zip(left, cycle(range(1, len(members) + 1)) if members else repeat(1), strict=False)
+        unassigned = sorted({seq for one in offline for seq in self._pending(channel, one)} - holders.keys())
+        holders |= zip(unassigned, cycle(range(1, len(members) + 1)) if members else repeat(1), strict=False)
         floor = min(holders, default=last_sent + 1) - 1
-        joining = [self._subscribe(channel, one.state, floor) for one in members or resting[:1]]
+        joining = [self._subscribe(channel, one.state, floor) for one in members or offline[:1]]
         if not members:
-            joining = [replace(joining[0], client_id=NOBODY)]
-        target = self._online if members else self._offline[NOBODY]
+            joining = [replace(joining[0], client_id=PLACEHOLDER_CLIENT)]
+        target = self._online if members else self._offline[PLACEHOLDER_CLIENT]
         target += [replace(one, durable_name=durable_name, queue_group=name) for one in joining]
         target += _progress(joining[0].subscription_id, holders, floor, last_sent)
 
@@ -164,12 +177,17 @@ class Recovery:
         )
 
     def _pending(self, channel: Channel, stored: StoredSubscription) -> list[int]:
-        """Sequences that were sent, not acknowledged, and are there."""
+        """Return the sorted sequences of the subscription's unacknowledged messages that are still in the channel.
+
+        The number of those that no longer exist is added to the import report.
+        """
         pending = sorted(seq for seq in stored.pending if channel.first_seq <= seq <= stored.state.last_sent)
-        gone = len(stored.pending) - len(pending)
-        if gone:
+        missing = len(stored.pending) - len(pending)
+        if missing:
             self._note(
-                channel, stored.state, f"{gone} pending messages are gone from the channel: they count as acknowledged"
+                channel,
+                stored.state,
+                f"{missing} pending messages are not in the channel and are treated as acknowledged",
             )
         return pending
 
@@ -178,7 +196,7 @@ class Recovery:
 
 
 def described(channel: str, one: SubState | SubscriptionRequest) -> str:
-    """Which subscription it is, for people."""
+    """Return a description of a subscription for reports: its channel, client, durable name and queue group."""
     names = [f'channel "{readable(channel)}"']
     if isinstance(one, SubState):
         names.append(f"subscription {one.id}")
@@ -188,7 +206,7 @@ def described(channel: str, one: SubState | SubscriptionRequest) -> str:
 
 
 def _group_key(state: SubState) -> tuple[str, str]:
-    """Durable name, empty if it has none, and name of a queue group."""
+    """Return the durable name (empty if not durable) and the queue group name of a queue member."""
     if not state.is_durable:
         return "", state.queue_group
     durable_name, _, name = state.queue_group.partition(":")
@@ -196,7 +214,10 @@ def _group_key(state: SubState) -> tuple[str, str]:
 
 
 def _progress(group_id: int, holders: Mapping[int, int], floor: int, last_sent: int) -> Iterable[GroupProgress]:
-    """Who holds what of the sequences behind `floor`."""
+    """Yield the operations that restore a queue group's unacknowledged messages after sequence `floor`.
+
+    `holders` maps each such sequence to the number of the queue member to which it was delivered.
+    """
     for first in range(floor + 1, last_sent + 1, HOLDERS_MAX):
         last = min(first + HOLDERS_MAX - 1, last_sent)
         slots = array("H", (holders.get(seq, 0) for seq in range(first, last + 1)))

@@ -1,4 +1,4 @@
-"""Applies what is in the original's Raft log to its clients and subscriptions, as each of its servers does. Pure."""
+"""Replays the original Go server's Raft log to bring its clients and subscriptions up to date for an import. Pure."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -17,33 +17,36 @@ from store.migrate.original_pb2 import (
 )
 from store.migrate.recovery import Change, described
 from store.migrate.stored import ChannelState, StoredSubscription
-from store.migrate.texts import NO_UTF8, file_name, is_text
+from store.migrate.texts import NOT_UTF8_REASON, file_name, is_text
 
+# Start positions in a subscription request. Position 0 means new messages only.
 LAST_RECEIVED: Final = 1
 SINCE: Final = 2
 AT_SEQUENCE: Final = 3
 FIRST: Final = 4
-"""Start positions; 0: only what is new."""
 
 
 @dataclass(slots=True)
 class Replay:
-    """What is known of clients and channels, by their names; `apply` changes it."""
+    """Rebuilds the original Go server's clients (by ID) and channels (by name) from its Raft log, for an import."""
 
     clients: dict[str, ClientInfo]
     channels: dict[str, ChannelState]
     changes: list[Change] = field(default_factory=list)
-    """What had to be left out."""
-    _starting: set[str] = field(default_factory=set)
-    """Ack inboxes of subscriptions that begin at a time: the first message that was sent tells where that is."""
+    """Subscriptions that could not be imported, for the import report."""
+    _starting_by_time: set[str] = field(default_factory=set)
+    """Ack inboxes of the subscriptions whose start position is a timestamp.
+
+    The first message that the log shows as sent to such a subscription determines its starting sequence.
+    """
 
     def apply(self, operation: RaftOperation) -> None:
-        """One entry of the log."""
+        """Update the imported clients and subscriptions with one operation from the original Go server's Raft log."""
         match operation.kind:
             case RaftOperation.SUBSCRIBE:
                 self._subscribe(operation.subscribe)
             case RaftOperation.REMOVE_SUBSCRIPTION | RaftOperation.CLOSE_SUBSCRIPTION:
-                self._end(operation.end, is_for_good=operation.kind == RaftOperation.REMOVE_SUBSCRIPTION)
+                self._end(operation.end, is_unsubscribe=operation.kind == RaftOperation.REMOVE_SUBSCRIPTION)
             case RaftOperation.PROGRESS:
                 for progress in operation.progress:
                     self._advance(progress)
@@ -55,14 +58,14 @@ class Replay:
                 self.channels.pop(file_name(operation.channel), None)
 
     def published(self, channel: str, seq: int) -> None:
-        """A message is in the log: where new subscriptions begin."""
+        """Record that message `seq` was published to `channel`, which determines where new subscriptions start."""
         known = self.channels.setdefault(channel, ChannelState())
         known.last_seq = max(known.last_seq, seq)
 
     def _connect(self, operation: AddClient) -> None:
         request = operation.request
         if not is_text(request):
-            return  # its subscriptions go, too
+            return  # the client's subscriptions are dropped too
         if operation.is_replacing:
             self._disconnect(request.client_id)
         self.clients[request.client_id] = ClientInfo(
@@ -79,13 +82,13 @@ class Replay:
         for channel in self.channels.values():
             for one in list(channel.subscriptions.values()):
                 if one.state.client_id == client_id and not one.state.is_closed:
-                    _leave(channel, one, is_for_good=False)
+                    _leave(channel, one, is_unsubscribe=False)
 
     def _subscribe(self, operation: AddSubscription) -> None:
-        """A new subscription; a durable or a queue group that waits is taken up with all that is pending."""
+        """Add a subscription, or resume an offline durable or durable queue group with its pending messages."""
         request = operation.request
         if not is_text(request):
-            self._leave_out(request)
+            self._note_dropped(request)
             return
         channel = self.channels.setdefault(request.channel, ChannelState())
         is_durable = bool(request.durable_name)
@@ -100,7 +103,7 @@ class Replay:
             durable_name="" if request.queue_group else request.durable_name,
             is_durable=is_durable,
         )
-        known = list(_alike(channel, state))
+        known = list(_matching(channel, state))
         resumed = next((one for one in known if not state.queue_group or not one.state.client_id), None)
         if resumed is not None:
             state.id, state.last_sent = resumed.state.id, resumed.state.last_sent
@@ -114,35 +117,35 @@ class Replay:
             starts = {LAST_RECEIVED: last_seq - 1, AT_SEQUENCE: request.start_sequence - 1, FIRST: 0}
             state.last_sent = min(max(starts.get(request.start_position, last_seq), 0), last_seq)
             if request.start_position == SINCE:
-                self._starting.add(operation.ack_inbox)
+                self._starting_by_time.add(operation.ack_inbox)
         channel.subscriptions[state.id] = StoredSubscription(state)
 
-    def _leave_out(self, request: SubscriptionRequest) -> None:
-        change = Change(described(request.channel, request), f"dropped: {NO_UTF8}")
+    def _note_dropped(self, request: SubscriptionRequest) -> None:
+        change = Change(described(request.channel, request), f"dropped: {NOT_UTF8_REASON}")
         if change not in self.changes:
             self.changes.append(change)
 
-    def _end(self, operation: EndSubscription, *, is_for_good: bool) -> None:
+    def _end(self, operation: EndSubscription, *, is_unsubscribe: bool) -> None:
         channel = self.channels.get(operation.channel)
         found = None if channel is None else _find(channel, operation.ack_inbox)
         if channel is not None and found is not None:
-            _leave(channel, found, is_for_good=is_for_good)
+            _leave(channel, found, is_unsubscribe=is_unsubscribe)
 
     def _advance(self, progress: SubProgress) -> None:
         channel = self.channels.get(progress.channel)
         found = None if channel is None else _find(channel, progress.ack_inbox)
         if found is None:
             return
-        if progress.sent and progress.ack_inbox in self._starting:
-            self._starting.remove(progress.ack_inbox)
+        if progress.sent and progress.ack_inbox in self._starting_by_time:
+            self._starting_by_time.remove(progress.ack_inbox)
             found.state.last_sent = 0
         found.state.last_sent = max([found.state.last_sent, *progress.sent])
         found.pending |= set(progress.sent)
         found.pending -= set(progress.acked)
 
 
-def _alike(channel: ChannelState, state: SubState) -> Iterator[StoredSubscription]:
-    """The durable that `state` is, or the members of its queue group."""
+def _matching(channel: ChannelState, state: SubState) -> Iterator[StoredSubscription]:
+    """Yield the stored subscriptions that are the same durable as `state`, or members of the same queue group."""
     for one in channel.subscriptions.values():
         if state.queue_group:
             if one.state.queue_group == state.queue_group:
@@ -155,21 +158,28 @@ def _alike(channel: ChannelState, state: SubState) -> Iterator[StoredSubscriptio
 
 
 def _find(channel: ChannelState, ack_inbox: str) -> StoredSubscription | None:
-    """By ack inbox, else by the inbox of messages, as clients may do (B100)."""
+    """Return the online subscription whose ack inbox is `ack_inbox`, or None.
+
+    Clients may send the delivery inbox instead (B100), so that is tried second.
+    """
     online = [one for one in channel.subscriptions.values() if one.state.client_id and not one.state.is_closed]
     by_inbox = [one for one in online if one.state.inbox == ack_inbox]
     return next((one for one in online if one.state.ack_inbox == ack_inbox), by_inbox[-1] if by_inbox else None)
 
 
-def _leave(channel: ChannelState, stored: StoredSubscription, *, is_for_good: bool) -> None:
-    """A durable waits from now on; what a member of a queue group held goes to the others, or waits with the group."""
+def _leave(channel: ChannelState, stored: StoredSubscription, *, is_unsubscribe: bool) -> None:
+    """Close or unsubscribe a subscription. A durable that is only closed is kept offline.
+
+    A queue member's pending messages go to the other members. If it was the last member of a durable queue group, they
+    stay with the offline queue group.
+    """
     state = stored.state
-    others = [one for one in _alike(channel, state) if one is not stored and one.state.client_id]
+    others = [one for one in _matching(channel, state) if one is not stored and one.state.client_id]
     if state.queue_group and others:
         others[0].state.last_sent = max(others[0].state.last_sent, state.last_sent)
         for seq, one in zip(sorted(stored.pending), cycle(others), strict=False):
             one.pending.add(seq)
-    if (state.is_durable or state.durable_name) and not is_for_good and not (state.queue_group and others):
+    if (state.is_durable or state.durable_name) and not is_unsubscribe and not (state.queue_group and others):
         if state.queue_group:
             state.client_id = ""
         else:

@@ -1,8 +1,11 @@
-"""Reads the original's index of a slice, `msgs.<n>.idx`: which records of the slice are messages. Pure.
+"""Reads the original server's index file `msgs.<n>.idx`, which lists the valid records of one message file. Pure.
 
-At its start the original goes by the index. What a killed server or a full disk has left behind the last message of it, pieces of
-records, zeros or whole ones, stays in the slice for ever: the next messages are written behind it, and whole ones lose their
-sequences to them. A file is `u32 version`, then `u64 sequence | i64 offset | i64 time | u32 size | u32 checksum` for each message.
+That server trusts the index at startup. A crash or a full disk can leave partial records, zeros or complete records
+after the last indexed message. These bytes stay in the message file (the "slice") permanently: later messages are
+written after them, and reuse the sequences of any complete records among them.
+
+The file is `u32 version`, followed by `u64 sequence | i64 offset | i64 time | u32 size | u32 checksum` for each
+message.
 """
 
 import struct
@@ -19,11 +22,14 @@ CHECKSUM_BYTES: Final = 4
 
 
 class SliceIndex:
-    """Says where messages are, as far as the index tells."""
+    """Maps message sequences to offsets in one message file of the original Go server, using that file's index."""
 
     @classmethod
     def of(cls, entries: Buffer, messages: Buffer, checksum: Checksum) -> Self | None:
-        """The index `entries` of the slice `messages`; None where the original reads the whole slice instead, too."""
+        """Parse the index file content `entries`. Return None if it is empty or does not match the file `messages`.
+
+        In that case the original Go server also ignores the index and scans the whole message file.
+        """
         count, rest = divmod(max(len(entries) - VERSION_FIELD.size, 0), ENTRY.size)
         index = cls(entries, 0 if rest else count, checksum)
         while index._count and not any(index._entry(index._count - 1)):  # a file that was extended with zeros
@@ -47,28 +53,32 @@ class SliceIndex:
 
     @property
     def first_seq(self) -> int:
-        """Of the first message."""
+        """Sequence of the first indexed message."""
         return self._seq(0)
 
     @property
     def last_seq(self) -> int:
-        """Of the last message."""
+        """Sequence of the last indexed message."""
         return self._seq(self._count - 1)
 
     def offset(self, seq: int) -> int | None:
-        """Where the record of message `seq` begins; None if the index has none."""
-        place = seq - self.first_seq
-        if not 0 <= place < self._count or self._seq(place) != seq:  # old stores have gaps
-            place = bisect_left(range(self._count), seq, key=self._seq)
-        if place == self._count or self._seq(place) != seq:
+        """Return the file offset of message `seq`, or None if the index has no intact entry for it."""
+        position = seq - self.first_seq
+        if not 0 <= position < self._count or self._seq(position) != seq:  # old stores have gaps
+            position = bisect_left(range(self._count), seq, key=self._seq)
+        if position == self._count or self._seq(position) != seq:
             return None
-        begin = VERSION_FIELD.size + place * ENTRY.size
+        begin = VERSION_FIELD.size + position * ENTRY.size
         content = self._entries[begin : begin + ENTRY.size - CHECKSUM_BYTES]
-        _, offset, _, _, expected = self._entry(place)
+        _, offset, _, _, expected = self._entry(position)
         return offset if self._checksum(content) == expected else None
 
-    def agreed(self, first_seq: int, messages: list[bytes], end: int) -> int:
-        """Where consecutive messages up to byte `end` really end: those at the back that are elsewhere in the index are removed."""
+    def trim_unindexed(self, first_seq: int, messages: list[bytes], end: int) -> int:
+        """Drop the trailing `messages` that are stale records, left in the file by a crash of the original Go server.
+
+        A record is stale if the index gives another offset for its sequence. `messages` are consecutive from
+        `first_seq`, and their records end at byte `end`. Return the new end offset.
+        """
         while messages:
             begin = end - HEAD.size - len(messages[-1])
             if self.offset(first_seq + len(messages) - 1) in (None, begin):
@@ -77,11 +87,11 @@ class SliceIndex:
             end = begin
         return end
 
-    def _entry(self, place: int) -> tuple[int, int, int, int, int]:
+    def _entry(self, position: int) -> tuple[int, int, int, int, int]:
         found: tuple[int, int, int, int, int] = ENTRY.unpack_from(
-            self._entries, VERSION_FIELD.size + place * ENTRY.size
+            self._entries, VERSION_FIELD.size + position * ENTRY.size
         )
         return found
 
-    def _seq(self, place: int) -> int:
-        return self._entry(place)[0]
+    def _seq(self, position: int) -> int:
+        return self._entry(position)[0]

@@ -1,6 +1,6 @@
-"""What the original has stored of itself, its clients and its subscriptions, read from its files. Pure.
+"""Reads the server information, clients and subscriptions from the file store of the original Go server. Pure.
 
-Clients and subscriptions are journals: the state is what their records come to, in order.
+The client and subscription files are append-only logs, so the state is obtained by applying their records in order.
 """
 
 from collections.abc import Callable, Iterable
@@ -31,7 +31,7 @@ _M = TypeVar("_M", bound=Message)
 
 @dataclass(slots=True)
 class StoredSubscription:
-    """A subscription, a durable without an application among them, or a member of a queue group."""
+    """A subscription in the files of the original Go server. It may be an offline durable or a queue group member."""
 
     state: SubState
     pending: set[int] = field(default_factory=set)
@@ -39,33 +39,36 @@ class StoredSubscription:
 
 
 Subscriptions = dict[int, StoredSubscription]
-"""Of one channel, by the original's id, in the order they were made."""
+"""The subscriptions of one channel in order of creation, keyed by the ID that the original Go server gave them."""
 
 
 @dataclass(slots=True)
 class ChannelState:
-    """What is known of a channel beside its messages."""
+    """A channel's subscriptions and sequence range, without its messages, as the original Go server stored them."""
 
     subscriptions: Subscriptions = field(default_factory=dict)
     last_seq: int = 0
-    """The channel had messages up to here at least, whatever is left of them."""
+    """Highest sequence that the channel is known to have reached, even if that message has since been removed."""
     first_seq: int = 0
-    """Of a cluster: where it began at the last snapshot; above `last_seq` when there was none."""
+    """In a cluster, the channel's first sequence in the last snapshot. Exceeds `last_seq` if the channel was empty."""
 
 
 def read_server(data: Buffer, name: str, checksum: Checksum) -> ServerInfo:
-    """The content of `server.dat`: one record. Raises CorruptionError."""
+    """Decode the single record of `server.dat`. Raises CorruptionError."""
     record = read_record(data, first_offset(data, name), name, checksum, is_typed=False)
     if record is None:
-        raise damage(name, 0, "what the server is", "nothing")
+        raise damage(name, 0, "a server information record", "nothing")
     info = _decoded(ServerInfo, record, name)
     if not info.cluster_id or not is_text(info):
-        raise damage(name, record.offset, "a cluster id in UTF-8", repr(info.cluster_id))
+        raise damage(name, record.offset, "a cluster ID in UTF-8", repr(info.cluster_id))
     return info
 
 
 def subjects(info: ServerInfo) -> ClientSubjects:
-    """Where clients reach the server. Old ones had no subject for closing subscriptions."""
+    """Return the NATS subjects on which the original Go server received client requests.
+
+    Old stores have no subject for closing subscriptions, so a default is used.
+    """
     return ClientSubjects(
         connect=info.discovery,
         publish_prefix=info.publish,
@@ -77,7 +80,7 @@ def subjects(info: ServerInfo) -> ClientSubjects:
 
 
 def replay_clients(records: Iterable[Record], clients: dict[str, ClientInfo], name: str) -> None:
-    """Apply `records` to `clients`, the registered ones by their ids. Raises CorruptionError."""
+    """Apply the records of a client file to `clients`, the registered clients by ID. Raises CorruptionError."""
     for record in records:
         if record.kind == CLIENT_ADDED:
             info = _decoded(ClientInfo, record, name)
@@ -90,7 +93,10 @@ def replay_clients(records: Iterable[Record], clients: dict[str, ClientInfo], na
 
 
 def replay_subscriptions(records: Iterable[Record], subscriptions: Subscriptions, name: str) -> None:
-    """Apply `records` to `subscriptions`, so that what came before damage is there. Raises CorruptionError."""
+    """Apply the records of a subscription file to `subscriptions` in place.
+
+    Raises CorruptionError, in which case the records before the damage remain applied.
+    """
     changes: dict[int, Callable[[StoredSubscription, int], None]] = {SUB_ACKED: _acked, SUB_SENT: _sent}
     for record in records:
         change = changes.get(record.kind)
@@ -110,11 +116,14 @@ def replay_subscriptions(records: Iterable[Record], subscriptions: Subscriptions
 
 
 def read_snapshot(data: bytes, name: str) -> tuple[dict[str, ClientInfo], dict[str, ChannelState]]:
-    """Clients and channels in `state.bin`, a snapshot of a clustered server. Raises CorruptionError."""
+    """Return the clients and channels in `state.bin`, a Raft snapshot that the original Go server wrote.
+
+    Raises CorruptionError.
+    """
     size = int.from_bytes(data[:SNAPSHOT_SIZE_BYTES], "little")
     content = data[SNAPSHOT_SIZE_BYTES : SNAPSHOT_SIZE_BYTES + size]
     if len(data) < SNAPSHOT_SIZE_BYTES or len(content) < size:
-        raise damage(name, 0, f"{size} bytes behind the first {SNAPSHOT_SIZE_BYTES}", f"{len(content)}")
+        raise damage(name, 0, f"{size} bytes after the {SNAPSHOT_SIZE_BYTES}-byte length", f"{len(content)}")
     snapshot = _decoded(RaftSnapshot, Record(SNAPSHOT_SIZE_BYTES, 0, content), name)
     channels = {
         file_name(one.name): ChannelState(
@@ -141,7 +150,7 @@ def _decoded(kind: type[_M], record: Record, name: str) -> _M:
         return kind.FromString(record.payload)
     except DecodeError:
         raise damage(
-            name, record.offset, f"a record {kind.__name__}", "something else, with the right checksum"
+            name, record.offset, f"a {kind.__name__} record", "undecodable data with a valid checksum"
         ) from None
 
 

@@ -1,4 +1,4 @@
-"""Holds channels without their messages: what a dry run makes instead of a store. Pure."""
+"""The target of a dry-run import, which builds the state in memory and counts messages without storing them. Pure."""
 
 from collections.abc import Iterable, Iterator, Sequence
 
@@ -13,27 +13,33 @@ from store.migrate.messages import Run
 
 
 class Survey:
-    """A state to which channels are added, and then everything else."""
+    """The destination of a dry-run import, which counts the imported data in memory and writes nothing to disk.
+
+    It has the interface of `TargetStore`, the real destination. Channels are added first, then all other state.
+    """
 
     def __init__(self) -> None:
         self.state = State()
 
     def channel(self, name: str, first_seq: int) -> Channel:
-        """The channel; a new one is empty, and its next message is `first_seq`."""
+        """Return the channel `name`. If it does not exist, create it empty, with `first_seq` as its next sequence."""
         return find_or_create(self.state, name, first_seq, _NoBlocks())
 
     def append(self, channel: Channel, run: Run) -> None:
-        """Count messages that continue the channel."""
+        """Count the consecutive messages in `run` as imported into `channel`, without storing them (a dry run)."""
         channel.last_seq += len(run.messages)
         channel.total_bytes += sum(map(len, run.messages))
 
     def apply(self, operations: Iterable[Operation]) -> None:
-        """Change the state as a log entry would."""
+        """Apply `operations`, such as registering clients, to the dry-run import's in-memory state as one log entry."""
         apply_all(self.state, list(operations), (), 1, _NoBlocks())
 
 
 def find_or_create(state: State, name: str, first_seq: int, reader: BlockReader) -> Channel:
-    """The channel; a new one is empty, and its next message is `first_seq`."""
+    """Return the channel `name` of the data being imported.
+
+    If it does not exist, create it empty, so that its first message gets the sequence `first_seq`.
+    """
     channel = state.channels.get(name)
     if channel is None:
         apply_all(state, [CreateChannel(state.next_channel_id, name, NO_LIMITS)], (), 1, reader)
@@ -45,7 +51,7 @@ def find_or_create(state: State, name: str, first_seq: int, reader: BlockReader)
 def apply_all(
     state: State, operations: Sequence[Operation], blocks: Sequence[bytes], index: int, reader: BlockReader
 ) -> None:
-    """Change `state` as the log's entry `index` would; none may be refused."""
+    """Apply `operations` to `state` as the log entry `index`. Raises InvariantError if any of them is refused."""
     entry = Entry(ENTRY_FORMAT_VERSION, 0, list(operations), [memoryview(one) for one in blocks])
     for operation, result in zip(operations, apply_entry(state, entry, index, reader), strict=True):
         if isinstance(result, Refusal):
@@ -53,13 +59,16 @@ def apply_all(
 
 
 class _NoBlocks:
-    """Without limits nothing old is read."""
+    """A stub reader of stored message blocks for a dry-run import, which stores none. Every call raises an error.
+
+    It is never called, because blocks are read only to enforce limits, and imported channels have none.
+    """
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        raise InvariantError(f"a survey has no messages: channel {channel_id}, sequence {seq}")
+        raise InvariantError(f"cannot read message {seq} of channel {channel_id}: a dry-run import stores no messages")
 
     def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
-        raise InvariantError(f"a survey has no messages: channel {channel_id}, sequence {seq}")
+        raise InvariantError(f"cannot read message {seq} of channel {channel_id}: a dry-run import stores no messages")
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        raise InvariantError(f"a survey has no messages: channel {channel_id}, sequence {seq}")
+        raise InvariantError(f"cannot read message {seq} of channel {channel_id}: a dry-run import stores no messages")

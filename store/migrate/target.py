@@ -1,7 +1,8 @@
-"""Fills a new store: channels with their messages first, in transactions, then everything else in the last one.
+"""Writes imported data to a new LMDB store.
 
-So a store whose state has no cluster id is not finished, and says itself how far each channel is. Transactions are written
-by a thread, one while the next is being filled.
+Channels and messages are written first, in several transactions, and all other state in the last one. A store without a
+cluster ID is therefore an unfinished import, and its channels show how far the import got. A background thread writes
+each transaction while the next one is being filled.
 """
 
 from collections.abc import Sequence
@@ -21,16 +22,19 @@ from store.migrate.messages import Run
 from store.migrate.survey import apply_all, find_or_create
 
 TRANSACTION_BYTES: Final = 32 * 1024 * 1024
-"""Blocks in one transaction."""
+"""Bytes of imported message data after which the current LMDB transaction is committed."""
 
 TERM: Final = 1
 
 
 class TargetStore:
-    """The store in `directory`, which exists: empty, or left by an import that did not end. `state` is what it holds."""
+    """The store that an import writes to. `state` is its current content.
+
+    `directory` must exist, and be either empty or left by an interrupted import.
+    """
 
     def __init__(self, directory: Path, identity: StoreIdentity) -> None:
-        """Raise StoreError."""
+        """Open or create the store in `directory`. Raises StoreError."""
         self._backend = LmdbBackend(open_environment(directory, identity, is_synced=True), directory)
         self.state, index, _ = self._backend.load()
         self.index = max(index, NEW_STORE_INDEX)
@@ -38,11 +42,11 @@ class TargetStore:
         self._writing: Future[None] | None = None
 
     def channel(self, name: str, first_seq: int) -> Channel:
-        """The channel; a new one is empty, and its next message is `first_seq`."""
+        """Return the channel `name`. If it does not exist, create it empty, with `first_seq` as its next sequence."""
         return find_or_create(self.state, name, first_seq, self._backend)
 
     def append(self, channel: Channel, run: Run) -> None:
-        """Add messages that continue the channel."""
+        """Append the batch of consecutive messages `run`, which must directly follow the channel's last message."""
         data = block.encode(run.messages)
         append = Append(channel.channel_id, run.first_seq, len(run.messages), len(data), timestamp_ns(run.messages[-1]))
         apply_all(self.state, (append,), (data,), self.index + 1, self._backend)
@@ -50,13 +54,16 @@ class TargetStore:
             self.commit()
 
     def finish(self, operations: Sequence[Operation]) -> None:
-        """Apply what is left, and return when everything is durable. Raises WriteError."""
+        """Apply the final `operations`, and wait until everything is durable. Raises WriteError."""
         apply_all(self.state, operations, (), self.index + 1, self._backend)
         self.commit()
         self._wait()
 
     def commit(self) -> None:
-        """Let what was applied be written, when what was before is. Raises WriteError."""
+        """Start writing the data imported since the last commit, in one background transaction. Raises WriteError.
+
+        The call first waits for the previous transaction to finish.
+        """
         self._wait()
         self.index += 1
         transaction = self._backend.collect(self.state, self.index, TERM)
@@ -72,6 +79,6 @@ class TargetStore:
                 raise WriteError(self._backend.place, error) from error
 
     def close(self) -> None:
-        """Let go of the files; what is being written is awaited."""
+        """Wait for the transaction in progress, then close the store."""
         self._writer.shutdown()
         self._backend.close()

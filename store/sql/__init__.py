@@ -1,4 +1,5 @@
-"""The SQL store: the tables of a PostgreSQL, MySQL or MariaDB server, behind the same port as LMDB (`store/durable/backend.py`).
+"""The SQL backend, which keeps the store in the tables of a PostgreSQL, MySQL or MariaDB database.
 
-`collect` turns what has changed into rows, `write` writes them in one transaction, `load` turns rows into the state.
+It implements the same `Backend` protocol as LMDB (`store/persistence/backend.py`). `collect` turns changes of the state
+into rows, `write` writes the rows in one transaction, and `load` rebuilds the state from them.
 """

@@ -1,4 +1,4 @@
-"""The durable form as tables of a database: the port `Backend`."""
+"""Implements the `Backend` protocol on the tables of an SQL database."""
 
 import sys
 import threading
@@ -7,47 +7,51 @@ from functools import partial
 from pathlib import Path
 
 from store.constants import WAIT_MAX_S
-from store.durable.backend import Prepared, Transaction
 from store.encryption.keyring import Keyring, received_keyring
 from store.encryption.operator_key import OperatorKey
 from store.errors import IdentityError, UnreadableError, WriteError
 from store.lmdb.environment import StoreIdentity
 from store.lmdb.snapshot import PreparedCopy, prepare_copy
 from store.machine.state import State
+from store.persistence.backend import Prepared, Transaction
 from store.sql import gaps, opening
 from store.sql import rows_pb2 as pb
 from store.sql.collect import RowBatch, Tables
 from store.sql.database import Connection, Database
 from store.sql.dialect import Row
-from store.sql.keeper import StoreLeaseKeeper
 from store.sql.keys import Encryption, open_encryption
+from store.sql.lock_keeper import LockKeeper
 from store.sql.outage import Outage
 from store.sql.purge import Purge
 from store.sql.reader import TableReader
 from store.sql.rows import VERSION, new_info
 from store.sql.sealing import ROW_OVERHEAD_BYTES, RowCipher
-from store.sql.sessions import traces
+from store.sql.sessions import activity_markers
 from store.sql.sizes import Sizes
 from store.sql.transfer import export, load_tables, replace_all
 from store.sql.write import REPLACE_INFO, write
 
 
 class SqlBackend:
-    """Owns `database`, whose tables `opening.find` has seen. They are, or become, those of `identity`."""
+    """A store backend that owns `database`, whose tables `opening.find` has already checked.
+
+    The tables either belong to the node `identity` already or are claimed for it.
+    """
 
     def __init__(
         self,
         database: Database,
         identity: StoreIdentity,
-        keeper: StoreLeaseKeeper,
+        keeper: LockKeeper,
         *,
         is_caching: bool = True,
         is_clustered: bool = False,
         operator_key: OperatorKey | None = None,
     ) -> None:
-        """`keeper` has the lock. `is_caching`: pending messages are written as arrays, not as a row each (O567). `is_clustered`: there is a log on disk.
+        """Create the backend. `keeper` must already hold the database's lock.
 
-        `operator_key` is for encryption at rest, and used when it is loaded.
+        With `is_caching`, pending messages are written as arrays instead of one row each (O567). `is_clustered` means
+        that the node has a journal on disk. `load` uses `operator_key` for encryption at rest.
         """
         self._database = database
         self._identity = identity
@@ -56,67 +60,71 @@ class SqlBackend:
         self._is_clustered = is_clustered
         self._operator_key = operator_key
         self._encryption: Encryption | None = None
-        self._ending = threading.Event()
-        self._writing = Outage(database.place, self._ending)
-        self._waiting = Outage(database.place, self._ending, WAIT_MAX_S)
+        self._stopping = threading.Event()
+        self._write_outage = Outage(database.place, self._stopping)
+        self._bounded_outage = Outage(database.place, self._stopping, WAIT_MAX_S)
         self._traces: list[list[Row]] | None = None
-        """Of the original, whose database it is until we have written: see store/sql/sessions.py."""
+        """Earlier query results that change if the original Go server writes to the database. Comparing them detects
+        whether that server is still running.
+
+        They are kept from the time this server opens such a database until its first write. See store/sql/sessions.py.
+        """
         self._purge = Purge(database)
         self._reader = TableReader(database)
         self._tables: Tables | None = None
         self._sizes: Sizes | None = None
         self.message_max_bytes = 0
         self._takes_unicode = False
-        """Both are known when it is loaded."""
+        """Whether the database can store any Unicode character in a channel name. It is set by `load`."""
 
     @property
     def place(self) -> str:
-        """Database and server."""
+        """The names of the database and its server, for use in messages."""
         return self._database.place
 
     @property
-    def trouble(self) -> str:
-        """Why nothing can be written now, also when there is nothing to write; empty if it can."""
-        return self._writing.reason or self._keeper.trouble
+    def write_error(self) -> str:
+        """The reason why the database is not writable, even if no write is in progress, or "" if it is writable."""
+        return self._write_outage.reason or self._keeper.last_error
 
     def load(self) -> tuple[State, int, int]:
-        """The state, and index and term of the last entry it contains.
+        """Load the state, and return it with the index and term of the last entry that it contains.
 
-        Raises IdentityError: the tables are another server's. EncryptionKeyError: they are encrypted with another key. And
-        CorruptionError, DatabaseError.
+        Raises IdentityError if the tables belong to another server, and EncryptionKeyError if they are encrypted with
+        another key. Also raises CorruptionError and DatabaseError.
         """
         with self._database.transaction() as connection:
-            found = opening.read_info(connection, self.place) or self._begin(connection)
-            self._check(found)
+            found = opening.read_info(connection, self.place) or self._initialize(connection)
+            self._check_identity(found)
             if found.identity is None:
                 opening.refuse_original(connection, self._database)
                 gaps.fill(connection)
             found = self._open_encryption(connection, found)
         with self._database.transaction(is_snapshot=True) as connection:
             driver = self._database.driver
-            self.message_max_bytes = opening.message_max_bytes(connection, driver) - ROW_OVERHEAD_BYTES  # nodes differ
+            self.message_max_bytes = opening.message_max_bytes(connection, driver) - ROW_OVERHEAD_BYTES  # for any node
             self._takes_unicode = opening.takes_unicode(connection, driver)
             state, self._tables = load_tables(
                 connection, self.place, found, is_caching=self._is_caching, takes_unicode=self._takes_unicode
             )
-            self._traces = traces(connection) if found.identity is None else None
+            self._traces = activity_markers(connection) if found.identity is None else None
         self._claim(found.info)
         self._purge.recover()
         self._sizes = Sizes(self._database, state.channels.values())
         position = found.info.position
         return state, position.applied_index, position.applied_term
 
-    def _begin(self, connection: Connection) -> opening.Found:
-        """Make the empty database ours."""
+    def _initialize(self, connection: Connection) -> opening.StoredInfo:
+        """Claim an empty database for this node by inserting the ServerInfo row."""
         info = new_info(self._identity.cluster_id, self._identity.node_id)
         self._claim(info)
-        found = opening.Found(info, info.SerializeToString())
+        found = opening.StoredInfo(info, info.SerializeToString())
         columns = ("uniquerow", "id", "proto", "version")
         connection.insert("ServerInfo", columns, [(1, info.cluster_id, found.info_bytes, VERSION)])
         return found
 
-    def _open_encryption(self, connection: Connection, found: opening.Found) -> opening.Found:
-        """Make the keys usable. What is new about them is stored before anything is encrypted with them."""
+    def _open_encryption(self, connection: Connection, found: opening.StoredInfo) -> opening.StoredInfo:
+        """Open the encryption keys, and store any change to them before they are used to encrypt anything."""
         self._encryption = open_encryption(
             found.info, self._operator_key, lambda: opening.original_messages(connection)
         )
@@ -125,98 +133,118 @@ class SqlBackend:
         if self._encryption is None or info_bytes == found.info_bytes:
             return found
         connection.execute(REPLACE_INFO, (info_bytes, found.info_bytes))
-        return opening.Found(found.info, info_bytes)
+        return opening.StoredInfo(found.info, info_bytes)
 
     @property
     def _row_cipher(self) -> RowCipher | None:
         return None if self._encryption is None else self._encryption.rows
 
     def _claim(self, info: pb.ServerInfo) -> None:
-        """From the next transaction on it says whose the database is."""
+        """Record this node as the database's owner in `info`, which the next transaction stores."""
         position = info.position
         position.node_id, position.incarnation = self._identity.node_id, self._identity.incarnation
         position.is_clustered = self._is_clustered
 
-    def _check(self, found: opening.Found) -> None:
-        given, recovered = self._identity, found.identity
-        if given.cluster_id != found.info.cluster_id:
-            raise IdentityError("cluster ID", given.cluster_id, found.info.cluster_id)
-        if recovered is not None and recovered != given:
-            raise IdentityError("node ID", given.node_id, recovered.node_id)
+    def _check_identity(self, found: opening.StoredInfo) -> None:
+        expected, recovered = self._identity, found.identity
+        if expected.cluster_id != found.info.cluster_id:
+            raise IdentityError("cluster ID", expected.cluster_id, found.info.cluster_id)
+        if recovered is not None and recovered != expected:
+            raise IdentityError("node ID", expected.node_id, recovered.node_id)
 
     @property
-    def is_behind(self) -> bool:
-        """Never: what takes long has a thread of its own."""
+    def has_background_work(self) -> bool:
+        """Always False: long-running work, such as purging deleted channels, has its own thread."""
         return False
 
     def collect_part(self, state: State) -> bool:
-        """Take a part of the changes if there are many; whether it was so."""
+        """If `state` has many unsaved changes, prepare some for the next transaction, and return whether it did.
+
+        This spreads the preparation of a large transaction over several event loop iterations.
+        """
         assert self._tables is not None
         return self._tables.collect_part(state)
 
     def collect(self, state: State, index: int, term: int) -> Transaction:
-        """Take the changes of `state`, which is as of entry `index`."""
+        """Return a transaction that writes the changes of `state`, which reflects the log up to entry `index`."""
         assert self._tables is not None
         assert self._sizes is not None
         batch = self._tables.collect(state, index, term)
-        self._sizes.note(batch)
+        self._sizes.record(batch)
         return Transaction(index, batch.block_bytes, partial(self._commit, batch))
 
     def _commit(self, batch: RowBatch) -> None:
-        """Write it, however long that takes: while the database is away nothing else is collected."""
+        """Write `batch` in one transaction, retrying while the database is unreachable.
+
+        No other batch is built meanwhile.
+        """
 
         def attempt() -> None:
             with self._database.transaction() as connection:
-                if self._traces is not None:  # it may have been started since we looked, or be hidden from us
+                if self._traces is not None:  # the original may have started since the last check, or be hidden
                     opening.refuse_original(connection, self._database, self._traces)
                 write(connection, batch, self.place, self._row_cipher)
-                self._keeper.lease.confirm(connection)
+                self._keeper.lock_row.confirm(connection)
 
-        self._writing.outlast(attempt)
+        self._write_outage.retry(attempt)
         self._traces = None
-        self._keeper.trouble = ""
+        self._keeper.last_error = ""
         for channel_id in batch.deleted_channels:
             self._purge.add(channel_id)
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        """`seq` and a block that begins with it; raises CorruptionError.
+        """Return `seq` and a block that starts with that message. Raises CorruptionError.
 
-        A database that is known to be away is not asked: each subscriber would wait for it, and nobody be served meanwhile.
+        If the database is known to be unreachable, this raises UnreadableError without querying it. Otherwise every
+        subscriber's read would wait for the database and stall the whole server.
         """
-        if self._keeper.trouble:
-            raise UnreadableError(f"channel {channel_id}, sequence {seq}", self._keeper.trouble)
+        if self._keeper.last_error:
+            raise UnreadableError(f"channel {channel_id}, sequence {seq}", self._keeper.last_error)
         return self._reader.block_at(channel_id, seq)
 
     def next_block(self, channel_id: int, seq: int) -> int:
-        """The first sequence behind `seq` that is there; 0 when there is none. Raises as `block_at`."""
-        if self._keeper.trouble:
-            raise UnreadableError(f"channel {channel_id}, sequence {seq}", self._keeper.trouble)
+        """Return the first stored sequence after `seq`, or 0 if there is none. Raises the same errors as `block_at`."""
+        if self._keeper.last_error:
+            raise UnreadableError(f"channel {channel_id}, sequence {seq}", self._keeper.last_error)
         return self._reader.next_block(channel_id, seq)
 
     def sizes_from(self, _channel_id: int, _seq: int) -> Iterator[tuple[int, int]]:
-        """None: those of single messages are in memory."""
+        """Yield nothing: this backend does not offer the optional shortcut of listing message sizes per block.
+
+        Callers fall back to `lengths_at`, which is cheap here because message sizes are in memory.
+        """
         return iter(())
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        """`seq`, and the sizes of messages from there on. Soon after a start it may wait for the database; raises DatabaseError then."""
+        """Return `seq` and the sizes of consecutive messages starting at `seq`.
+
+        Shortly after start-up the sizes may have to be read from the database, which can block or raise DatabaseError.
+        """
         sizes = self._sizes
         assert sizes is not None
-        return seq, self._waiting.outlast(lambda: sizes.at(channel_id, seq))
+        return seq, self._bounded_outage.retry(lambda: sizes.at(channel_id, seq))
 
     def sizes(self) -> tuple[int, int]:
-        """Not known: to ask would take long."""
+        """Return (0, 0), meaning that used and maximum size are unknown. Querying them would be slow."""
         return 0, 0
 
     def free_bytes(self) -> int:
-        """The database has bounds of its own."""
+        """Report unlimited free space, because the database enforces its own limits."""
         return sys.maxsize
 
+    def reusable_bytes(self) -> int:
+        """Return the allocated but unused disk space, which is reported as 0 because the database manages it."""
+        return 0
+
     def copy(self, directory: Path) -> tuple[int, int]:
-        """Write what is durable into `directory` as an LMDB file. Any thread. Raises StoreError."""
+        """Export the committed data to an LMDB file in `directory`, and return its last entry's index and term.
+
+        May be called from any thread. Raises StoreError.
+        """
         return export(self._database, directory, self._identity, self._encryption)
 
     def copy_key(self) -> bytes:
-        """The data keys of copies; empty without encryption."""
+        """Return the encryption keys that another node needs to read this node's snapshots, or b"" if unencrypted."""
         keyring = self._copies_keyring
         return b"" if keyring is None else keyring.exported()
 
@@ -225,13 +253,16 @@ class SqlBackend:
         return None if self._encryption is None else self._encryption.copies
 
     def prepare(self, directory: Path, key: bytes) -> PreparedCopy:
-        """Check, decrypt and load another node's copy. Any thread. Raises what `prepare_copy` does."""
+        """Verify, decrypt and load another node's snapshot.
+
+        May be called from any thread. Raises the same errors as `prepare_copy`.
+        """
         own = self._copies_keyring
         keyring = received_keyring(key) if own is None else own.joined(key)
         return prepare_copy(directory, self._identity, is_synced=False, keyring_of=lambda _: keyring)
 
     def install(self, prepared: Prepared) -> "SqlBackend":
-        """Replace all rows by those of the copy, in one transaction; raises WriteError."""
+        """Replace all rows with the contents of the prepared snapshot, in one transaction. Raises WriteError."""
         assert isinstance(prepared, PreparedCopy)
 
         def attempt() -> Tables:
@@ -242,11 +273,11 @@ class SqlBackend:
                     found.info, found.info_bytes, is_caching=self._is_caching, takes_unicode=self._takes_unicode
                 )
                 replace_all(connection, prepared, tables, self.place, self._row_cipher)
-                self._keeper.lease.confirm(connection)
+                self._keeper.lock_row.confirm(connection)
                 return tables
 
         try:
-            self._tables = self._waiting.outlast(attempt)
+            self._tables = self._bounded_outage.retry(attempt)
         except Exception as error:
             raise WriteError(self.place, error) from error
         if self._sizes is not None:
@@ -255,13 +286,13 @@ class SqlBackend:
         prepared.discard()
         return self
 
-    def hurry(self) -> None:
-        """The process ends: a database that is away is waited for a few seconds more."""
-        self._ending.set()
+    def begin_shutdown(self) -> None:
+        """Prepare for shutdown: wait only a few more seconds for an unreachable database."""
+        self._stopping.set()
 
     def close(self) -> None:
-        """Let go of the database."""
-        self._ending.set()
+        """Stop the background threads, release the lock and close the database."""
+        self._stopping.set()
         self._purge.close()
         if self._sizes is not None:
             self._sizes.close()

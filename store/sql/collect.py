@@ -1,7 +1,7 @@
-"""Collects the changes of the state into one immutable batch of rows. Pure.
+"""Converts changes of the replicated state into the SQL row changes for one transaction. Pure.
 
-Rule: the tables' content is remembered as far as it tells what must be written: an append touches the messages and the row of
-ServerInfo alone.
+The resulting batch is not affected by later changes of the state. The module remembers enough of the tables' contents
+to write only the rows that changed. For example, an append touches only Messages and the ServerInfo row.
 """
 
 from collections.abc import Iterable, Iterator
@@ -11,6 +11,7 @@ from typing import Final
 from store.lmdb.batch import PART
 from store.machine.state import Changes, Group, State, Subscription
 from store.sql import rows_pb2 as pb
+from store.sql.counts import CountRows
 from store.sql.pending import PendingChanges, PendingTable
 from store.sql.rows import (
     REST_ID,
@@ -24,13 +25,16 @@ from store.sql.rows import (
 )
 
 CLIENT_KEY_MAX: Final = 1000
-"""Characters of a client id that are used as the key of its row. The column has room for 1024, and may not tell upper from
-lower case: then the client's number makes the difference. The id itself is in the column `proto`."""
+"""Maximum number of characters of a client ID that are used as the key of its row.
+
+The column holds 1024 characters and may be case-insensitive. If an ID is too long or collides with another, the
+client's number is appended to the key. The complete ID is in the `proto` column.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class MessageRun:
-    """A block of which the messages from `first_live_seq` on are written."""
+    """A block of messages to insert. Messages before `first_live_seq` have already been removed and are skipped."""
 
     channel_id: int
     first_seq: int
@@ -40,7 +44,7 @@ class MessageRun:
 
 @dataclass(slots=True)
 class RowBatch:
-    """What one transaction writes: the state after entry `index`. Rows go before others come."""
+    """The row changes of one transaction, which bring the tables up to entry `index`. Deletes run before inserts."""
 
     index: int
     block_bytes: int
@@ -50,25 +54,28 @@ class RowBatch:
     changed_channels: list[tuple[int, ChannelRow]] = field(default_factory=list)
     new_channels: list[tuple[int, ChannelRow]] = field(default_factory=list)
     trimmed: list[tuple[int, int, int]] = field(default_factory=list)
-    """Channels whose messages from one sequence on and below another one are dead."""
+    """Ranges of messages to delete, each as channel ID, first sequence and end sequence (exclusive)."""
     removed_clients: list[str] = field(default_factory=list)
     clients: list[tuple[str, str, bytes]] = field(default_factory=list)
-    """Columns id, hbinbox, proto."""
+    """Rows to insert into Clients, with the columns id, hbinbox and proto."""
     removed_subscriptions: dict[int, list[int]] = field(default_factory=dict)
-    """By channel."""
+    """IDs of the subscriptions whose rows are deleted, by channel ID."""
     subscriptions: list[tuple[int, int, int, bytes, bool]] = field(default_factory=list)
-    """Columns id, subid, lastsent, proto, deleted."""
+    """Rows to insert into Subscriptions, with the columns id, subid, lastsent, proto and deleted."""
     pending: PendingChanges = field(default_factory=PendingChanges)
     last_sent: list[tuple[int, int, int]] = field(default_factory=list)
-    """Channel id, subscription id and last sent sequence, where the subscription's own row gets that."""
+    """Updates of the lastsent column of Subscriptions, each as channel ID, subscription ID and sequence."""
     messages: list[MessageRun] = field(default_factory=list)
     last_timestamps: dict[int, tuple[int, int]] = field(default_factory=dict)
-    """By channel with new messages: its last sequence, and the channel's last timestamp, which that row gets."""
+    """The last sequence and last timestamp of each channel with new messages, by channel ID.
+
+    The last message's row in the Messages table gets this value in its timestamp column.
+    """
 
 
 @dataclass(slots=True)
 class SubscriptionRow:
-    """What must be known of a row of Subscriptions."""
+    """The values of a Subscriptions row that are needed to update or delete it later."""
 
     channel_id: int
     group_id: int
@@ -76,7 +83,7 @@ class SubscriptionRow:
 
 
 class Tables:
-    """What the tables hold, as of the last `collect`."""
+    """An in-memory record of what the SQL tables contain, used to write only the rows that have changed."""
 
     def __init__(self, info: pb.ServerInfo, info_bytes: bytes, *, is_caching: bool, takes_unicode: bool = True) -> None:
         self._takes_unicode = takes_unicode
@@ -84,29 +91,38 @@ class Tables:
         self._info_bytes = info_bytes
         self.channels: dict[int, ChannelRow] = {}
         self.first_seqs: dict[int, int] = {}
-        """By channel: there are no messages below."""
+        """The lowest sequence that can still have a row in Messages, by channel ID."""
         self.client_keys: dict[int, str] = {}
-        """Column id of Clients, by client number."""
+        """The key of each client's row (the id column of Clients), by client number."""
         self._folded_keys: set[str] = set()
         self.subscriptions: dict[int, SubscriptionRow] = {}
         self.pending = PendingTable(is_caching=is_caching)
+        self.counts = CountRows()
 
     def add_client(self, number: int, key: str) -> None:
-        """The table has that client under `key`."""
+        """Record that the row of client `number` is stored under `key`."""
         self.client_keys[number] = key
         self._folded_keys.add(key.lower())
 
     def collect_part(self, state: State, part: int = PART) -> bool:
-        """Take the progress of some subscriptions ahead if that of many has changed; whether it was so."""
+        """Prepare the SQL rows for the new deliveries and acks of `part` subscriptions, ahead of the next transaction.
+
+        Return False and do nothing if no more than `part` subscriptions have any. This spreads the preparation of a
+        large transaction over several event loop iterations.
+        """
         changes = state.changes
         if len(changes.progress) <= part:
             return False
-        some = {changes.progress.pop() for _ in range(part)}
-        self._collect_progress(state, some - changes.subscriptions)  # the others' own rows come first
+        subscription_ids = {changes.progress.pop() for _ in range(part)}
+        # Subscriptions that have changed otherwise are left to `collect`, which must write their own row first.
+        self._collect_progress(state, subscription_ids - changes.subscriptions)
         return True
 
     def collect(self, state: State, index: int, term: int) -> RowBatch:
-        """Everything that changed since the last call, as it is now, after entry `index`."""
+        """Return the SQL row changes that bring the tables up to date with `state`, and reset `state.changes`.
+
+        `index` and `term` identify the last applied log entry.
+        """
         changes, state.changes = state.changes, Changes()
         before, self._info_bytes = self._info_bytes, encode_info(self._info, state, index, term)
         batch = RowBatch(index, changes.block_bytes, before, self._info_bytes)
@@ -115,6 +131,7 @@ class Tables:
         self._collect_clients(batch, changes)
         self._collect_subscriptions(batch, state, changes)
         batch.pending = self.pending.take()
+        self.counts.collect(state, changes.counts | changes.subscriptions | changes.groups, batch.pending)
         batch.last_sent = [
             (self.subscriptions[number].channel_id, number, last_sent)
             for number, last_sent in batch.pending.last_sent.items()
@@ -184,14 +201,21 @@ class Tables:
             self._put_group_pending(group)
 
     def _collect_progress(self, state: State, subscription_ids: Iterable[int]) -> None:
-        """Of those that are in no group."""
+        """Prepare the row changes that store these subscriptions' last sent and unacknowledged sequences.
+
+        Queue members are skipped.
+        """
         for subscription_id in subscription_ids:
             subscription = state.subscriptions.get(subscription_id)
             if subscription is not None and not subscription.group_id:
                 self._put_pending(subscription_id, subscription.last_sent, _pending(subscription))
 
     def _collect_subscription(self, batch: RowBatch, state: State, subscription_id: int) -> None:
-        """The row of a subscription, of a member, or of a durable group without members, which has its founder's id."""
+        """Rewrite or delete the Subscriptions row with this ID.
+
+        The row represents a plain subscription, a queue member, or a durable queue group without members. Such a group
+        has the ID of the subscription that created it.
+        """
         written = self.subscriptions.pop(subscription_id, None)
         if written is not None:
             batch.removed_subscriptions.setdefault(written.channel_id, []).append(subscription_id)
@@ -214,7 +238,10 @@ class Tables:
         batch.subscriptions.append((row.channel_id, subscription_id, row.last_sent, proto, False))
 
     def _put_group_pending(self, group: Group) -> None:
-        """Each member has what it holds; the group's last sent sequence is the largest of theirs."""
+        """Prepare the SubsPending rows that store each queue member's unacknowledged messages.
+
+        The queue group's last sent sequence is the highest of its members'.
+        """
         holders = group.holders
         if not group.members:
             self._put_pending(group.group_id, holders.last, holders.held())
@@ -222,7 +249,7 @@ class Tables:
         held: dict[int, list[int]] = {}
         for seq in holders.held():
             held.setdefault(holders.at(seq), []).append(seq)
-        last_sent = holders.last  # the first member has it, for all
+        last_sent = holders.last  # stored only with the first member
         for slot, member in group.members.items():
             pending = held.get(slot, ())
             self._put_pending(member.subscription_id, last_sent, pending)
@@ -234,6 +261,6 @@ class Tables:
 
 
 def _pending(subscription: Subscription) -> Iterator[int]:
-    """Sequences that were sent and are not acked."""
+    """Yield the sequences that were sent but have not been acknowledged."""
     for first, last in subscription.acked.gaps(subscription.floor + 1, subscription.last_sent):
         yield from range(first, last + 1)

@@ -1,7 +1,7 @@
-"""Encrypts or decrypts what a database holds already, when the operator wants it and no server works there.
+"""Encrypts or decrypts the messages already in a database, at the operator's request, while no server is using it.
 
-Rows are stored anew piece by piece, each a transaction: what was interrupted goes on where it was. The keys of all rows are kept until
-the last one is done.
+Rows are rewritten in chunks, one transaction each, so an interrupted conversion can be resumed. All keys are kept until
+the last row has been converted.
 """
 
 from collections.abc import Callable
@@ -10,72 +10,76 @@ from typing import Final, TypeVar, cast
 from store.encryption.operator_key import OperatorKey
 from store.sql import opening
 from store.sql import rows_pb2 as pb
+from store.sql.chunked import message_stats
 from store.sql.database import Connection, Database
-from store.sql.keys import forget_older, open_encryption
-from store.sql.lease import StoreLease
-from store.sql.pieces import figures
-from store.sql.reader import fitting
+from store.sql.keys import drop_old_keys, open_encryption
+from store.sql.lock_row import LockRow
+from store.sql.reader import fitting_count
 from store.sql.sealing import RowCipher
 from store.sql.write import REPLACE_INFO
 
-PIECE_ROWS: Final = 512
-"""Most rows that one statement changes: for each the database goes through the list of them."""
+CHUNK_ROWS: Final = 512
+"""Maximum number of rows per UPDATE. It is small because the database scans the statement's CASE list for every row."""
 
 T = TypeVar("T")
 
 
 def convert(
     database: Database,
-    lease: StoreLease,
-    given: OperatorKey,
+    lock: LockRow,
+    operator_key: OperatorKey,
     report: Callable[[int, int], None] = lambda _done, _total: None,
 ) -> None:
-    """Store every payload in `database`, whose lock is `lease`, as `given` wants it: encrypted with its newest text, or plain.
+    """Rewrite every payload in `database`, encrypted with the newest key or unencrypted, as `operator_key` specifies.
 
-    `report` is told how many bytes of how many are done.
+    The caller must hold `lock`. `report` is called with the number of bytes processed and the total.
 
-    Raises EncryptionKeyError, before anything is changed. And CorruptionError, LockLostError, DatabaseError; what was done stays.
+    Raises EncryptionKeyError before anything is changed. Also raises CorruptionError, LockLostError and DatabaseError,
+    in which case the chunks already converted stay converted.
     """
-    encryption = _with_info(database, lease, lambda info: open_encryption(info, given, tuple))
+    encryption = _update_info(database, lock, lambda info: open_encryption(info, operator_key, tuple))
     if encryption is None:
         return
     with database.transaction() as connection:
-        channels = figures(connection)
+        channels = message_stats(connection)
     done, total = 0, sum(channel.total_bytes for channel in channels.values())
     for channel_id, channel in channels.items():
         position: int | None = channel.first_seq
         while position is not None:
             with database.transaction() as connection:
-                position, passed_bytes = _step(connection, lease, encryption.rows, channel_id, position)
-            done += passed_bytes
+                position, chunk_bytes = _convert_chunk(connection, lock, encryption.rows, channel_id, position)
+            done += chunk_bytes
             report(done, total)
-    if not _with_info(database, lease, lambda info: forget_older(info, given)):
-        convert(database, lease, given, report)
+    if not _update_info(database, lock, lambda info: drop_old_keys(info, operator_key)):
+        convert(database, lock, operator_key, report)
 
 
-def _with_info(database: Database, lease: StoreLease, change: Callable[[pb.ServerInfo], T]) -> T:
-    """What `change` returns for the row of ServerInfo, which is stored as it leaves it."""
+def _update_info(database: Database, lock: LockRow, change: Callable[[pb.ServerInfo], T]) -> T:
+    """Apply `change` to the ServerInfo record, store the modified record, and return the result of `change`."""
     with database.transaction() as connection:
         found = opening.read_info(connection, database.place)
         assert found is not None
         result = change(found.info)
         connection.execute(REPLACE_INFO, (found.info.SerializeToString(), found.info_bytes))
-        lease.confirm(connection)
+        lock.confirm(connection)
         return result
 
 
-def _step(
-    connection: Connection, lease: StoreLease, cipher: RowCipher, channel_id: int, first_seq: int
+def _convert_chunk(
+    connection: Connection, lock: LockRow, cipher: RowCipher, channel_id: int, first_seq: int
 ) -> tuple[int | None, int]:
-    """Where the next step begins, None = nowhere, and the bytes that were passed."""
+    """Convert one chunk of the channel's messages, starting at `first_seq`.
+
+    Return the first sequence of the next chunk, or None if the channel is finished, and the number of bytes processed.
+    """
     found = connection.rows(
         "SELECT seq, size FROM Messages WHERE id=%s AND seq>=%s ORDER BY seq LIMIT %s",
-        (channel_id, first_seq, PIECE_ROWS),
+        (channel_id, first_seq, CHUNK_ROWS),
     )
     if not found:
         return None, 0
     sizes = [cast("int", size) for _, size in found]
-    count = fitting(sizes)
+    count = fitting_count(sizes)
     last_seq = cast("int", found[count - 1][0])
     rows = connection.rows(
         "SELECT seq, data FROM Messages WHERE id=%s AND seq>=%s AND seq<=%s", (channel_id, first_seq, last_seq)
@@ -86,15 +90,16 @@ def _step(
         after = cipher.to_rows(cipher.from_rows(list(before.values())))
         changed = [(seq, row) for (seq, data), row in zip(before.items(), after, strict=True) if row != data]
         _replace(connection, channel_id, changed)
-        lease.confirm(connection)
+        lock.confirm(connection)
     return last_seq + 1, sum(sizes[:count])
 
 
 def _replace(connection: Connection, channel_id: int, rows: list[tuple[object, bytes]]) -> None:
-    """Change the data of `rows`, by sequence, in one statement that both kinds of databases know."""
+    """Update the data column from (sequence, data) pairs, in one statement that works in PostgreSQL and MySQL."""
     if rows:
-        cases, places = " WHEN %s THEN %s" * len(rows), ",".join(["%s"] * len(rows))
+        cases, placeholders = " WHEN %s THEN %s" * len(rows), ",".join(["%s"] * len(rows))
         connection.execute(
-            f"UPDATE Messages SET data=CASE seq{cases} END WHERE id=%s AND seq IN ({places})",  # noqa: S608  only places for values
+            f"UPDATE Messages SET data=CASE seq{cases} END"  # noqa: S608  only placeholders
+            f" WHERE id=%s AND seq IN ({placeholders})",
             [*(value for row in rows for value in row), channel_id, *(seq for seq, _ in rows)],
         )

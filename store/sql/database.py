@@ -1,6 +1,6 @@
-"""Runs transactions on an SQL database, whichever it is, over as many connections as are needed at the same time.
+"""Runs transactions on PostgreSQL or MySQL, using a connection pool that grows on demand.
 
-Rule: a transaction in which one statement failed is undone, even if its user went on.
+A transaction in which a statement failed is always rolled back, even if the caller caught the error and continued.
 """
 
 import threading
@@ -25,21 +25,22 @@ if TYPE_CHECKING:
 
 
 class Database:
-    """The database of `source`. Any thread."""
+    """A thread-safe pool of connections to the database that `source` describes."""
 
     def __init__(self, source: Source, *, bulk_insert_limit: int = 0, max_open_conns: int = 0) -> None:
         self._source = source
         self._bulk_insert_limit = bulk_insert_limit
-        self._places = threading.BoundedSemaphore(max_open_conns) if max_open_conns > 0 else nullcontext()
+        self._connection_slots = threading.BoundedSemaphore(max_open_conns) if max_open_conns > 0 else nullcontext()
         self._idle: list[Session] = []
-        """Those last used come first. There are never more than were in use at the same time."""
+        """Idle connections, reused most recent first. Their number never exceeds the peak number in concurrent use."""
         self._is_closed = False
 
     @classmethod
     def connect(cls, source: Source, *, bulk_insert_limit: int = 0, max_open_conns: int = 0) -> Self:
-        """Log in, to see that it can be done (O565). Raises DatabaseError.
+        """Create the pool and open one connection to check the address and credentials (O565). Raises DatabaseError.
 
-        `bulk_insert_limit`: most rows of one INSERT; `max_open_conns`: most connections, others wait. 0 = no bound.
+        `bulk_insert_limit` is the maximum number of rows per INSERT. `max_open_conns` is the maximum number of
+        connections; further transactions wait. For both, 0 means unlimited.
         """
         database = cls(source, bulk_insert_limit=bulk_insert_limit, max_open_conns=max_open_conns)
         with database.transaction():
@@ -47,28 +48,29 @@ class Database:
 
     @property
     def place(self) -> str:
-        """Database and server, for messages: without secrets."""
+        """The names of the database and its server, without credentials, for use in messages."""
         return self._source.place
 
     @property
     def driver(self) -> Driver:
-        """Which kind of database it is."""
+        """The type of database: "mysql" or "postgres"."""
         return self._source.driver
 
     @contextmanager
     def transaction(self, *, is_snapshot: bool = False) -> Iterator["Connection"]:
-        """Do what the block does wholly or not at all: commit at its end, undo on any exception. Blocks.
+        """Run the `with` block in a transaction: commit at its end, and roll back on any exception. This call blocks.
 
-        `is_snapshot`: every statement sees the same state of the database, and none writes. Raises DatabaseError, also at the end.
+        With `is_snapshot`, every statement sees the same state of the database, and none may write. Raises
+        DatabaseError, which can also come from the commit.
         """
-        with self._places:
+        with self._connection_slots:
             session = self._begin(is_snapshot=is_snapshot)
             connection = Connection(session, self._bulk_insert_limit)
             try:
                 yield connection
                 connection.commit()
             except BaseException:
-                _undo(session)
+                _rollback(session)
                 raise
             finally:
                 if session.is_lost or self._is_closed:
@@ -77,13 +79,13 @@ class Database:
                     self._idle.append(session)
 
     def close(self) -> None:
-        """End the connections; one that is in use ends with its transaction."""
+        """Close the idle connections. A connection in use is closed when its transaction finishes."""
         self._is_closed = True
         while self._idle:
             self._idle.pop().close()
 
     def _begin(self, *, is_snapshot: bool) -> Session:
-        """A session in a transaction: one that was used before, if the server still knows it."""
+        """Begin a transaction and return its session, which is an idle one if that is still connected."""
         if self._is_closed:
             raise DatabaseLostError("BEGIN", "the database is closed")
         try:
@@ -94,26 +96,29 @@ class Database:
             session.begin(is_snapshot=is_snapshot)
         except session.errors:
             session.close()
-            while self._idle:  # most likely the server was restarted: they are all lost
+            while self._idle:  # the database has probably restarted, which breaks all connections
                 self._idle.pop().close()
             return self._open(is_snapshot=is_snapshot)
         return session
 
     def _open(self, *, is_snapshot: bool) -> Session:
-        kind = _session_kind(self._source.driver)
+        session_class = _session_class(self._source.driver)
         session: Session | None = None
         try:
-            session = kind(self._source)
+            session = session_class(self._source)
             session.begin(is_snapshot=is_snapshot)
-        except kind.errors as error:
+        except session_class.errors as error:
             if session is not None:
                 session.close()
-            raise DatabaseUnreachableError(self.place, kind.reason(error)) from None
+            raise DatabaseUnreachableError(self.place, session_class.reason(error)) from None
         return session
 
 
 class Connection:
-    """What can be done within a transaction. One thread; not after its end. Each raises DatabaseError."""
+    """Executes statements within one transaction.
+
+    Use it from one thread, and only until the transaction finishes. Every method can raise DatabaseError.
+    """
 
     def __init__(self, session: Session, bulk_insert_limit: int) -> None:
         self._session = session
@@ -122,47 +127,53 @@ class Connection:
         self.packed_sizes = session.packed_sizes
 
     def execute(self, statement: str, parameters: Sequence[object] = ()) -> int:
-        """Number of rows that the statement changed."""
-        with self._named(statement):
+        """Execute the statement and return the number of affected rows."""
+        with self._translating_errors(statement):
             return self._session.execute(statement, parameters)
 
     def rows(self, statement: str, parameters: Sequence[object] = ()) -> list[Row]:
-        """The whole result."""
-        with self._named(statement):
+        """Run the query and return all rows."""
+        with self._translating_errors(statement):
             return self._session.rows(statement, parameters)
 
     def stream(self, statement: str, parameters: Sequence[object] = ()) -> Iterator[Row]:
-        """The result, piece by piece, never all in memory. No other statement before it is exhausted."""
-        with self._named(statement):
+        """Run the query and yield its rows without loading them all into memory.
+
+        The iterator must be exhausted before another statement is executed.
+        """
+        with self._translating_errors(statement):
             yield from self._session.stream(statement, parameters)
 
     def insert(self, table: str, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
-        """Add rows, in the fastest way the database has. `columns` are in lower case."""
+        """Insert rows with the fastest method that the database supports. `columns` must be in lower case."""
         step = self._bulk_insert_limit or len(rows) or 1
-        with self._named(f"INSERT INTO {table} ({', '.join(columns)})"):
+        with self._translating_errors(f"INSERT INTO {table} ({', '.join(columns)})"):
             for start in range(0, len(rows), step):
                 self._session.insert(table, columns, rows[start : start + step])
 
     def commit(self) -> None:
-        """End the transaction; the database's business."""
-        with self._named("COMMIT"):
+        """Commit the transaction. `Database.transaction` calls this; its callers do not."""
+        with self._translating_errors("COMMIT"):
             self._session.commit()
 
     @contextmanager
-    def _named(self, statement: str) -> Iterator[None]:
-        """Says in which statement an error of the driver happened."""
+    def _translating_errors(self, statement: str) -> Iterator[None]:
+        """Convert a driver error into a DatabaseError that names `statement`, and reject all later statements."""
         if self._has_failed:
-            raise DatabaseError(statement, "the transaction has failed before")
+            raise DatabaseError(statement, "an earlier statement in the transaction failed")
         try:
             yield
         except self._session.errors as error:
             self._has_failed = True
-            # The driver's own error may show values of the row.
-            raise _explained(self._session, statement, error) from None
+            # The driver's error is not chained, because it may contain row values.
+            raise _translate_error(self._session, statement, error) from None
 
 
-def _session_kind(driver: Driver) -> "type[MysqlSession | PostgresSession]":
-    """Imports the driver: that takes a tenth of a second, and a process has one at most."""
+def _session_class(driver: Driver) -> "type[MysqlSession | PostgresSession]":
+    """Import the driver and return its session class.
+
+    The import is deferred because it takes about 0.1 s and a process needs at most one driver.
+    """
     match driver:
         case "mysql":
             from .mysql import MysqlSession  # noqa: PLC0415
@@ -176,10 +187,10 @@ def _session_kind(driver: Driver) -> "type[MysqlSession | PostgresSession]":
             assert_never(driver)
 
 
-def _explained(session: Session, statement: str, error: Exception) -> DatabaseError:
-    """Our error for the driver's, by what can be done."""
+def _translate_error(session: Session, statement: str, error: Exception) -> DatabaseError:
+    """Return the DatabaseError subclass that matches a driver error, and close the session if it must reconnect."""
     reason = session.reason(error)
-    if session.ends_session(error):
+    if session.needs_reconnect(error):
         session.close()
     if session.is_lost:
         return DatabaseLostError(statement, reason)
@@ -190,8 +201,8 @@ def _explained(session: Session, statement: str, error: Exception) -> DatabaseEr
     return DatabaseError(statement, reason)
 
 
-def _undo(session: Session) -> None:
-    """Roll back; a connection where that fails is of no use."""
+def _rollback(session: Session) -> None:
+    """Roll back the transaction, and close the session if the rollback fails."""
     if session.is_lost:
         return
     try:

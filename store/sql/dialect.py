@@ -1,6 +1,7 @@
-"""What differs between the databases: one session with a server, in the words of its driver.
+"""Defines `Session`, the interface that hides the differences between the database drivers.
 
-Statements are written once: `%s` for values, names of tables as in the schema, the column `"row"` in double quotes.
+Each statement is written once for all databases: with `%s` for parameters, table names as in the schema, and the column
+`"row"` in double quotes.
 """
 
 from collections.abc import Iterator, Sequence
@@ -9,83 +10,92 @@ from typing import Final, Protocol
 Row = tuple[object, ...]
 
 STREAM_ROWS: Final = 256
-"""Rows that are fetched at once where a result is not kept in memory."""
+"""Number of rows fetched at a time when a result is streamed."""
 
 CONNECT_TIMEOUT_S: Final = 10
-"""Wait for a connection if the data source says nothing, seconds: behind a machine that is gone another one may answer."""
+"""Connect timeout in seconds if the data source sets none.
+
+Without it, one dead host would block failover to another.
+"""
 
 IDLE_TRANSACTION_MAX_S: Final = 10
-"""How long the server waits within a transaction that writes, seconds. Else a machine that is gone would keep its locks
-for hours, the one of `lease` among them."""
+"""Time in seconds after which the database aborts an idle write transaction.
 
-OUR_LOCK: Final = "CONCAT('nats-streaming.', {})"
-"""Name of a lock that each of our sessions with MySQL has, by its number: so others see whose it is, see store/sql/sessions.py."""
+Without this timeout, the transaction of a crashed machine would hold its locks for hours, including the one on the
+StoreLock row.
+"""
+
+SESSION_LOCK: Final = "CONCAT('nats-streaming.', {})"
+"""SQL template for the name of the lock that each MySQL session of this server holds, given its connection ID.
+
+The lock distinguishes these sessions from those of the original Go server. See store/sql/sessions.py.
+"""
 
 
 class Session(Protocol):
-    """One connection, for one thread at a time. What it raises is among `errors`."""
+    """One database connection, used by one thread at a time. Its methods raise the exceptions listed in `errors`."""
 
     packed_sizes: str
-    """Expression: the sizes of a group's messages by sequence, big-endian numbers of four bytes."""
+    """SQL aggregate that concatenates message sizes in sequence order, each as a 4-byte big-endian integer."""
 
     @property
     def errors(self) -> tuple[type[Exception], ...]:
-        """Classes of the driver's errors."""
+        """The exception classes that the driver raises."""
         ...
 
     @property
     def is_lost(self) -> bool:
-        """It cannot be used any more."""
+        """Whether the connection is closed or broken."""
         ...
 
     @staticmethod
     def reason(error: Exception) -> str:
-        """The words of the server or the driver, on one line and without values of rows."""
+        """Return the error message of the database or driver, on one line and without row values."""
         ...
 
     @staticmethod
     def is_conflict(error: Exception) -> bool:
-        """Whether another transaction was in the way."""
+        """Return whether the error is a conflict with another transaction, such as a deadlock."""
         ...
 
     @staticmethod
     def is_duplicate(error: Exception) -> bool:
-        """Whether there is a row with that key already."""
+        """Return whether the error is a duplicate key violation."""
         ...
 
     @staticmethod
-    def ends_session(error: Exception) -> bool:
-        """Whether a new connection is needed after it, though this one may still answer."""
+    def needs_reconnect(error: Exception) -> bool:
+        """Return whether the error requires a new connection, even though this one may still respond."""
         ...
 
     def begin(self, *, is_snapshot: bool) -> None:
-        """Begin a transaction; with `is_snapshot` it sees one state of the database throughout, and writes nothing."""
+        """Begin a transaction. With `is_snapshot`, it sees one consistent state throughout and must not write."""
         ...
 
     def commit(self) -> None:
-        """Make what was done durable."""
+        """Commit the transaction durably."""
         ...
 
     def rollback(self) -> None:
-        """Undo what was done."""
+        """Roll back the transaction."""
         ...
 
     def execute(self, statement: str, parameters: Sequence[object]) -> int:
-        """Number of rows that the statement changed."""
+        """Execute the statement and return the number of affected rows."""
         ...
 
     def rows(self, statement: str, parameters: Sequence[object]) -> list[Row]:
-        """The whole result."""
+        """Run the query and return all rows."""
         ...
 
     def stream(self, statement: str, parameters: Sequence[object]) -> Iterator[Row]:
-        """The result, piece by piece."""
+        """Run the query and yield its rows without loading them all into memory."""
         ...
 
     def insert(self, table: str, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
-        """Add rows, in the fastest way there is."""
+        """Insert rows with the fastest method that the database supports."""
         ...
 
     def close(self) -> None:
-        """End it, whatever state it is in. Raises nothing."""
+        """Close the connection, whatever its state. Never raises."""
         ...

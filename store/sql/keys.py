@@ -1,7 +1,7 @@
-"""Keeps the keys of encrypted payloads in the row of ServerInfo, themselves encrypted with the operator's (O574, O576, O577).
+"""Stores the payload encryption keys in the ServerInfo row, encrypted with the operator's key (O574, O576, O577).
 
-So another key is refused before anything is changed, and after the operator's has changed no older one is needed. In a database of the
-original server, which keeps none, the key is tried on messages.
+A wrong operator key is therefore rejected before anything is changed, and after a key rotation the old operator key is
+not needed. The original server stores no keys, so in its databases the key is checked by decrypting messages.
 """
 
 from collections.abc import Callable, Iterable
@@ -27,80 +27,92 @@ from store.sql import rows_pb2 as pb
 from store.sql.sealing import RowCipher
 
 SAMPLES_MAX: Final = 10
-"""Messages of the original server that a key is tried on."""
+"""Maximum number of the original server's messages that are decrypted to check a key."""
 
 
 @dataclass(frozen=True, slots=True)
 class Encryption:
-    """Of one database."""
+    """The ciphers of one database: `rows` for message rows and `copies` for exported snapshots."""
 
     rows: RowCipher
     copies: Keyring | None
-    """What encrypts copies for other nodes, which are files meanwhile; None: nothing does."""
+    """The keyring that encrypts the snapshot files exported for other nodes, or None if they are not encrypted."""
 
 
 def wrapped_keys(info: pb.ServerInfo) -> bytes | None:
-    """The keys as they are stored; None if nothing is encrypted."""
+    """Return the stored payload keys in their encrypted form, or None if the database is not encrypted."""
     return info.encryption.keys or None
 
 
 def open_encryption(
-    info: pb.ServerInfo, given: OperatorKey | None, original_messages: Callable[[], Iterable[bytes]]
+    info: pb.ServerInfo, operator_key: OperatorKey | None, original_messages: Callable[[], Iterable[bytes]]
 ) -> Encryption | None:
-    """For the database of `info`, which gets what is new about its keys. None: nothing is encrypted, nor to be.
+    """Return the ciphers for the database that `info` describes, and record any change to its keys in `info`.
 
-    `given.must_encrypt` is decided then: what is encrypted stays so unless the operator turns it off. `original_messages` returns some
-    of those that the original server has left. Raises EncryptionKeyError; then `info` is as it was.
+    Return None if the database is not encrypted and encryption is not requested. Otherwise this also settles
+    `operator_key.must_encrypt`: an encrypted database stays encrypted unless the operator turns encryption off.
+
+    `original_messages` returns a sample of the messages that the original server wrote. Raises EncryptionKeyError, in
+    which case `info` is unchanged.
     """
     wrapped = wrapped_keys(info)
-    known = stored_keyring(wrapped, given)
+    known = stored_keyring(wrapped, operator_key)
     has_original_rows = info.encryption.has_original_rows
     if known is None:
         has_original_rows = not info.HasField("position")
-        encrypted = _encrypted(original_messages()) if has_original_rows else []
+        encrypted = _encrypted_samples(original_messages()) if has_original_rows else []
         if encrypted:
-            _check(encrypted, given)
-        elif given is None or not given.must_encrypt:
+            _check_key(encrypted, operator_key)
+        elif operator_key is None or not operator_key.must_encrypt:
             return None
-    assert given is not None
-    is_sealing = given.must_encrypt = given.must_encrypt is not False
-    keys = given.payload_keys()
+    assert operator_key is not None
+    is_sealing = operator_key.must_encrypt = operator_key.must_encrypt is not False
+    keys = operator_key.payload_keys()
     if known is not None:
         older = known.data_keys().values()
         keys = list(dict.fromkeys([*keys[:is_sealing], *older]))
-    wrapping = given.new_wrapping() if known is None else known.wrapping
-    keyring = _keyring(keys, given, wrapping)
+    wrapping = operator_key.new_wrapping() if known is None else known.wrapping
+    keyring = _keyring(keys, operator_key, wrapping)
     if known is None or keyring.data_keys() != known.data_keys() or must_store(wrapped, keyring):
         info.encryption.keys = keyring.wrapped()
         info.encryption.has_original_rows = has_original_rows
     return Encryption(
-        RowCipher(keys, given.cipher, is_sealing=is_sealing, has_original_rows=has_original_rows),
-        Keyring.new(given.cipher, wrapping) if is_sealing else None,
+        RowCipher(keys, operator_key.cipher, is_sealing=is_sealing, has_original_rows=has_original_rows),
+        Keyring.new(operator_key.cipher, wrapping) if is_sealing else None,
     )
 
 
-def forget_older(info: pb.ServerInfo, given: OperatorKey) -> bool:
-    """Keep no key but the newest, or none, after all rows were stored anew as `given` wants them. False: they must be once more.
+def drop_old_keys(info: pb.ServerInfo, operator_key: OperatorKey) -> bool:
+    """Remove the encryption keys that are obsolete once all message rows have been re-encrypted or decrypted.
 
-    Plain rows say that they are plain as long as the original's may be there. Without any key nobody would look for that.
+    Only the newest key remains after re-encryption, and none after decryption.
+
+    Return False if the rows must be rewritten once more. While rows written by the original Go server may exist,
+    unencrypted rows carry a PLAIN marker. The markers must be removed before the last key is, because without a key
+    they are not parsed.
     """
-    if given.must_encrypt:
-        newest = given.payload_keys()[0]
-        info.encryption.keys = _keyring([newest], given, given.new_wrapping()).wrapped()
+    if operator_key.must_encrypt:
+        newest = operator_key.payload_keys()[0]
+        info.encryption.keys = _keyring([newest], operator_key, operator_key.new_wrapping()).wrapped()
     elif not info.encryption.has_original_rows:
         info.ClearField("encryption")
         return True
     info.encryption.has_original_rows = False
-    return bool(given.must_encrypt)
+    return bool(operator_key.must_encrypt)
 
 
-def _keyring(keys: Iterable[bytes], given: OperatorKey, wrapping: WrappingKey | None) -> Keyring:
-    """Of the keys of payloads, which get ids."""
-    return Keyring({sha256(key).digest()[:KEY_ID_BYTES]: key for key in keys}, cipher=given.cipher, wrapping=wrapping)
+def _keyring(keys: Iterable[bytes], operator_key: OperatorKey, wrapping: WrappingKey | None) -> Keyring:
+    """Return a keyring of the payload keys, in which each key's ID is derived from its SHA-256 hash."""
+    return Keyring(
+        {sha256(key).digest()[:KEY_ID_BYTES]: key for key in keys}, cipher=operator_key.cipher, wrapping=wrapping
+    )
 
 
-def _encrypted(messages: Iterable[bytes]) -> list[bytes]:
-    """At most SAMPLES_MAX that look encrypted. All are looked at: a result must be read to its end."""
+def _encrypted_samples(messages: Iterable[bytes]) -> list[bytes]:
+    """Return up to SAMPLES_MAX messages that appear to be encrypted.
+
+    `messages` is always exhausted, because a streamed result must be read to its end.
+    """
     found: list[bytes] = []
     for message in messages:
         if len(found) < SAMPLES_MAX and _looks_encrypted(message):
@@ -111,16 +123,16 @@ def _encrypted(messages: Iterable[bytes]) -> list[bytes]:
 def _looks_encrypted(message: bytes) -> bool:
     try:
         found = Message.FromString(message)
-    except DecodeError:  # whoever reads it is told
+    except DecodeError:  # the damage is reported when the message is read
         return False
     return looks_encrypted(found.data, found.sequence)
 
 
-def _check(encrypted: Iterable[bytes], given: OperatorKey | None) -> None:
-    """One that opens is enough: others may be damaged. Raises EncryptionKeyError."""
-    if given is None:
+def _check_key(encrypted: Iterable[bytes], operator_key: OperatorKey | None) -> None:
+    """Raise EncryptionKeyError unless the key decrypts at least one message. The others may be damaged."""
+    if operator_key is None:
         raise EncryptionKeyError(KEY_REQUIRED_TEXT)
-    cipher = RowCipher(given.payload_keys(), given.cipher, is_sealing=False, has_original_rows=True)
+    cipher = RowCipher(operator_key.payload_keys(), operator_key.cipher, is_sealing=False, has_original_rows=True)
     for message in encrypted:
         try:
             cipher.from_rows([message])

@@ -1,6 +1,7 @@
-"""Rebuilds the state from the rows of all tables but the messages themselves. Pure.
+"""Rebuilds the state from the rows of all tables, without reading the message data. Pure.
 
-A database of the original server becomes ours with the first transaction; until then each start takes it over in the same way.
+If the original server wrote the database, this server's first transaction converts its clients and subscriptions (the
+takeover). Until that commits, every start repeats the takeover with the same result.
 """
 
 import logging
@@ -16,7 +17,7 @@ from store.migrate.original_pb2 import ClientInfo, ServerInfo, SubState
 from store.migrate.recovery import Recovery
 from store.migrate.stored import ChannelState, StoredSubscription, subjects
 from store.migrate.survey import apply_all
-from store.migrate.texts import NO_UTF8, readable
+from store.migrate.texts import NOT_UTF8_REASON, readable
 from store.sql import rows_pb2 as pb
 from store.sql.collect import SubscriptionRow, Tables
 from store.sql.pending import PendingRow
@@ -27,7 +28,11 @@ logger = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class MessageFigures:
-    """What a channel's rows in Messages add up to."""
+    """Aggregate statistics of one channel's rows in Messages.
+
+    The `repr` is hashed into the fingerprint with which an interrupted import is resumed, so the names of the class and
+    its fields must not change.
+    """
 
     count: int
     first_seq: int
@@ -36,7 +41,7 @@ class MessageFigures:
     last_timestamp_ns: int
 
     def followed_by(self, later: "MessageFigures") -> "MessageFigures":
-        """The same with the rows behind these."""
+        """Return these statistics combined with those of the `later` rows of the same channel."""
         return MessageFigures(
             self.count + later.count,
             self.first_seq,
@@ -48,28 +53,31 @@ class MessageFigures:
 
 @dataclass(frozen=True, slots=True)
 class StoredRows:
-    """All rows, but the messages themselves. `place` names the database in errors."""
+    """The rows read from all SQL tables at start-up. The Messages table is represented only by per-channel statistics.
+
+    `place` names the database in error messages.
+    """
 
     place: str
     info: pb.ServerInfo
     info_bytes: bytes
     clients: Iterable[tuple[str, str, bytes | None]]
-    """Columns id, hbinbox, proto."""
+    """The rows of Clients, with the columns id, hbinbox and proto."""
     channels: Iterable[tuple[int, str, int, int, int]]
-    """Columns id, name, maxseq, maxmsgs, maxbytes, of those that are not deleted."""
-    figures: Mapping[int, MessageFigures]
+    """The rows of Channels that are not marked as deleted, with the columns id, name, maxseq, maxmsgs and maxbytes."""
+    message_stats: Mapping[int, MessageFigures]
     subscriptions: Iterable[tuple[int, int, int, bytes, bool]]
-    """Columns id, subid, lastsent, proto, deleted."""
+    """The rows of Subscriptions, with the columns id, subid, lastsent, proto and deleted."""
     pending: Iterable[PendingRow]
     max_channel_id: int
-    """Deleted ones included: their rows may still be there."""
+    """The highest channel ID, including deleted channels, whose rows may not have been purged yet."""
     takes_unicode: bool = True
-    """Names of channels may have any character."""
+    """Whether the database can store any character in a channel name."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Stored:
-    """A subscription's record with its progress."""
+class _LoadedSubscription:
+    """A stored subscription record with its last sent and pending sequences."""
 
     record: pb.SubState
     channel: Channel
@@ -78,14 +86,22 @@ class _Stored:
 
 
 def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
-    """The state, and what the tables hold. Raises CorruptionError, and what decoding protobuf raises."""
+    """Return the state and a record of the tables' contents, used later to write only changed rows.
+
+    Raises CorruptionError and protobuf decoding errors.
+    """
     is_ours = rows.info.HasField("position")
     state = decode_info(rows.info)
     tables = Tables(rows.info, rows.info_bytes, is_caching=is_caching, takes_unicode=rows.takes_unicode)
     subscriptions = list(rows.subscriptions)
     _load_channels(state, tables, rows, {one[0]: one[3] for one in subscriptions if one[1] == REST_ID})
     _load_clients(state, tables, rows, is_ours=is_ours)
-    stored = _stored_subscriptions(state, tables, rows, [one for one in subscriptions if one[1] != REST_ID])
+    pending_rows: dict[int, list[PendingRow]] = defaultdict(list)
+    for row in rows.pending:
+        pending_rows[row[0]].append(row)
+    stored = _stored_subscriptions(
+        state, tables, rows.place, pending_rows, [one for one in subscriptions if one[1] != REST_ID]
+    )
     if is_ours:
         _load_groups(state, stored, rows.place)
         for one in stored:
@@ -97,6 +113,7 @@ def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
         state.next_channel_id = rows.max_channel_id + 1
         state.next_subscription_id = max((one[1] for one in subscriptions), default=0) + 1
         _take_over(state, rows, stored)
+    tables.counts.recover(state, pending_rows)
     tables.first_seqs = {channel_id: channel.first_seq for channel_id, channel in state.channels_by_id.items()}
     return state, tables
 
@@ -104,11 +121,11 @@ def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
 def _load_channels(state: State, tables: Tables, rows: StoredRows, rests: Mapping[int, bytes]) -> None:
     for channel_id, name, max_seq, max_msgs, max_bytes in rows.channels:
         if readable(name) != name:
-            logger.warning('channel "%s" is left out: %s', readable(name), NO_UTF8)
+            logger.warning('channel "%s" was skipped: %s', readable(name), NOT_UTF8_REASON)
             continue
         row = ChannelRow(name, max_seq, max_msgs, max_bytes, bytes(rests.get(channel_id, b"")))
         channel = decode_channel(channel_id, row)
-        figures = rows.figures.get(channel_id)
+        figures = rows.message_stats.get(channel_id)
         if figures is not None:
             if figures.count != figures.last_seq - figures.first_seq + 1:
                 where = f"{rows.place}, channel {name}"
@@ -133,26 +150,30 @@ def _load_clients(state: State, tables: Tables, rows: StoredRows, *, is_ours: bo
             tables.add_client(number, key)
             state.changes.clients[number] = None
             state.next_client_number = number + 1
-    for client in sorted(clients, key=lambda one: one.number):  # of two with one conn id the later one counts
+    for client in sorted(clients, key=lambda one: one.number):  # the later client wins a shared connection ID
         state.clients[client.client_id] = client
         if client.conn_id:
             state.clients_by_conn_id[client.conn_id] = client
 
 
 def _stored_subscriptions(
-    state: State, tables: Tables, rows: StoredRows, subscriptions: Iterable[tuple[int, int, int, bytes, bool]]
-) -> list[_Stored]:
-    """Records with their progress, by id. What is marked as deleted, or has no channel, is only removed."""
-    pending_rows: dict[int, list[PendingRow]] = defaultdict(list)
-    for row in rows.pending:
-        pending_rows[row[0]].append(row)
-    found: list[_Stored] = []
+    state: State,
+    tables: Tables,
+    place: str,
+    pending_rows: Mapping[int, Sequence[PendingRow]],
+    subscriptions: Iterable[tuple[int, int, int, bytes, bool]],
+) -> list[_LoadedSubscription]:
+    """Return the stored subscriptions, each with its last sent and unacknowledged sequences, ordered by ID.
+
+    Rows that are marked as deleted or whose channel does not exist are omitted, and are deleted later.
+    """
+    found: list[_LoadedSubscription] = []
     for channel_id, subscription_id, column_last_sent, proto, is_deleted in sorted(
         subscriptions, key=lambda one: one[1]
     ):
         channel = state.channels_by_id.get(channel_id)
         if channel is None:
-            continue  # it goes with its channel
+            continue  # the row is purged with its channel
         record = pb.SubState.FromString(bytes(proto or b""))
         stored_last_sent = max(column_last_sent, record.last_sent)
         try:
@@ -160,17 +181,17 @@ def _stored_subscriptions(
                 subscription_id, stored_last_sent, pending_rows.get(subscription_id, ())
             )
         except ValueError as error:
-            where = f"{rows.place}, pending messages of subscription {subscription_id}"
+            where = f"{place}, pending messages of subscription {subscription_id}"
             raise CorruptionError(where, "arrays of sequences", str(error)) from error
         tables.subscriptions[subscription_id] = SubscriptionRow(channel_id, record.group_id, stored_last_sent)
         if is_deleted:
             state.changes.subscriptions.add(subscription_id)
         else:
-            found.append(_Stored(record, channel, last_sent, pending))
+            found.append(_LoadedSubscription(record, channel, last_sent, pending))
     return found
 
 
-def _add_plain(state: State, stored: _Stored, place: str) -> None:
+def _add_plain(state: State, stored: _LoadedSubscription, place: str) -> None:
     record, channel = stored.record, stored.channel
     client = state.clients.get(record.client_id)
     is_online = not record.is_closed
@@ -180,21 +201,22 @@ def _add_plain(state: State, stored: _Stored, place: str) -> None:
     subscription = _subscription(record, record.durable_name, "", channel)
     subscription.last_sent, subscription.floor, subscription.acked = stored.last_sent, floor, acked
     subscription.is_online, subscription.suspect_to = is_online, record.suspect_to
+    subscription.offline_since_ns = record.offline_since_ns
     _add(state, subscription)
     if record.durable_name:
         state.durables[record.client_id, channel.channel_id, record.durable_name] = subscription
 
 
-def _load_groups(state: State, stored: list[_Stored], place: str) -> None:
-    members: dict[int, list[_Stored]] = defaultdict(list)
+def _load_groups(state: State, stored: list[_LoadedSubscription], place: str) -> None:
+    members: dict[int, list[_LoadedSubscription]] = defaultdict(list)
     for one in stored:
         if one.record.queue_group:
             members[one.record.group_id].append(one)
-    for group_id, ones in members.items():
-        held = {seq: one.record.slot for one in ones for seq in one.pending}
-        group = _add_group(state, group_id, ones, held)
-        for one in ones:
-            if not one.record.client_id:  # it stands for the group without members
+    for group_id, records in members.items():
+        held = {seq: one.record.slot for one in records for seq in one.pending}
+        group = _add_group(state, group_id, records, held)
+        for one in records:
+            if not one.record.client_id:  # this record represents a group without members
                 group.last_member = _former_member(one.record)
                 continue
             if one.record.client_id not in state.clients:
@@ -205,16 +227,16 @@ def _load_groups(state: State, stored: list[_Stored], place: str) -> None:
             _add(state, member)
 
 
-def _add_group(state: State, group_id: int, ones: list[_Stored], held: Mapping[int, int]) -> Group:
-    channel, (durable_name, name) = ones[0].channel, group_names(ones[0].record)
-    exact = ones[0].record.holders
+def _add_group(state: State, group_id: int, records: list[_LoadedSubscription], held: Mapping[int, int]) -> Group:
+    channel, (durable_name, name) = records[0].channel, group_names(records[0].record)
+    exact = records[0].record.holders
     group = Group(
         group_id=group_id,
         channel_id=channel.channel_id,
         durable_name=durable_name,
         name=name,
-        holders=Holders.decode(exact) if exact else Holders.of(max(one.last_sent for one in ones), held),
-        suspect_to=max(one.record.suspect_to for one in ones),
+        holders=Holders.decode(exact) if exact else Holders.of(max(one.last_sent for one in records), held),
+        suspect_to=max(one.record.suspect_to for one in records),
     )
     state.groups[group_id] = state.groups_by_key[channel.channel_id, durable_name, name] = group
     channel.group_ids[group_id] = None
@@ -236,11 +258,12 @@ def _former_member(record: pb.SubState) -> FormerMember:
         ack_inbox=record.ack_inbox,
         max_in_flight=record.max_in_flight,
         ack_wait_s=record.ack_wait_s,
+        offline_since_ns=record.offline_since_ns,
     )
 
 
 def _subscription(record: pb.SubState, durable_name: str, queue_group: str, channel: Channel) -> Subscription:
-    """Online and without progress."""
+    """Build a subscription from `record`. It starts online, with no messages sent or acknowledged."""
     return Subscription(
         subscription_id=record.subscription_id,
         channel_id=channel.channel_id,
@@ -259,7 +282,7 @@ def _subscription(record: pb.SubState, durable_name: str, queue_group: str, chan
 
 
 def _acked(last_sent: int, pending: frozenset[int]) -> tuple[int, Ranges]:
-    """Floor, and the ranges above it that are not pending."""
+    """Return the ack floor, up to which every message is acknowledged, and the acknowledged ranges above it."""
     if not pending:
         return last_sent, Ranges()
     ascending = sorted(pending)
@@ -268,12 +291,15 @@ def _acked(last_sent: int, pending: frozenset[int]) -> tuple[int, Ranges]:
     return ascending[0] - 1, Ranges(between)
 
 
-def _take_over(state: State, rows: StoredRows, stored: list[_Stored]) -> None:
-    """Go on as the original does after a restart (O562): all that it had is there, under new numbers, and its rows go."""
+def _take_over(state: State, rows: StoredRows, stored: list[_LoadedSubscription]) -> None:
+    """Adopt the clients and subscriptions that the original Go server stored, as it would after a restart (O562).
+
+    They are recreated under new IDs, and their old rows are scheduled for deletion.
+    """
     state.former_subjects = subjects(ServerInfo.FromString(rows.info_bytes))
     for one in stored:
         channel = one.channel
-        if not channel.count and one.last_sent > channel.last_seq:  # all expired: the sequences go on (O510)
+        if not channel.count and one.last_sent > channel.last_seq:  # all expired: continue the sequence (O510)
             channel.first_seq, channel.last_seq = one.last_sent + 1, one.last_sent
             state.changes.channels.add(channel.channel_id)
     channels = {name: ChannelState() for name in state.channels}
@@ -289,7 +315,7 @@ def _take_over(state: State, rows: StoredRows, stored: list[_Stored]) -> None:
 
 
 def original_clients(rows: StoredRows) -> dict[str, ClientInfo]:
-    """Those that the original server has registered, by id."""
+    """Return the clients that the original server registered, by client ID."""
     clients = {}
     for client_id, heartbeat_inbox, proto in rows.clients:
         client = clients[client_id] = ClientInfo.FromString(bytes(proto or b""))
@@ -298,13 +324,22 @@ def original_clients(rows: StoredRows) -> dict[str, ClientInfo]:
 
 
 class _NoReader:
-    """Nothing is removed from channels here, so no message is read."""
+    """A block reader that always raises, for use while taking over the original server's database.
+
+    The takeover removes no messages, so it never needs to read any.
+    """
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        raise InvariantError(f"a take-over reads channel {channel_id}, sequence {seq}")
+        raise InvariantError(
+            f"unexpected read of message {seq} of channel {channel_id} while taking over the original server's database"
+        )
 
     def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
-        raise InvariantError(f"a take-over reads channel {channel_id}, sequence {seq}")
+        raise InvariantError(
+            f"unexpected read of message {seq} of channel {channel_id} while taking over the original server's database"
+        )
 
     def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        raise InvariantError(f"a take-over reads channel {channel_id}, sequence {seq}")
+        raise InvariantError(
+            f"unexpected read of message {seq} of channel {channel_id} while taking over the original server's database"
+        )

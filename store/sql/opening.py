@@ -1,4 +1,7 @@
-"""Finds out whose database it is and reads all rows but the messages; refuses what cannot be used, in the original's words (O562)."""
+"""Determines which server owns a database and reads all its rows except the messages.
+
+An unusable database is rejected with the same error messages that the original Go server uses (O562).
+"""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -6,17 +9,17 @@ from typing import Final, cast
 
 from google.protobuf.message import DecodeError
 
-from store.errors import CorruptionError, DatabaseError, DatabaseLostError, OriginalAtWorkError, StoreError
+from store.errors import CorruptionError, DatabaseError, DatabaseLostError, OriginalRunningError, StoreError
 from store.go_text import quote
 from store.lmdb.environment import StoreIdentity
 from store.sql import rows_pb2 as pb
+from store.sql.chunked import message_stats
 from store.sql.database import Connection, Database
 from store.sql.dialect import Row
 from store.sql.load import StoredRows
 from store.sql.pending import PendingRow
-from store.sql.pieces import figures
 from store.sql.rows import VERSION
-from store.sql.sessions import others, traces
+from store.sql.sessions import activity_markers, detect_original
 from store.sql.source import Driver
 
 SERVER_INFO: Final = "SELECT id, proto, version FROM ServerInfo WHERE uniquerow=1"
@@ -28,50 +31,66 @@ MESSAGES: Final = "SELECT id, seq, timestamp, size, data FROM Messages WHERE id=
 LOCK: Final = "SELECT id, tick FROM StoreLock"
 
 OLDEST_AND_NEWEST: Final = tuple(
-    f"SELECT data FROM Messages m JOIN (SELECT id, {end}(seq) AS seq FROM Messages GROUP BY id) e ON m.id=e.id AND m.seq=e.seq"  # noqa: S608
+    f"SELECT data FROM Messages m JOIN (SELECT id, {end}(seq) AS seq FROM Messages GROUP BY id) e"  # noqa: S608
+    " ON m.id=e.id AND m.seq=e.seq"
     for end in ("MIN", "MAX")
 )
 
 UNICODE_ENCODINGS: Final = ("UTF8", "SQL_ASCII", "utf8mb4")
-"""The second one takes bytes as they come."""
+"""Database encodings that can store any character. SQL_ASCII stores bytes without interpreting them."""
 
 BYTEA_MAX_BYTES: Final = 1 << 30
 
 WITHOUT_TRANSACTIONS: Final = (
-    "SELECT t.TABLE_NAME, t.ENGINE FROM information_schema.TABLES t JOIN information_schema.ENGINES e ON e.ENGINE=t.ENGINE"
+    "SELECT t.TABLE_NAME, t.ENGINE FROM information_schema.TABLES t"
+    " JOIN information_schema.ENGINES e ON e.ENGINE=t.ENGINE"
     " WHERE t.TABLE_SCHEMA=DATABASE() AND e.TRANSACTIONS='NO' AND LOWER(t.TABLE_NAME) IN"
-    " ('serverinfo', 'clients', 'channels', 'messages', 'subscriptions', 'subspending', 'storelock') ORDER BY t.TABLE_NAME"
+    " ('serverinfo', 'clients', 'channels', 'messages', 'subscriptions', 'subspending', 'storelock')"
+    " ORDER BY t.TABLE_NAME"
 )
-"""Tables of MySQL that keep what a failed transaction wrote. Whoever tries it again would take it as done."""
+"""Query for MySQL tables whose engine does not support transactions.
+
+Such a table keeps the writes of a failed transaction, so a retry would wrongly conclude that the transaction had
+committed.
+"""
 
 STATEMENT_BYTES: Final = 4096
-"""Room for the rest of the statement that inserts one message, bytes."""
+"""Bytes reserved for the rest of the INSERT statement around one message."""
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
-    """Who wrote the database last."""
+class StoredInfo:
+    """The ServerInfo row of a database, decoded and as stored.
+
+    It identifies the server that last wrote the database.
+    """
 
     info: pb.ServerInfo
     info_bytes: bytes
-    unseen: str = ""
-    """Why the original may still work on it, unnoticed; empty: it does not."""
+    blind_spot: str = ""
+    """Why the check for a running original server (the Go implementation) may have missed one.
+
+    Empty if no such server can be running.
+    """
 
     @property
     def identity(self) -> StoreIdentity | None:
-        """Whose it is; None when the original server wrote it."""
+        """The identity of the node that owns the database, or None if the original Go server wrote it."""
         if not self.info.HasField("position"):
             return None
         return StoreIdentity(self.info.cluster_id, self.info.position.node_id, self.info.position.incarnation)
 
     @property
     def is_clustered(self) -> bool:
-        """Whether a node of a cluster wrote it, whose log is on its disk."""
+        """Whether the database was written by a Raft cluster member, which also keeps a Raft log on its own disk."""
         return self.info.position.is_clustered
 
 
-def find(database: Database) -> Found | None:
-    """Who is in the database; None when nobody is. Raises StoreError: it cannot be used, or is in use by the original."""
+def find(database: Database) -> StoredInfo | None:
+    """Check the tables and return the ServerInfo row, or None if no server has used the database yet.
+
+    Raises StoreError if the database is unusable or the original Go server is using it.
+    """
     _check_tables(database)
     with database.transaction() as connection:
         if database.driver == "mysql":
@@ -79,24 +98,28 @@ def find(database: Database) -> Found | None:
         found = read_info(connection, database.place)
         if found is None or found.identity is not None:
             return found
-        return replace(found, unseen=refuse_original(connection, database))
+        return replace(found, blind_spot=refuse_original(connection, database))
 
 
 def refuse_original(connection: Connection, database: Database, before: list[list[Row]] | None = None) -> str:
-    """Raise OriginalAtWorkError when the original works on the database; why it may do that unseen, empty if it cannot.
+    """Raise OriginalRunningError if the original Go server is using the database.
 
-    `before` are the traces that it had left.
+    Otherwise return the reason why it could be running undetected, or an empty string. `before` holds earlier results
+    of queries that reveal client activity; any change in them also counts as use.
     """
-    at_work, unseen = others(connection, database.driver)
-    if not at_work and before is not None and traces(connection) != before:
-        at_work = "somebody who has changed it meanwhile"
-    if at_work:
-        raise OriginalAtWorkError(database.place, at_work)
+    session, unseen = detect_original(connection, database.driver)
+    if not session and before is not None and activity_markers(connection) != before:
+        session = "an unknown user, which has written to the database since start-up"
+    if session:
+        raise OriginalRunningError(database.place, session)
     return unseen
 
 
-def read_info(connection: Connection, place: str) -> Found | None:
-    """The row of ServerInfo; raises StoreError when another version wrote it, or its parts do not fit."""
+def read_info(connection: Connection, place: str) -> StoredInfo | None:
+    """Return the ServerInfo row, or None if the table is empty.
+
+    Raises StoreError if the schema version is unsupported, or the row is damaged or inconsistent.
+    """
     rows = connection.rows(SERVER_INFO)
     if not rows:
         return None
@@ -107,20 +130,24 @@ def read_info(connection: Connection, place: str) -> Found | None:
     try:
         info = pb.ServerInfo.FromString(info_bytes)
     except DecodeError as error:
-        raise CorruptionError(f"{place}, table ServerInfo", "a server's record", str(error)) from error
+        raise CorruptionError(f"{place}, table ServerInfo", "a ServerInfo record", str(error)) from error
     if info.cluster_id != cluster_id:
         raise StoreError(
             f"sql: id {quote(str(cluster_id))} in column does not match cluster ID in data {quote(info.cluster_id)}"
         )
-    if info.HasField("position") and _is_left(connection, info.position):
+    if info.HasField("position") and _original_has_written(connection, info.position):
         info.ClearField("position")
         if info.HasField("encryption"):
             info.encryption.has_original_rows = True
-    return Found(info, info_bytes)
+    return StoredInfo(info, info_bytes)
 
 
-def _is_left(connection: Connection, position: pb.Position) -> bool:
-    """Whether the original has worked on our database since: it leaves ServerInfo as it is, but knows none of our numbers."""
+def _original_has_written(connection: Connection, position: pb.Position) -> bool:
+    """Return whether the original Go server has written to the database since this server last did.
+
+    That server leaves the ServerInfo row unchanged, but it allocates IDs beyond the counters in `position`, and stores
+    clients without the serial number that this server gives them.
+    """
     ((channel_id,),) = connection.rows("SELECT COALESCE(MAX(id), 0) FROM Channels")
     ((subscription_id,),) = connection.rows("SELECT COALESCE(MAX(subid), 0) FROM Subscriptions")
     return (
@@ -130,8 +157,8 @@ def _is_left(connection: Connection, position: pb.Position) -> bool:
     )
 
 
-def read_rows(connection: Connection, place: str, found: Found, *, takes_unicode: bool = True) -> StoredRows:
-    """All rows but the messages themselves."""
+def read_rows(connection: Connection, place: str, found: StoredInfo, *, takes_unicode: bool = True) -> StoredRows:
+    """Read the rows of all tables, with only per-channel statistics for Messages."""
     (max_channel_id,) = connection.rows("SELECT COALESCE(MAX(id), 0) FROM Channels")[0]
     return StoredRows(
         place=place,
@@ -139,7 +166,7 @@ def read_rows(connection: Connection, place: str, found: Found, *, takes_unicode
         info_bytes=found.info_bytes,
         clients=cast("Iterable[tuple[str, str, bytes | None]]", connection.rows(CLIENTS)),
         channels=cast("Iterable[tuple[int, str, int, int, int]]", connection.rows(CHANNELS)),
-        figures=figures(connection),
+        message_stats=message_stats(connection),
         subscriptions=cast("Iterable[tuple[int, int, int, bytes, bool]]", connection.rows(SUBSCRIPTIONS)),
         pending=cast("Iterable[PendingRow]", connection.rows(PENDING)),
         max_channel_id=int(cast("int", max_channel_id)),
@@ -148,14 +175,17 @@ def read_rows(connection: Connection, place: str, found: Found, *, takes_unicode
 
 
 def original_messages(connection: Connection) -> Iterator[bytes]:
-    """Each channel's first and last message, as they are stored."""
+    """Yield the first and last message of each channel, as stored."""
     for statement in OLDEST_AND_NEWEST:
         for (data,) in connection.stream(statement):
             yield _bytes(data)
 
 
 def message_max_bytes(connection: Connection, driver: Driver) -> int:
-    """Largest message that its column takes, and the server in one statement, where it is written as text."""
+    """Return the size in bytes of the largest message that the database accepts.
+
+    In MySQL the message must fit both its column and, hex-encoded, one statement.
+    """
     if driver == "postgres":
         return BYTEA_MAX_BYTES
     ((column_bytes,),) = connection.rows(
@@ -167,7 +197,7 @@ def message_max_bytes(connection: Connection, driver: Driver) -> int:
 
 
 def takes_unicode(connection: Connection, driver: Driver) -> bool:
-    """Whether a channel's name may have any character: databases made without care take those of one language."""
+    """Return whether a channel name may contain any character. A database with a legacy encoding accepts only some."""
     if driver == "postgres":
         rows = connection.rows("SHOW server_encoding")
     else:
@@ -179,7 +209,7 @@ def takes_unicode(connection: Connection, driver: Driver) -> bool:
 
 
 def _check_tables(database: Database) -> None:
-    """All tables and columns are there (O560); raises StoreError."""
+    """Raise StoreError unless all required tables and columns exist (O560)."""
     for statement in (SERVER_INFO, CLIENTS, CHANNELS, SUBSCRIPTIONS, PENDING, MESSAGES, LOCK):
         try:
             with database.transaction() as connection:
@@ -191,15 +221,16 @@ def _check_tables(database: Database) -> None:
 
 
 def _check_engines(connection: Connection, place: str) -> None:
-    """All tables know transactions; raises StoreError."""
+    """Raise StoreError if a MySQL table uses an engine that does not support transactions."""
     rows = connection.rows(WITHOUT_TRANSACTIONS)
     if rows:
         name, engine = rows[0]
         raise StoreError(
-            f"{place}: table {name} has the engine {engine}, which knows no transactions: ALTER TABLE {name} ENGINE=InnoDB"
+            f"{place}: table {name} has the engine {engine}, which does not support transactions:"
+            f" ALTER TABLE {name} ENGINE=InnoDB"
         )
 
 
 def _bytes(value: object) -> bytes:
-    """Of a column that may be null."""
+    """Return the value of a nullable binary column, with NULL as empty bytes."""
     return bytes(cast("bytes", value)) if value else b""

@@ -1,7 +1,7 @@
-"""Tries again while the database does not do what it must, and says so without flooding the log.
+"""Retries work while the database is failing, and logs the errors without flooding the log.
 
-Nothing that was applied may be lost or told as done before it is, so the same work is repeated until it succeeds (O565). Only who
-ends the process gives up.
+Applied entries must not be lost or acknowledged before they are stored, so the same work is repeated until it succeeds
+(O565). A write is abandoned only when the process shuts down.
 """
 
 import logging
@@ -16,51 +16,57 @@ logger = logging.getLogger(__name__)
 
 PAUSE_MIN_S: Final = 0.05
 PAUSE_MAX_S: Final = 1.0
-"""Pauses between two tries, seconds: each is twice as long as the one before."""
+"""Maximum pause between attempts, in seconds. The pause starts at PAUSE_MIN_S and doubles after each attempt."""
 
-REMIND_S: Final = 30.0
-"""How often the log says that it still fails, seconds."""
+LOG_INTERVAL_S: Final = 30.0
+"""Interval at which an unchanged error is logged again, in seconds."""
 
-END_MAX_S: Final = 3.0
-"""How long a process that ends goes on trying, seconds."""
+STOP_TIMEOUT_S: Final = 3.0
+"""Time for which retries continue after shutdown has begun, in seconds."""
 
 T = TypeVar("T")
 
 
 class Outage:
-    """One for each thread that must not go on without the database. `reason` is why it waits now; empty if it does not."""
+    """The retry loop of one thread that cannot continue without the database.
 
-    def __init__(self, place: str, ending: threading.Event, patience_s: float = float("inf")) -> None:
+    `reason` is the error that is being retried, or empty if there is none.
+    """
+
+    def __init__(self, place: str, stopping: threading.Event, timeout_s: float = float("inf")) -> None:
         self._place = place
-        self._ending = ending
-        self._patience_s = patience_s
+        self._stopping = stopping
+        self._timeout_s = timeout_s
         self.reason = ""
 
-    def outlast(self, work: Callable[[], T]) -> T:
-        """Do `work` until it succeeds; raises the last DatabaseError when patience ends, or END_MAX_S after `ending` was set."""
-        begin = told = monotonic()
-        give_up = begin + self._patience_s
+    def retry(self, work: Callable[[], T]) -> T:
+        """Call `work` until it succeeds, and return its result.
+
+        Raises the last DatabaseError after `timeout_s`, or STOP_TIMEOUT_S after `stopping` was set.
+        """
+        begin = logged_at = monotonic()
+        deadline = begin + self._timeout_s
         pause_s = PAUSE_MIN_S
         while True:
             try:
                 result = work()
             except DatabaseError as error:
                 now = monotonic()
-                if self.reason != str(error) or now - told >= REMIND_S:
-                    logger.error("%s", error)  # noqa: TRY400  it is the database's, not ours
-                    told = now
+                if self.reason != str(error) or now - logged_at >= LOG_INTERVAL_S:
+                    logger.error("%s", error)  # noqa: TRY400  a traceback does not explain a database error
+                    logged_at = now
                 self.reason = str(error)
-                if self._ending.is_set():
-                    give_up = min(give_up, now + END_MAX_S)
-                if now >= give_up:
+                if self._stopping.is_set():
+                    deadline = min(deadline, now + STOP_TIMEOUT_S)
+                if now >= deadline:
                     raise
             else:
                 if self.reason:
-                    logger.warning("%s answers again, after %.1f s", self._place, monotonic() - begin)
+                    logger.warning("%s is available again after %.1f s", self._place, monotonic() - begin)
                     self.reason = ""
                 return result
-            if self._ending.is_set():
+            if self._stopping.is_set():
                 sleep(pause_s)
             else:
-                self._ending.wait(pause_s)
+                self._stopping.wait(pause_s)
             pause_s = min(2 * pause_s, PAUSE_MAX_S)

@@ -1,8 +1,11 @@
-"""Knows what the table SubsPending holds, and what to change in it when progress is made. Pure.
+"""Tracks the contents of the SubsPending table and computes the changes that record delivery progress. Pure.
 
-The original server writes it in two forms (O567), and both are read. With caching a row has JSON arrays of sequences that became
-pending and were acked since the row before it; without caching each pending sequence is a row. We write the form that is
-configured: a row with all that is pending, or, where that is much, what changed, until rows pile up.
+The original Go server writes the table in two formats (O567); this module reads both. With caching, a row holds JSON
+arrays of the sequences that became pending and that were acknowledged since the previous row. Without caching, each
+pending sequence has its own row.
+
+This module writes the configured format. With caching it normally rewrites the whole pending set. For a large set it
+appends only the changes, until too many rows have accumulated.
 """
 
 import json
@@ -12,26 +15,35 @@ from itertools import chain, zip_longest
 from typing import Final
 
 PendingRow = tuple[int, int, int, int, bytes | None, bytes | None]
-"""Columns subid, row, seq, lastsent, pending, acks."""
+"""A row of SubsPending, with the columns subid, row, seq, lastsent, pending and acks."""
 
 COLUMNS: Final = ("subid", "row", "seq", "lastsent", "pending", "acks")
 
-WHOLE_MAX: Final = 512
-"""Pending sequences up to which all of them are written anew with each change."""
+FULL_REWRITE_MAX: Final = 512
+"""Number of unacknowledged sequences up to which a subscription's rows are rewritten in full on every change.
 
-CHANGE_SHARE: Final = 4
-"""Above that only changes are written while they are at most this fraction of all."""
+For a larger set, only the differences may be written.
+"""
+
+DELTA_DIVISOR: Final = 4
+"""Threshold for writing only the differences to a subscription's large set of unacknowledged sequences.
+
+If more than 1/DELTA_DIVISOR of the set has changed, the whole set is rewritten instead.
+"""
 
 ROWS_MAX: Final = 32
-"""Rows of one subscription at which they are written anew."""
+"""Number of SubsPending rows of one subscription at which they are replaced by a full rewrite of its pending set."""
 
 ARRAY_MAX: Final = 2000
-"""Sequences of one array: in the original's tables for MySQL a value has room for 64 KiB."""
+"""Maximum number of sequences in one JSON array. The original Go server's MySQL schema limits a value to 64 KiB."""
 
 
 @dataclass(slots=True)
 class _Written:
-    """Rows of one subscription. `is_single`: one for each sequence."""
+    """What the SubsPending table currently stores about one subscription's unacknowledged messages.
+
+    `is_single` means that each sequence has its own row, rather than being an element of a JSON array.
+    """
 
     last_sent: int
     pending: frozenset[int]
@@ -42,39 +54,42 @@ class _Written:
 
 @dataclass(slots=True)
 class PendingChanges:
-    """What a transaction does to the table, in this order."""
+    """The changes that one transaction makes to SubsPending. Deletes run before inserts."""
 
     removed: set[int] = field(default_factory=set)
-    """Subscriptions whose rows all go."""
+    """IDs of the subscriptions whose rows are all deleted."""
     acked: dict[int, list[int]] = field(default_factory=dict)
-    """Sequences whose rows go, by subscription."""
+    """Acknowledged sequences whose rows are deleted, by subscription ID."""
     rows: list[PendingRow] = field(default_factory=list)
-    """New ones."""
+    """Rows to insert."""
     last_sent: dict[int, int] = field(default_factory=dict)
-    """Subscriptions whose own row gets a new last sent sequence."""
+    """New values for the lastsent column of Subscriptions, by subscription ID."""
 
 
 class PendingTable:
-    """The rows, by subscription, as of the last `take`."""
+    """Computes the row changes for SubsPending, the SQL table of each subscription's unacknowledged messages.
+
+    The changes accumulate until `take` returns them for the next transaction.
+    """
 
     def __init__(self, *, is_caching: bool) -> None:
         self._is_caching = is_caching
         self._written: dict[int, _Written] = {}
         self._changes = PendingChanges()
         self._rows: dict[int, list[PendingRow]] = {}
-        """New ones by subscription: what changes again before it is taken replaces them."""
+        """Rows to insert, by subscription ID. A further change before the next `take` may replace them."""
 
     def take(self) -> PendingChanges:
-        """What changed since the last call."""
+        """Return the changes accumulated since the last call, and reset them."""
         changes, self._changes = self._changes, PendingChanges()
         rows, self._rows = self._rows, {}
         changes.rows = list(chain.from_iterable(rows.values()))
         return changes
 
     def recover(self, subscription_id: int, last_sent: int, rows: Iterable[PendingRow]) -> tuple[int, frozenset[int]]:
-        """Take over what the table has; last sent and pending sequences. `last_sent` is that of the subscription's own row.
+        """Load a subscription's stored rows, and return its last sent sequence and its pending sequences.
 
-        Raises ValueError for arrays that are none.
+        `last_sent` is the value from its row in Subscriptions. Raises ValueError for a malformed array.
         """
         pending: set[int] = set()
         row_count = next_row = 0
@@ -95,7 +110,10 @@ class PendingTable:
         return last_sent, written.pending
 
     def put(self, subscription_id: int, last_sent: int, pending: Iterable[int], stored_last_sent: int) -> None:
-        """This is the progress now; `stored_last_sent` is what the subscription's own row has."""
+        """Prepare the row changes that store a subscription's last sent sequence and its unacknowledged sequences.
+
+        `stored_last_sent` is the value in its row in the Subscriptions table.
+        """
         wanted = frozenset(pending)
         written = self._written.get(subscription_id)
         if written is None:
@@ -110,7 +128,7 @@ class PendingTable:
         written.last_sent, written.pending = last_sent, wanted
 
     def remove(self, subscription_id: int) -> None:
-        """The subscription is gone."""
+        """Schedule the deletion of all rows of a subscription that has been removed."""
         written = self._written.pop(subscription_id, None)
         if written is not None and written.row_count:
             self._changes.removed.add(subscription_id)
@@ -119,12 +137,12 @@ class PendingTable:
 
     def _put_arrays(self, subscription_id: int, written: _Written, last_sent: int, wanted: frozenset[int]) -> None:
         added, acked = wanted - written.pending, written.pending - wanted
-        is_change = (
-            len(wanted) > WHOLE_MAX
+        is_delta = (
+            len(wanted) > FULL_REWRITE_MAX
             and 0 < written.row_count < ROWS_MAX
-            and (len(added) + len(acked)) * CHANGE_SHARE <= len(wanted)
+            and (len(added) + len(acked)) * DELTA_DIVISOR <= len(wanted)
         )
-        if not is_change:
+        if not is_delta:
             if written.row_count:
                 self._changes.removed.add(subscription_id)
             self._rows.pop(subscription_id, None)
@@ -154,7 +172,7 @@ class PendingTable:
 
 
 def _arrays(sequences: frozenset[int]) -> Iterator[bytes | None]:
-    """At least one, None if there is nothing to tell."""
+    """Yield the sequences as JSON arrays of at most ARRAY_MAX elements, or a single None if there are none."""
     if not sequences:
         yield None
     ascending = sorted(sequences)
@@ -163,12 +181,12 @@ def _arrays(sequences: frozenset[int]) -> Iterator[bytes | None]:
 
 
 def _sequences(data: bytes | None) -> Sequence[int]:
-    """The sequences of an array; raises ValueError for anything else."""
+    """Parse a JSON array of sequences. Raises ValueError if `data` is anything else."""
     if not data:
         return ()
     sequences = json.loads(data)
-    if sequences is None:  # how Go writes an empty one
+    if sequences is None:  # Go encodes an empty slice as null
         return ()
     if not isinstance(sequences, list) or not all(isinstance(seq, int) and seq > 0 for seq in sequences):
-        raise ValueError(f"{len(data)} bytes are no array of sequences")
+        raise ValueError(f"invalid value in table SubsPending: its {len(data)} bytes are not an array of sequences")
     return sequences

@@ -1,7 +1,8 @@
-"""A session with a PostgreSQL server, or with a pooler in front of it.
+"""Implements `dialect.Session` for PostgreSQL, connected either directly or through a connection pooler.
 
-Rule: a pooler may give each transaction another session of the server, and that session to other programs. So nothing that outlives a
-transaction is left there: no settings, no prepared statements, no locks. On a connection of our own they save time.
+A pooler may run each transaction in a different server session, which it shares with other programs. Through a pooler,
+this module therefore leaves nothing that outlives a transaction: no settings, prepared statements or locks. On a direct
+connection it uses session settings and prepared statements, which are faster.
 """
 
 import contextlib
@@ -24,45 +25,55 @@ TIMEOUT: Final = "idle_in_transaction_session_timeout"
 _BEGIN: Final = "START TRANSACTION ISOLATION LEVEL"
 _COMMIT: Final = "END"
 _ROLLBACK: Final = "ABORT"
-"""Other words than the original's driver has: so its sessions can be told from ours, see store/sql/sessions.py."""
+"""The statement that rolls back a transaction: a synonym, like those used for BEGIN and COMMIT.
 
-_OF_NEXT_TRANSACTION: Final = "default_transaction_"
-"""Settings with this prefix mean nothing to a transaction that has begun."""
+The original Go server's driver sends the standard keywords, so the synonyms distinguish this server's database sessions
+from that server's. See store/sql/sessions.py.
+"""
+
+_DEFAULT_TRANSACTION_PREFIX: Final = "default_transaction_"
+"""Prefix of the settings that have no effect on a transaction that has already begun."""
 
 _Result = TypeVar("_Result")
 
-_ENDING: Final = frozenset(("25006", "57P01", "57P02", "57P03"))
-"""States in which another server, or this one after its restart, takes writes: read-only, shutting down, starting."""
+_RECONNECT_ERRORS: Final = frozenset(("25006", "57P01", "57P02", "57P03"))
+"""SQLSTATE codes that require a new connection: the server is read-only, shutting down or starting.
+
+Another server, or this one after its restart, will accept writes.
+"""
 
 
-_CONFLICTS: Final = frozenset(("40001", "40P01", "55P03"))
-"""Serialization failure, deadlock, lock not available."""
+_CONFLICT_ERRORS: Final = frozenset(("40001", "40P01", "55P03"))
+"""SQLSTATE codes for conflicts between transactions: serialization failure, deadlock, and lock not available."""
 
 COPY_ROWS_MIN: Final = 8
-"""Fewer rows are inserted by a statement with values: COPY needs one round trip more (measured)."""
+"""Minimum number of rows for COPY. It needs an extra round trip, so INSERT was measured to be faster for fewer rows."""
 
 
 class PostgresSession:
-    """One connection; see `dialect.Session`."""
+    """One PostgreSQL connection. `dialect.Session` documents the methods."""
 
     errors: tuple[type[Exception], ...] = (psycopg.Error, OSError)
     packed_sizes = "string_agg(int4send(size), ''::bytea ORDER BY seq)"
 
     def __init__(self, source: Source) -> None:
         self._connection = _Connection.connect(make_conninfo("", **_arguments(source)), autocommit=True)
-        self._connection.read_limit_s = source.read_timeout_s
-        self._connection.write_limit_s = source.write_timeout_s
+        self._connection.read_timeout_s = source.read_timeout_s
+        self._connection.write_timeout_s = source.write_timeout_s
         self._known_types: dict[tuple[str, str], list[int]] = {}
         self._settings = ""
-        """What each transaction begins with."""
+        """SQL that applies the settings at the start of each transaction. Empty on a direct connection."""
         try:
-            self._set({TIMEOUT: f"{IDLE_TRANSACTION_MAX_S}s", **source.variables})
+            self._apply_settings({TIMEOUT: f"{IDLE_TRANSACTION_MAX_S}s", **source.variables})
         except BaseException:
             self.close()
             raise
 
-    def _set(self, settings: Mapping[str, str]) -> None:
-        """Make them those of the session, or of each transaction if a pooler is in between: it tells us another process id."""
+    def _apply_settings(self, settings: Mapping[str, str]) -> None:
+        """Apply `settings` to the session, or to each transaction if the connection goes through a pooler.
+
+        A pooler is detected because the process ID that it reports differs from that of the server's backend.
+        """
         ((process_id,),) = self.rows("SELECT pg_backend_pid()", ())
         is_pooled = process_id != self._connection.info.backend_pid
         calls = [
@@ -74,78 +85,67 @@ class PostgresSession:
             self.execute(statement, ())
             return
         for name in settings:
-            if name.lower().startswith(_OF_NEXT_TRANSACTION):
+            if name.lower().startswith(_DEFAULT_TRANSACTION_PREFIX):
                 raise psycopg.NotSupportedError(
-                    f"{name} cannot be set through a pooler: set it for the user, with ALTER ROLE"
+                    f"{name} cannot be set through a pooler: set it for the user with ALTER ROLE"
                 )
         self._connection.prepare_threshold = None
         self._settings = f"; {statement}"
 
     @property
     def is_lost(self) -> bool:
-        """It cannot be used any more."""
         return self._connection.closed
 
     @staticmethod
     def reason(error: Exception) -> str:
-        """The words of the server without its details, which show the values of a row."""
-        if isinstance(
-            error, psycopg.errors.UndefinedObject
-        ):  # the server names it, and it may be a part of the password
-            return "the data source has a name that no parameter or setting has; a password with blanks needs quotes"
+        """Return the server's primary error message, without the detail, which can contain row values."""
+        # The server's message quotes the unknown name, which may be part of a password.
+        if isinstance(error, psycopg.errors.UndefinedObject):
+            return "unknown parameter or setting in the data source; a password that contains spaces must be quoted"
         text = error.diag.message_primary if isinstance(error, psycopg.Error) else None
         return text or " ".join(str(error).split())
 
     @staticmethod
     def is_conflict(error: Exception) -> bool:
-        """Whether another transaction was in the way."""
-        return isinstance(error, psycopg.Error) and error.sqlstate in _CONFLICTS
+        return isinstance(error, psycopg.Error) and error.sqlstate in _CONFLICT_ERRORS
 
     @staticmethod
     def is_duplicate(error: Exception) -> bool:
-        """Whether there is a row with that key already."""
         return isinstance(error, psycopg.errors.UniqueViolation)
 
     @staticmethod
-    def ends_session(error: Exception) -> bool:
-        """Whether another connection is needed."""
-        return isinstance(error, psycopg.Error) and error.sqlstate in _ENDING
+    def needs_reconnect(error: Exception) -> bool:
+        return isinstance(error, psycopg.Error) and error.sqlstate in _RECONNECT_ERRORS
 
     def begin(self, *, is_snapshot: bool) -> None:
-        """Begin a transaction."""
         begin = f"{_BEGIN} {'REPEATABLE READ, READ ONLY' if is_snapshot else 'READ COMMITTED'}"
         last = f"; SET LOCAL {TIMEOUT} = 0" if is_snapshot else ""
         statements = begin + self._settings + last
         self._connection.execute(_query(statements), prepare=None if statements == begin else False)
 
     def commit(self) -> None:
-        """Make what was done durable."""
         self._connection.execute(_COMMIT)
 
     def rollback(self) -> None:
-        """Undo what was done."""
         self._connection.execute(_ROLLBACK)
 
     def execute(self, statement: str, parameters: Sequence[object]) -> int:
-        """Number of rows that the statement changed."""
         return self._connection.execute(_query(statement), parameters or None).rowcount
 
     def rows(self, statement: str, parameters: Sequence[object]) -> list[Row]:
-        """The whole result."""
         return self._connection.execute(_query(statement), parameters or None, binary=True).fetchall()
 
     def stream(self, statement: str, parameters: Sequence[object]) -> Iterator[Row]:
-        """The result, piece by piece."""
         with self._connection.cursor("stream", binary=True) as cursor:
             cursor.itersize = STREAM_ROWS
             yield from cursor.execute(_query(statement), parameters or None)
 
     def insert(self, table: str, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
-        """Add rows by COPY in its binary form, or a few by one INSERT."""
+        """Insert rows with a binary COPY, or with one INSERT if there are fewer than COPY_ROWS_MIN."""
         names = ", ".join(f'"{name}"' for name in columns)
         if len(rows) < COPY_ROWS_MIN:
-            places = ", ".join(["(" + ", ".join(["%b"] * len(columns)) + ")"] * len(rows))
-            statement = f"INSERT INTO {table} ({names}) VALUES {places}"  # noqa: S608  names of the schema
+            placeholders = ", ".join(["(" + ", ".join(["%b"] * len(columns)) + ")"] * len(rows))
+            statement = f"INSERT INTO {table} ({names}) VALUES {placeholders}"  # noqa: S608  schema names only
             self.execute(statement, [value for row in rows for value in row])
             return
         types = self._types(table, names)
@@ -156,31 +156,30 @@ class PostgresSession:
                 copy.write_row(row)
 
     def _types(self, table: str, names: str) -> list[int]:
-        """Types of columns, which the binary form must meet."""
+        """Return the type OIDs of the columns, which the data of a binary COPY must match. The result is cached."""
         known = self._known_types.get((table, names))
         if known is None:
-            statement = f"SELECT {names} FROM {table} LIMIT 0"  # noqa: S608  names of the schema
+            statement = f"SELECT {names} FROM {table} LIMIT 0"  # noqa: S608  schema names only
             found = self._connection.execute(_query(statement)).description or []
             known = self._known_types[table, names] = [column.type_code for column in found]
         return known
 
     def close(self) -> None:
-        """End it."""
         with contextlib.suppress(psycopg.Error, OSError):
             self._connection.close()
 
 
 class _Connection(psycopg.Connection[Row]):
-    """Gives up when the server takes or sends nothing for too long, as the connections of Go do."""
+    """A psycopg connection with socket read and write timeouts, like those of the original Go server's driver."""
 
-    read_limit_s: float | None = None
-    write_limit_s: float | None = None
+    read_timeout_s: float | None = None
+    write_timeout_s: float | None = None
 
     def wait(self, gen: PQGen[_Result], interval: float = 0.1, timeout: float | None = None) -> _Result:
-        """Let the driver's generator do its work; it yields what it waits for."""
+        """Run psycopg's I/O generator to completion, applying the timeouts whenever it waits for the socket."""
         if timeout is not None:
             return super().wait(gen, interval, timeout)
-        if self.read_limit_s is None and self.write_limit_s is None:
+        if self.read_timeout_s is None and self.write_timeout_s is None:
             return super().wait(gen, interval)
         try:
             wanted = next(gen)
@@ -192,16 +191,16 @@ class _Connection(psycopg.Connection[Row]):
 
     def _ready(self, wanted: Wait) -> Ready:
         is_writing = bool(wanted & Wait.W)
-        limit_s = self.write_limit_s if is_writing else self.read_limit_s
+        timeout_s = self.write_timeout_s if is_writing else self.read_timeout_s
         with selectors.DefaultSelector() as selector:
             wanted_events = (selectors.EVENT_READ if wanted & Wait.R else 0) | (
                 selectors.EVENT_WRITE if is_writing else 0
             )
             selector.register(self.fileno(), wanted_events)
-            events = selector.select(limit_s)
+            events = selector.select(timeout_s)
         if not events:
-            self.pgconn.finish()  # the answer may still come: nobody would know to which statement it belongs
-            raise psycopg.OperationalError(f"i/o timeout: the server did nothing for {limit_s:g} s")
+            self.pgconn.finish()  # a late reply would be mistaken for that of the next statement
+            raise psycopg.OperationalError(f"i/o timeout: the server did not respond for {timeout_s:g} s")
         ((_, found),) = events
         return Ready(
             (Ready.R if found & selectors.EVENT_READ else 0) | (Ready.W if found & selectors.EVENT_WRITE else 0)
@@ -209,19 +208,19 @@ class _Connection(psycopg.Connection[Row]):
 
 
 def _arguments(source: Source) -> dict[str, str | int]:
-    """Defaults as the Go driver has them, where libpq has others."""
+    """Return the libpq connection parameters, with the Go driver's defaults where they differ from libpq's."""
     arguments: dict[str, str | int] = {
         "gssencmode": "disable",
         "keepalives_idle": 15,
         "keepalives_interval": 15,
         **source.arguments,
-        "client_encoding": "UTF8",  # whatever the database has: as the Go driver does
+        "client_encoding": "UTF8",  # regardless of the database's encoding, as in the Go driver
     }
     if "PGHOST" not in os.environ and "hostaddr" not in arguments and "service" not in arguments:
         arguments.setdefault("host", "localhost")
     if "PGSSLMODE" not in os.environ:
         arguments.setdefault("sslmode", "require")
-    if "PGTARGETSESSIONATTRS" not in os.environ:  # of several servers, one is not a standby: which one changes
+    if "PGTARGETSESSIONATTRS" not in os.environ:  # with several hosts, find the current primary
         arguments.setdefault("target_session_attrs", "read-write")
     if "PGCONNECT_TIMEOUT" not in os.environ or source.read_timeout_s is not None:
         arguments.setdefault("connect_timeout", max(1, round(source.read_timeout_s or CONNECT_TIMEOUT_S)))
@@ -229,5 +228,8 @@ def _arguments(source: Source) -> dict[str, str | int]:
 
 
 def _query(statement: str) -> QueryNoTemplate:
-    """The driver wants literals; ours are built from names of the schema alone."""
+    """Cast `statement` to the literal type that psycopg requires.
+
+    It is built only from schema names, not from input.
+    """
     return cast("QueryNoTemplate", statement)

@@ -1,6 +1,9 @@
-"""Removes the rows of deleted channels, in pieces and beside everything else (O525).
+"""Deletes the rows of deleted channels, in chunks and in the background (O525).
 
-Their own row, marked as deleted, goes last: whatever is left when the process ends is found at the next start.
+The channel's own row, which is marked as deleted, is removed last, so the next start finds any unfinished purge.
+
+Each transaction deletes from one table, by primary key. InnoDB locks every row that a statement scans and the gaps
+beside them, so a transaction that spans tables, or a DELETE with a subquery, deadlocks with the writer (O630).
 """
 
 import logging
@@ -8,80 +11,90 @@ import threading
 from queue import SimpleQueue
 from typing import Final, cast
 
-from store.errors import DatabaseError
+from store.errors import DatabaseConflictError, DatabaseError
 from store.go_text import quote
 from store.sql.database import Database
+from store.sql.rows import REST_ID
 
 logger = logging.getLogger(__name__)
 
-PIECE_ROWS: Final = 10_000
-"""Messages that one transaction removes."""
+CHUNK_ROWS: Final = 10_000
+"""Maximum number of messages that one transaction deletes."""
 
 RETRY_S: Final = 10.0
-"""Pause after an error, seconds."""
+"""Pause before a retry after an error, in seconds."""
 
 
 class Purge:
-    """A thread of its own, once there is something to do."""
+    """Purges deleted channels in a background thread, which starts when the first channel is added."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
         self._channels: SimpleQueue[int | None] = SimpleQueue()
-        self._is_over = threading.Event()
+        self._stopped = threading.Event()
         self._thread: threading.Thread | None = None
 
     def recover(self) -> None:
-        """Go on with what an earlier process has left; raises DatabaseError."""
+        """Resume the purges that an earlier process left unfinished. Raises DatabaseError."""
         with self._database.transaction() as connection:
             for (channel_id,) in connection.rows("SELECT id FROM Channels WHERE deleted=TRUE"):
                 self.add(cast("int", channel_id))
 
     def add(self, channel_id: int) -> None:
-        """The channel's row is marked as deleted."""
+        """Queue a channel for purging. Its row must already be marked as deleted."""
         self._channels.put(channel_id)
         if self._thread is None:
             self._thread = threading.Thread(target=self._run, name="sql-purge", daemon=True)
             self._thread.start()
 
     def close(self) -> None:
-        """End after the piece that is under way."""
-        self._is_over.set()
+        """Stop the thread, waiting for the current chunk to finish."""
+        self._stopped.set()
         self._channels.put(None)
         if self._thread is not None:
             self._thread.join()
 
     def _run(self) -> None:
         while (channel_id := self._channels.get()) is not None:
-            while not self._is_over.is_set():
+            is_done = has_failed = False
+            while not is_done and not self._stopped.is_set():
                 try:
-                    is_done = self._remove_piece(channel_id)
+                    is_done, has_failed = self._remove_chunk(channel_id), False
                 except DatabaseError as error:
-                    logger.error("Unable to completely delete channel %s: %s", quote(self._name(channel_id)), error)  # noqa: TRY400
-                    self._is_over.wait(RETRY_S)
-                    continue
-                if is_done:
-                    break
+                    if isinstance(error, DatabaseConflictError) and not has_failed:
+                        logger.debug("retrying the purge of channel %d: %s", channel_id, error)
+                    else:
+                        name = quote(self._name(channel_id))
+                        logger.error("Unable to completely delete channel %s: %s", name, error)  # noqa: TRY400
+                        self._stopped.wait(RETRY_S)
+                    has_failed = True
 
-    def _remove_piece(self, channel_id: int) -> bool:
-        """True when nothing is left."""
+    def _remove_chunk(self, channel_id: int) -> bool:
+        """Delete the next chunk of the channel's rows, and return True if none are left."""
         with self._database.transaction() as connection:
             rows = connection.rows(
-                "SELECT seq FROM Messages WHERE id=%s ORDER BY seq LIMIT 1 OFFSET %s", (channel_id, PIECE_ROWS)
+                "SELECT seq FROM Messages WHERE id=%s ORDER BY seq LIMIT 1 OFFSET %s", (channel_id, CHUNK_ROWS)
             )
             if rows:
                 connection.execute("DELETE FROM Messages WHERE id=%s AND seq<%s", (channel_id, rows[0][0]))
                 return False
             connection.execute("DELETE FROM Messages WHERE id=%s", (channel_id,))
-            connection.execute(
-                "DELETE FROM SubsPending WHERE subid IN (SELECT subid FROM Subscriptions WHERE id=%s AND subid>0)",
-                (channel_id,),
-            )
-            connection.execute("DELETE FROM Subscriptions WHERE id=%s", (channel_id,))
-            connection.execute("DELETE FROM Channels WHERE id=%s", (channel_id,))
-            return True
+            subscriptions = connection.rows("SELECT subid FROM Subscriptions WHERE id=%s", (channel_id,))
+        for (subscription_id,) in subscriptions:
+            if subscription_id != REST_ID:
+                self._delete("DELETE FROM SubsPending WHERE subid=%s", subscription_id)
+            self._delete("DELETE FROM Subscriptions WHERE id=%s AND subid=%s", channel_id, subscription_id)
+            if self._stopped.is_set():
+                return False
+        self._delete("DELETE FROM Channels WHERE id=%s", channel_id)
+        return True
+
+    def _delete(self, statement: str, *key: object) -> None:
+        with self._database.transaction() as connection:
+            connection.execute(statement, key)
 
     def _name(self, channel_id: int) -> str:
-        """The channel's name, or its id when nobody knows."""
+        """Return the channel's name, or its ID if the name cannot be read."""
         try:
             with self._database.transaction() as connection:
                 rows = connection.rows("SELECT name FROM Channels WHERE id=%s", (channel_id,))

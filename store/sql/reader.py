@@ -1,4 +1,4 @@
-"""Reads messages from their table, a range of rows at a time: one block for whoever asked, and for those who come after.
+"""Reads ranges of rows from the Messages table and returns them as blocks, which also serve subsequent reads.
 
 The sizes are read first, so that a range is bounded in bytes however large its messages are.
 """
@@ -13,23 +13,26 @@ from store.sql.sealing import RowCipher
 
 READ_MAX_COUNT: Final = 2048
 READ_MAX_BYTES: Final = 256 * 1024
-"""Bounds of one range; a larger message is one alone."""
+"""Maximum size of one read, in bytes. A larger message is read on its own."""
 
 
 class TableReader:
-    """Blocks from the table Messages."""
+    """Reads blocks of consecutive messages from the Messages table."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
         self.cipher: RowCipher | None = None
-        """What decrypts payloads."""
+        """The cipher that decrypts payloads, or None if the database is not encrypted."""
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        """`seq` and a block that begins with it; raises CorruptionError, also when the database does not answer."""
+        """Return `seq` and a block that starts with that message.
+
+        Raises CorruptionError, or its subclass UnreadableError if the query fails.
+        """
         where = f"channel {channel_id}, sequence {seq}"
         try:
             with self._database.transaction() as connection:
-                count = fitting(_sizes(connection, channel_id, seq))
+                count = fitting_count(_sizes(connection, channel_id, seq))
                 rows = connection.rows(
                     "SELECT seq, data FROM Messages WHERE id=%s AND seq>=%s AND seq<%s ORDER BY seq",
                     (channel_id, seq, seq + count),
@@ -41,12 +44,12 @@ class TableReader:
         messages = [bytes(cast("bytes", data)) for _, data in rows]
         if self.cipher is not None:
             messages = self.cipher.from_rows(messages)
-        is_gap = is_lost(messages[0])  # no block has both
+        is_gap = is_lost(messages[0])  # a block never mixes placeholders and real messages
         end = next((number for number, one in enumerate(messages) if is_lost(one) != is_gap), len(messages))
         return seq, block.encode(messages[:end])
 
     def next_block(self, channel_id: int, seq: int) -> int:
-        """The first sequence behind `seq` that is there; 0 when there is none. Raises UnreadableError."""
+        """Return the first stored sequence after `seq`, or 0 if there is none. Raises UnreadableError."""
         try:
             with self._database.transaction() as connection:
                 ((found,),) = connection.rows("SELECT MIN(seq) FROM Messages WHERE id=%s AND seq>%s", (channel_id, seq))
@@ -56,7 +59,7 @@ class TableReader:
 
 
 def _sizes(connection: Connection, channel_id: int, seq: int) -> list[int]:
-    """Sizes of the messages from `seq` on, up to a gap or READ_MAX_COUNT."""
+    """Return the sizes of up to READ_MAX_COUNT messages starting at `seq`, stopping at the first gap."""
     rows = connection.rows(
         "SELECT seq, size FROM Messages WHERE id=%s AND seq>=%s AND seq<%s ORDER BY seq",
         (channel_id, seq, seq + READ_MAX_COUNT),
@@ -64,8 +67,8 @@ def _sizes(connection: Connection, channel_id: int, seq: int) -> list[int]:
     return [cast("int", size) for number, (found, size) in enumerate(rows) if found == seq + number]
 
 
-def fitting(sizes: list[int]) -> int:
-    """How many of the first messages are within READ_MAX_BYTES; at least one, if there is one."""
+def fitting_count(sizes: list[int]) -> int:
+    """Return how many of the leading messages fit in READ_MAX_BYTES. The first message always counts."""
     total = 0
     for number, size in enumerate(sizes):
         total += size

@@ -1,6 +1,6 @@
-"""Turns parts of the state into columns of the original server's tables and back (O561, O562). Pure.
+"""Converts state objects to and from the columns of the original Go server's tables (O561, O562). Pure.
 
-What is ours alone has fields of its own in the same `proto` columns, which the original skips.
+Data that only this server needs is stored in additional fields of the `proto` columns, which the Go server ignores.
 """
 
 from dataclasses import dataclass
@@ -12,14 +12,17 @@ from store.machine.state import Channel, Client, Group, State, Subscription
 from store.sql import rows_pb2 as pb
 
 VERSION: Final = 1
-"""Version of the tables, the only one that the original knows (O562)."""
+"""The version of the SQL schema. It is the only one that the original Go server supports (O562)."""
 
 INT_MAX: Final = (1 << 31) - 1
 BIGINT_MAX: Final = (1 << 63) - 1
-"""Largest values of the columns for limits."""
+"""Largest value of the maxbytes column. INT_MAX is that of the maxmsgs column."""
 
 REST_ID: Final = 0
-"""Subscription whose row, marked as deleted, keeps what a channel's own columns cannot."""
+"""Subscription ID of a dummy row in Subscriptions that stores the channel fields for which Channels has no column.
+
+The row is marked as deleted.
+"""
 
 _POSITION: Final = codec_of(
     State, pb.Position, "applied_index", "applied_term", "node_id", "incarnation", "is_clustered"
@@ -30,7 +33,10 @@ _CLIENT: Final = codec_of(Client, pb.ClientInfo)
 
 @dataclass(frozen=True, slots=True)
 class ChannelRow:
-    """A channel beside its messages. `rest` is an encoded ChannelRest; empty when there is nothing to tell."""
+    """The stored values of a channel, without its messages.
+
+    `rest` is an encoded ChannelRest, the fields for which the Channels table has no column. It may be empty.
+    """
 
     name: str
     max_seq: int
@@ -40,7 +46,10 @@ class ChannelRow:
 
 
 def new_info(cluster_id: str, node_id: str) -> pb.ServerInfo:
-    """What the original server would write about itself, so that it could go on here: subjects in its pattern."""
+    """Return a new ServerInfo record whose NATS subjects have the format that the original Go server expects.
+
+    That server can then use the database too.
+    """
     return pb.ServerInfo(
         cluster_id=cluster_id,
         discovery=f"_STAN.discover.{cluster_id}",
@@ -55,7 +64,10 @@ def new_info(cluster_id: str, node_id: str) -> pb.ServerInfo:
 
 
 def encode_info(info: pb.ServerInfo, state: State, index: int, term: int) -> bytes:
-    """Column `proto` of ServerInfo: `info`, whose position gets what exists once of the state as of entry `index`."""
+    """Return the `proto` column of the ServerInfo row, updated for `state` as of Raft log entry `index`.
+
+    The store-wide values of `state` are written to `info.position`.
+    """
     position = info.position
     position.applied_index, position.applied_term = index, term
     _POSITION.write(position, state)
@@ -63,7 +75,10 @@ def encode_info(info: pb.ServerInfo, state: State, index: int, term: int) -> byt
 
 
 def decode_info(info: pb.ServerInfo) -> State:
-    """A state with those parts and nothing else."""
+    """Return a new `State` with the store-wide values, such as the next free IDs, from the ServerInfo record.
+
+    It has no channels, clients or subscriptions yet.
+    """
     state = _POSITION.read(info.position)
     state.next_channel_id = max(state.next_channel_id, 1)
     state.next_subscription_id = max(state.next_subscription_id, 1)
@@ -72,9 +87,10 @@ def decode_info(info: pb.ServerInfo) -> State:
 
 
 def channel_row(channel: Channel, stored_max_seq: int, *, takes_unicode: bool) -> ChannelRow:
-    """The channel's row. While there are messages the last one tells the last sequence (O510), and the column stays.
+    """Return the row to store for `channel`.
 
-    `takes_unicode`: the column for the name takes any text, not ASCII alone.
+    The maxseq column changes only while the channel is empty, because otherwise the last message gives the last
+    sequence (O510). Without `takes_unicode`, the name column gets an ASCII form of the name.
     """
     limits, is_empty = channel.limits, not channel.count
     name = channel.name if takes_unicode else ascii_text(channel.name)
@@ -95,7 +111,7 @@ def channel_row(channel: Channel, stored_max_seq: int, *, takes_unicode: bool) -
 
 
 def decode_channel(channel_id: int, row: ChannelRow) -> Channel:
-    """A channel as if it had no messages."""
+    """Build an empty channel from its row. The caller adds the statistics of its messages."""
     rest = pb.ChannelRest.FromString(row.rest)
     return Channel(
         channel_id=channel_id,
@@ -112,22 +128,22 @@ def decode_channel(channel_id: int, row: ChannelRow) -> Channel:
 
 
 def ascii_text(text: str) -> str:
-    """`text` for people, where a table may not take all characters."""
+    """Escape the non-ASCII characters of `text`, for an informational column whose encoding may not accept them."""
     return text.encode("ascii", "backslashreplace").decode()
 
 
 def encode_client(client: Client) -> bytes:
-    """Column `proto` of Clients."""
+    """Return the `proto` column of the client's row in Clients."""
     return _CLIENT.write(pb.ClientInfo(), client).SerializeToString()
 
 
 def decode_client(proto: bytes) -> Client:
-    """A client without subscriptions."""
+    """Decode a client from its `proto` column. The result has no subscriptions yet."""
     return _CLIENT.read(pb.ClientInfo.FromString(proto))
 
 
 def encode_subscription(subscription: Subscription, group: Group | None) -> bytes:
-    """Column `proto` of Subscriptions; a member says what there is to tell of its group."""
+    """Return the `proto` column of a Subscriptions row. A queue member's record includes its group's state."""
     return pb.SubState(
         subscription_id=subscription.subscription_id,
         client_id=subscription.client_id,
@@ -143,11 +159,15 @@ def encode_subscription(subscription: Subscription, group: Group | None) -> byte
         suspect_to=subscription.suspect_to if group is None else group.suspect_to,
         group_id=subscription.group_id,
         slot=subscription.slot,
+        offline_since_ns=subscription.offline_since_ns,
     ).SerializeToString()
 
 
 def encode_offline_group(group: Group) -> bytes:
-    """The same of a durable queue group without members: the original keeps a member without client (B315)."""
+    """Return the `proto` column that stores a durable queue group that currently has no members.
+
+    As in the original Go server, the group is stored as a member without a client (B315).
+    """
     slots, last = group.holders.counts(), group.last_member
     return pb.SubState(
         subscription_id=group.group_id,
@@ -164,11 +184,15 @@ def encode_offline_group(group: Group) -> bytes:
         slot=max(slots, default=0),
         holders=group.holders.encode() if len(slots) > 1 else b"",
         last_client_id=last.client_id,
+        offline_since_ns=last.offline_since_ns,
     ).SerializeToString()
 
 
 def group_names(record: pb.SubState) -> tuple[str, str]:
-    """Durable name, empty if there is none, and name of the queue group."""
+    """Return the durable name and the queue group name of a stored queue subscription.
+
+    The durable name is empty if the queue group is not durable.
+    """
     if not record.is_durable:
         return "", record.queue_group
     durable_name, _, name = record.queue_group.partition(":")

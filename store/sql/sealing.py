@@ -1,9 +1,10 @@
-"""Encrypts the payloads of messages on their way into the table Messages, and decrypts them on their way out (O570, O575, O580).
+"""Encrypts message payloads before they are written to the Messages table, and decrypts them (O570, O575, O580).
 
-Rules:
-- A payload has the original's form, which its tools read with the key. Behind the message stands a field that they skip and that says
-  that it is encrypted: no payload is taken for what it is not. Only rows that the original wrote do not say it.
-- Nonces never repeat: each process begins anywhere in 95 bits and counts, over all channels and attempts.
+An encrypted payload has the format of the original Go server, so its tools can read it with the key. A marker field,
+which those tools ignore, is appended to the message, so that encrypted and unencrypted payloads are never confused.
+Only the rows that the Go server wrote are encrypted without a marker.
+
+Nonces never repeat: each process starts at a random 95-bit value and counts up across all channels and retries.
 """
 
 import os
@@ -19,37 +20,47 @@ from store.entries.message import DATA_TAG, SUBJECT_TAG, seq, subject, varint, w
 from store.errors import CorruptionError, DecryptionError
 
 ENCRYPTED: Final = b"\xc0\x3e\x01"
-"""Field 1000 of MsgProto = 1: the data is encrypted."""
+"""Marker appended to a message whose payload is encrypted: field 1000 of MsgProto, set to 1."""
 
 PLAIN: Final = b"\xc0\x3e\x00"
-"""The same = 0: it is not, though there are rows that do not say it."""
+"""Marker for an unencrypted payload: field 1000 set to 0.
+
+It is needed while the table may contain rows that the original server encrypted, which have no marker.
+"""
 
 MARK_BYTES: Final = len(ENCRYPTED)
 assert len(PLAIN) == MARK_BYTES
 
 ROW_OVERHEAD_BYTES: Final = OVERHEAD_BYTES + 1 + MARK_BYTES
-"""Most that a message grows in its row: the length of its data may take a byte more."""
+"""Maximum number of bytes that encryption adds to a message, including one for a longer length prefix."""
 
 
-MORE: Final = 0x80
-"""From here on a byte of a number is not its last one."""
+VARINT_CONTINUATION: Final = 0x80
+"""The bit that is set in every byte of a protobuf varint except the last."""
 
 
 class RowCipher:
-    """Turns messages into what their rows hold, for one thread at a time, and back, for any."""
+    """Encrypts messages into row data, in one thread at a time, and decrypts row data, in any thread."""
 
     def __init__(self, keys: Sequence[bytes], cipher: Cipher, *, is_sealing: bool, has_original_rows: bool) -> None:
-        """`keys` are those of payloads, the newest first. `has_original_rows`: the original server may have written some."""
+        """Create a cipher from the payload keys, newest first.
+
+        New rows are encrypted only if `is_sealing`. `has_original_rows` means that the table may contain unmarked rows
+        written by the original server.
+        """
         self._ciphers = [PayloadCipher(key, cipher.name, is_text=False) for key in keys]
         self._is_sealing = is_sealing
         self._has_original_rows = has_original_rows
-        self._nonces = count(int.from_bytes(os.urandom(NONCE_BYTES)) >> 1)  # far from the end
+        self._nonces = count(int.from_bytes(os.urandom(NONCE_BYTES)) >> 1)  # halved so that it cannot overflow
 
     def to_rows(self, messages: Sequence[bytes]) -> list[bytes]:
-        """What the rows of `messages` hold, which are of one channel. Called for every message: it parses as little as it can."""
+        """Return the row data for `messages`, which must all belong to one channel.
+
+        This is on the hot path, so it parses as little of each message as possible.
+        """
         if not self._is_sealing:
             return [message + PLAIN for message in messages] if self._has_original_rows else list(messages)
-        channel = next(filter(None, map(subject, messages)), "")  # what stands for a lost message has none
+        channel = next(filter(None, map(subject, messages)), "")  # a lost message's placeholder has no subject
         nonces = self._nonces
         code, encrypt = self._ciphers[0].encryptor(channel)
 
@@ -62,7 +73,7 @@ class RowCipher:
         known_size, length = 0, b""
         rows = []
         for message in messages:
-            start, stop = _data_in(message, begin, expected)
+            start, stop = _payload_bounds(message, begin, expected)
             if start == stop:
                 sealed = with_data(message, seal)
                 rows.append(message if sealed is message else sealed + ENCRYPTED)
@@ -76,36 +87,36 @@ class RowCipher:
         return rows
 
     def is_current(self, row: bytes) -> bool:
-        """Whether `row` is encrypted with the newest key and the cipher in use."""
+        """Return whether `row` is encrypted with the newest key and the configured cipher."""
         if not self._is_sealing or not row.endswith(ENCRYPTED):
             return False
         channel, newest = subject(row), self._ciphers[0]
         code, _ = newest.encryptor(channel)
         is_current = False
 
-        def look(payload: bytes) -> bytes:
+        def check(payload: bytes) -> bytes:
             nonlocal is_current
             with suppress(DecryptionError):
                 is_current = payload.startswith(code) and bool(newest.open(channel, payload))
             return payload
 
-        with_data(row, look)
+        with_data(row, check)
         return is_current
 
     def from_rows(self, rows: Sequence[bytes]) -> list[bytes]:
-        """The messages that `rows` hold, which are of one channel; raises CorruptionError."""
+        """Return the decrypted messages of `rows`, which must all belong to one channel. Raises CorruptionError."""
         channel = subject(rows[0])
         newest = self._ciphers[0]
         begin, expected = _head(rows[0], channel)
         end = begin + len(expected)
         messages = []
         for row in rows:
-            start, stop = _data_in(row, begin, expected) if row.endswith(ENCRYPTED) else (0, 0)
+            start, stop = _payload_bounds(row, begin, expected) if row.endswith(ENCRYPTED) else (0, 0)
             if start < stop:
                 try:
                     data = newest.open(channel, row[start:stop])
                 except DecryptionError:
-                    pass  # an older key's
+                    pass  # probably encrypted with an older key
                 else:
                     messages.append(b"".join((row[:end], varint(len(data)), data, row[stop:-MARK_BYTES])))
                     continue
@@ -113,7 +124,7 @@ class RowCipher:
         return messages
 
     def _from_row(self, row: bytes) -> bytes:
-        """The same for any row."""
+        """Decrypt one row of any format and key. This is the slow path of `from_rows`."""
         mark = row[-MARK_BYTES:]
         if mark == ENCRYPTED:
             message = row[:-MARK_BYTES]
@@ -130,10 +141,15 @@ class RowCipher:
             except DecryptionError:
                 continue
         where = f"channel {channel}, sequence {seq(message)}"
-        raise CorruptionError(where, "data that the store's keys open", f"{len(payload)} other bytes")
+        raise CorruptionError(
+            where, "data encrypted with one of the store's keys", f"{len(payload)} bytes that cannot be decrypted"
+        )
 
     def _open_original(self, message: bytes, payload: bytes) -> bytes:
-        """By the original's rule plain data that begins with 1 or 2 is unreadable (O575): here it is what it is."""
+        """Decrypt the payload of a row that the original Go server wrote, or return it as is if it looks unencrypted.
+
+        That server cannot read an unencrypted payload whose first byte is 1 or 2 (O575), but this one can.
+        """
         try:
             return self._open(message, payload)
         except CorruptionError:
@@ -143,22 +159,31 @@ class RowCipher:
 
 
 def _head(message: bytes, channel: str) -> tuple[int, bytes]:
-    """Where the sequence of `message` ends, and what is expected from there to the length of its data."""
+    """Return the offset after the sequence field of `message`, and the bytes expected from there to the payload.
+
+    These are the subject field for `channel` and the payload's tag. Comparing them lets the caller find the payload of
+    each message without parsing the protobuf.
+    """
     name = channel.encode()
     return 1 + len(varint(seq(message))), b"".join(
         (SUBJECT_TAG.to_bytes(), varint(len(name)), name, DATA_TAG.to_bytes())
     )
 
 
-def _data_in(message: bytes, begin: int, expected: bytes) -> tuple[int, int]:
-    """Where the data begins and ends; the same twice if there is none, or `message` is not as expected."""
-    if not message.startswith(expected, begin) or message[begin - 1] >= MORE:  # a longer sequence
+def _payload_bounds(message: bytes, begin: int, expected: bytes) -> tuple[int, int]:
+    """Locate the payload in an encoded message without a full protobuf parse, and return its start and end offsets.
+
+    `expected` is the bytes that should lie between offset `begin` and the payload's length. The offsets are equal if
+    there is no payload or the layout differs.
+    """
+    # A continuation bit means that this sequence has a longer encoding than the first message's.
+    if not message.startswith(expected, begin) or message[begin - 1] >= VARINT_CONTINUATION:
         return 0, 0
     start = begin + len(expected) + 1
     size = message[start - 1]
-    if size >= MORE:
+    if size >= VARINT_CONTINUATION:
         size += (message[start] - 1) << 7
         start += 1
-        if message[start - 1] >= MORE:
+        if message[start - 1] >= VARINT_CONTINUATION:
             return 0, 0
     return start, start + size

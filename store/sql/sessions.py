@@ -1,37 +1,50 @@
-"""Finds a server of the original that works on a database: by its sessions, which it always has, and by what it writes.
+"""Detects whether the original Go server is using a database, from its open sessions and from its writes.
 
-It has a lock only in a fault tolerance group.
-
-Rule: what cannot be seen is said, and not taken for nobody.
+The database's lock row cannot be used for this, because that server takes it only in fault tolerance mode. If sessions
+may be hidden from this user, the result says so instead of reporting the database as unused.
 """
 
 import re
 from typing import Final, NamedTuple
 
 from store.sql.database import Connection
-from store.sql.dialect import OUR_LOCK, Row
+from store.sql.dialect import SESSION_LOCK, Row
 from store.sql.source import Driver
 
-POSTGRES: Final = (
+POSTGRES_SESSIONS: Final = (
     "SELECT pid, usename, COALESCE(host(client_addr), 'a socket'), state, query FROM pg_stat_activity"
     " WHERE datname=current_database() AND pid<>pg_backend_pid() AND usename IS NOT NULL"
     " AND application_name IN ('', current_setting('application_name')) ORDER BY pid"
 )
-"""Its driver gives no name but that of the data source, which may be ours now."""
+"""Query for the PostgreSQL sessions that could belong to a running original server (the Go implementation).
 
-ITS_OWN: Final = re.compile(r"BEGIN|COMMIT|ROLLBACK|;|INSERT INTO (Messages VALUES|SubsPending \(subid).*", re.DOTALL)
-"""Statements of it as ours are never written: see store/sql/postgres.py."""
+Its driver sets no application name except the one in the data source, which this server may now be using too.
+"""
 
-LAST: Final = re.compile(
+ORIGINAL_STATEMENT: Final = re.compile(
+    r"BEGIN|COMMIT|ROLLBACK|;|INSERT INTO (Messages VALUES|SubsPending \(subid).*", re.DOTALL
+)
+"""Matches SQL statements that the original Go server sends and this server never does.
+
+They identify that server's database sessions. See store/sql/postgres.py.
+"""
+
+ORIGINAL_IDLE_STATEMENT: Final = re.compile(
     r"(SELECT|INSERT|UPDATE|DELETE) .*\b(ServerInfo|Clients|Channels|Messages|Subscriptions|SubsPending)\b.*", re.DOTALL
 )
-"""Other statements after which a session of it may be idle. Ours never are before they have ended their transaction."""
+"""Matches SQL statements that identify an idle session as the original Go server's if it ran one of them last.
+
+This server sends such statements too, but its sessions are idle only after the command that ends a transaction.
+"""
 
 HIDDEN: Final = ("<insufficient privilege>", "")
-"""Shown instead of statements of other users, and where statements are not recorded."""
+"""Values that PostgreSQL shows instead of a statement if it is another user's or if statements are not tracked."""
 
 STATEMENTS_MIN: Final = 40
-"""So many are prepared on a MySQL server while the original works on one of its databases: it does that when it starts."""
+"""The number of prepared statements that a MySQL server has at least while the original Go server is using it.
+
+That server prepares its statements at start-up, so a lower count shows that it is not running.
+"""
 
 TRACES: Final = (
     (
@@ -41,58 +54,65 @@ TRACES: Final = (
     "SELECT id FROM Clients ORDER BY id",
     "SELECT MAX(subid) FROM Subscriptions JOIN Channels ON Channels.id=Subscriptions.id WHERE Channels.deleted=FALSE",
 )
-"""Rows of deleted channels may go at any time."""
+"""SQL queries whose results change when clients publish, connect or subscribe, to detect a running server.
+
+They exclude deleted channels, whose rows may be removed at any time.
+"""
 
 
-class Others(NamedTuple):
-    """Who else may work on a database."""
+class Detection(NamedTuple):
+    """The result of checking a database's sessions for a running instance of the original Go server."""
 
-    at_work: str
-    """A session of the original; empty: none is seen."""
+    session: str
+    """A description of a database session of the original Go server, or empty if none was found."""
     unseen: str
-    """Why there may be one nevertheless; empty: there is none."""
+    """Why the search may have missed a database session of the original Go server, or empty if it was conclusive."""
 
 
-def traces(connection: Connection) -> list[list[Row]]:
-    """What changes when somebody publishes, connects or subscribes; raises DatabaseError."""
+def activity_markers(connection: Connection) -> list[list[Row]]:
+    """Return query results that change whenever a client publishes, connects or subscribes.
+
+    Comparing two results shows whether another server is using the database. Raises DatabaseError.
+    """
     return [connection.rows(statement) for statement in TRACES]
 
 
-def others(connection: Connection, driver: Driver) -> Others:
-    """Look for the original; raises DatabaseError."""
-    return _of_postgres(connection) if driver == "postgres" else _of_mysql(connection)
+def detect_original(connection: Connection, driver: Driver) -> Detection:
+    """Search the database's sessions for one that belongs to the original Go server. Raises DatabaseError."""
+    return _detect_in_postgres(connection) if driver == "postgres" else _detect_in_mysql(connection)
 
 
-def _of_postgres(connection: Connection) -> Others:
-    sessions = connection.rows(POSTGRES)
+def _detect_in_postgres(connection: Connection) -> Detection:
+    sessions = connection.rows(POSTGRES_SESSIONS)
     for pid, user, address, state, statement in sessions:
         text = str(statement)
-        if ITS_OWN.fullmatch(text) or (state == "idle" and LAST.fullmatch(text)):
-            return Others(_session(user, address, f"SELECT pg_terminate_backend({pid})"), "")
+        if ORIGINAL_STATEMENT.fullmatch(text) or (state == "idle" and ORIGINAL_IDLE_STATEMENT.fullmatch(text)):
+            return Detection(_describe_session(user, address, f"SELECT pg_terminate_backend({pid})"), "")
     hidden = sorted({str(user) for _, user, _, _, statement in sessions if statement in HIDDEN})
     if hidden:
-        return Others(
+        return Detection(
             "",
-            f"{' and '.join(hidden)} has sessions, whose statements only members of pg_read_all_stats see, if track_activities is on",
+            f"the statements of {' and '.join(hidden)} are hidden:"
+            " viewing them requires the pg_read_all_stats role and track_activities=on",
         )
-    return Others("", _STANDBY if connection.rows("SELECT pg_is_in_recovery()") == [(True,)] else "")
+    return Detection("", _STANDBY if connection.rows("SELECT pg_is_in_recovery()") == [(True,)] else "")
 
 
-def _of_mysql(connection: Connection) -> Others:
+def _detect_in_mysql(connection: Connection) -> Detection:
     ((_, count),) = connection.rows("SHOW GLOBAL STATUS LIKE 'Prepared_stmt_count'")
     ((database, own_id, is_standby),) = connection.rows("SELECT DATABASE(), CONNECTION_ID(), @@read_only")
     if int(str(count)) >= STATEMENTS_MIN:
         for number, user, address, used, *_ in connection.rows("SHOW PROCESSLIST"):
-            is_ours = f"SELECT IS_USED_LOCK({OUR_LOCK.format(number)})"
+            is_ours = f"SELECT IS_USED_LOCK({SESSION_LOCK.format(number)})"
             if used == database and number != own_id and connection.rows(is_ours) != [(number,)]:
-                return Others(_session(user, address, f"KILL {number}"), "")
+                return Detection(_describe_session(user, address, f"KILL {number}"), "")
         if not connection.rows("SELECT 1 FROM information_schema.USER_PRIVILEGES WHERE PRIVILEGE_TYPE='PROCESS'"):
-            return Others("", "sessions of other users are shown to those with the privilege PROCESS only")
-    return Others("", _STANDBY if is_standby else "")
+            return Detection("", "viewing the sessions of other users requires the PROCESS privilege")
+    return Detection("", _STANDBY if is_standby else "")
 
 
-_STANDBY: Final = "this is a standby, which does not know who works on the other server"
+_STANDBY: Final = "the database server is a standby and cannot see the sessions on the primary"
 
 
-def _session(user: object, address: object, end: str) -> str:
-    return f"user {user} from {address}; if that is gone, {end} ends its session"
+def _describe_session(user: object, address: object, kill_statement: str) -> str:
+    return f"user {user} from {address}; if that server has stopped, run {kill_statement} to close its session"

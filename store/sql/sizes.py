@@ -1,7 +1,8 @@
-"""Knows the sizes of all messages: the oldest are removed without asking the database.
+"""Keeps the size of every message in memory, so that the oldest can be removed without querying the database.
 
-It may be away, and a full channel loses a message with each that comes. What is written is noted. What was there before is read in the
-background, and by who needs it earlier. Compressed a size takes about a byte, and next to nothing where all are alike (measured).
+The database may be unreachable, and a full channel removes a message for each new one. Sizes of new messages are
+recorded as they are written. Sizes of messages that existed at start-up are read in the background, or on demand if
+they are needed sooner. A compressed size was measured to take about one byte, and far less if all sizes are equal.
 """
 
 import struct
@@ -16,58 +17,68 @@ from typing import Final, cast
 from store.entries import block
 from store.errors import CorruptionError, DatabaseError
 from store.machine.state import Channel
-from store.sql import pieces
+from store.sql import chunked
 from store.sql.collect import RowBatch
 from store.sql.database import Database
 
 SIZE_BYTES: Final = 4
 SIZE_CODE: Final = "I"
 
-GIVEN_MAX: Final = 2048
-"""Sizes given at once: the state machine keeps them uncompressed, for each channel."""
+RETURNED_MAX: Final = 2048
+"""Maximum number of message sizes that one lookup returns. It bounds memory use, because the state machine caches the
+result uncompressed for each channel."""
 
 THREAD_NAME: Final = "sql-sizes"
 
 RETRY_S: Final = 1.0
-"""Pause after an error, seconds."""
+"""Pause before a retry after an error, in seconds."""
 
 
 @dataclass(slots=True)
-class _Known:
-    """Of one channel."""
+class _ChannelSizes:
+    """The message sizes of one channel."""
 
     end_seq: int = 1
-    """Messages below were there at the start."""
+    """The sequence after the last message that existed at start-up."""
     runs: "dict[int, array[int] | bytes]" = field(default_factory=dict)
-    """Sizes of pieces.PIECE_ROWS messages each, by number, from `end_seq` on: negative ones were there. Compressed but for the newest."""
+    """The message sizes in arrays ("runs") of `chunked.CHUNK_ROWS` consecutive messages, by run number.
+
+    Run 0 starts at `end_seq`, so negative runs hold the messages that existed at start-up. All runs but the newest are
+    compressed.
+    """
 
     def add(self, first_seq: int, sizes: Sequence[int]) -> None:
-        """Those of new messages, from `first_seq` on."""
-        length = pieces.PIECE_ROWS
+        """Record the sizes of new messages, starting at `first_seq`."""
+        length = chunked.CHUNK_ROWS
         while sizes:
-            number, place = divmod(first_seq - self.end_seq, length)
+            number, offset = divmod(first_seq - self.end_seq, length)
             run = self.runs.setdefault(number, array(SIZE_CODE))
             assert isinstance(run, array)
-            run.extend(bytes(place - len(run)))  # removed before they were written
-            run.extend(sizes[: length - place])
+            run.extend(bytes(offset - len(run)))  # pad for messages that were removed before being written
+            run.extend(sizes[: length - offset])
             if len(run) == length:
                 self.runs[number] = zlib.compress(run, 1)
-            first_seq, sizes = first_seq + length - place, sizes[length - place :]
+            first_seq, sizes = first_seq + length - offset, sizes[length - offset :]
 
 
 class Sizes:
-    """By channel and sequence, bytes. On the store's own thread, which alone adds what is new and forgets what is gone."""
+    """Message sizes in bytes, by channel and sequence.
+
+    Call its methods on the store's thread. Only that thread adds new messages and drops removed ones.
+    """
 
     def __init__(self, database: Database, channels: Iterable[Channel]) -> None:
-        """`channels` are those of the tables."""
+        """Start reading the sizes of the messages in `channels`, the stored channels, in a background thread."""
         self._database = database
-        self._channels = defaultdict(_Known, {one.channel_id: _Known(one.last_seq + 1) for one in channels})
-        self._is_over = threading.Event()
+        self._channels = defaultdict(
+            _ChannelSizes, {one.channel_id: _ChannelSizes(one.last_seq + 1) for one in channels}
+        )
+        self._stopped = threading.Event()
         threading.Thread(target=self._run, name=THREAD_NAME, daemon=True).start()
 
-    def note(self, batch: RowBatch) -> None:
-        """`batch` is written next."""
-        length = pieces.PIECE_ROWS
+    def record(self, batch: RowBatch) -> None:
+        """Update the in-memory message sizes with the additions and removals in `batch`, the next database write."""
+        length = chunked.CHUNK_ROWS
         for channel_id in batch.deleted_channels:
             self._channels.pop(channel_id, None)
         for channel_id, first_seq, end_seq in batch.trimmed:
@@ -79,56 +90,70 @@ class Sizes:
             self._channels[run.channel_id].add(run.first_live_seq, sizes)
 
     def at(self, channel_id: int, seq: int) -> Sequence[int]:
-        """That of the message `seq`, and of some behind it; raises DatabaseError and CorruptionError if it must be read."""
-        known, length = self._channels[channel_id], pieces.PIECE_ROWS
-        number, place = divmod(seq - known.end_seq, length)
+        """Return the sizes of up to RETURNED_MAX consecutive messages starting at `seq`.
+
+        Sizes that are not in memory yet are read from the database. Raises DatabaseError and CorruptionError.
+        """
+        known, length = self._channels[channel_id], chunked.CHUNK_ROWS
+        number, offset = divmod(seq - known.end_seq, length)
         if number not in known.runs:
             start = known.end_seq + number * length
             self._read("id=%s AND seq>=%s AND seq<%s", (channel_id, start, start + length))
         run = known.runs.get(number, b"")
         sizes = run if isinstance(run, array) else array(SIZE_CODE, zlib.decompress(run) if run else b"")
-        begin = place - length if number < 0 else place  # what was there ends with its run, and may begin within
-        found = sizes[begin:][:GIVEN_MAX]
+        begin = offset - length if number < 0 else offset  # a negative run may lack its start: index from the end
+        found = sizes[begin:][:RETURNED_MAX]
         if not found:
             raise CorruptionError(f"channel {channel_id}, sequence {seq}", "a message", "none")
         return found
 
     def close(self) -> None:
-        """Read no more, once the statement under way has its answer: that is not waited for."""
-        self._is_over.set()
+        """Stop the background thread after its current statement, without waiting for it."""
+        self._stopped.set()
 
     def _run(self) -> None:
-        """Read what was there at the start."""
-        wanted: deque[tuple[str, tuple[int, ...]]] | None = None
-        while not self._is_over.is_set() and (wanted is None or wanted):
+        """Read the sizes of the messages that existed at start-up, retrying after errors."""
+        remaining: deque[tuple[str, tuple[int, ...]]] | None = None
+        while not self._stopped.is_set() and (remaining is None or remaining):
             try:
-                if wanted is None:
+                if remaining is None:
                     with self._database.transaction() as connection:
-                        ranges = pieces.ranges(connection)
-                    wanted = deque(pieces.conditions(self._that_were_there(ranges)))
+                        ranges = chunked.ranges(connection)
+                    remaining = deque(chunked.conditions(self._initial_ranges(ranges)))
                 else:
-                    self._read(*wanted[0])
-                    wanted.popleft()
+                    self._read(*remaining[0])
+                    remaining.popleft()
             except DatabaseError:
-                self._is_over.wait(RETRY_S)
+                self._stopped.wait(RETRY_S)
 
-    def _that_were_there(self, ranges: Iterable[tuple[int, int, int]]) -> Iterator[tuple[int, int, int]]:
-        """Without what is new. Deleted channels stay: their rows are still there, and no statement may meet them all."""
+    def _initial_ranges(self, ranges: Iterable[tuple[int, int, int]]) -> Iterator[tuple[int, int, int]]:
+        """Trim the (channel ID, first, last) sequence `ranges` to the messages that existed when the server started.
+
+        Ranges of deleted channels are not removed: their rows still exist, so they count towards the limit on the rows
+        that one query reads.
+        """
         for channel_id, first_seq, last_seq in ranges:
             known = self._channels.get(channel_id)
-            last_then = last_seq if known is None else min(last_seq, known.end_seq - 1)
-            if first_seq <= last_then:
-                yield channel_id, first_seq, last_then
+            initial_last_seq = last_seq if known is None else min(last_seq, known.end_seq - 1)
+            if first_seq <= initial_last_seq:
+                yield channel_id, first_seq, initial_last_seq
 
     def _read(self, condition: str, values: tuple[int, ...]) -> None:
-        """Read the sizes of the messages that meet `condition`, a run or less of each channel, and keep those that were there."""
+        """Load into memory the sizes of the messages that match the SQL `condition` and existed at start-up.
+
+        Sizes are cached in arrays of `chunked.CHUNK_ROWS` messages. `condition` must match at most one such array per
+        channel.
+        """
         with self._database.transaction() as connection:
             columns = f"id, MIN(seq), MAX(seq), {connection.packed_sizes}"
-            found = connection.rows(f"SELECT {columns} FROM Messages WHERE {condition} GROUP BY id", values)  # noqa: S608  ours
+            found = connection.rows(
+                f"SELECT {columns} FROM Messages WHERE {condition} GROUP BY id",  # noqa: S608  not from input
+                values,
+            )
         for channel_id, first_seq, last_seq, packed in cast("list[tuple[int, int, int, bytes]]", found):
             known = self._channels.get(channel_id)
             if known is not None and len(packed) == SIZE_BYTES * (last_seq + 1 - first_seq):
                 sizes = array(SIZE_CODE, struct.unpack(f">{last_seq + 1 - first_seq}I", packed))
                 del sizes[max(known.end_seq - first_seq, 0) :]
                 if sizes:
-                    known.runs.setdefault((first_seq - known.end_seq) // pieces.PIECE_ROWS, zlib.compress(sizes, 1))
+                    known.runs.setdefault((first_seq - known.end_seq) // chunked.CHUNK_ROWS, zlib.compress(sizes, 1))

@@ -1,7 +1,7 @@
-"""Reads data sources in the forms of the Go drivers (O563, O564). Pure.
+"""Parses data source names (DSNs) in the formats of the Go drivers (O563, O564). Pure.
 
-Operators keep the text they gave the original; the drivers of Python take keyword arguments. What only concerns the
-inside of a Go driver (`parseTime`, `loc`) means nothing here and is left out.
+Operators keep the DSN that they used with the original Go server, and this module converts it to keyword arguments for
+the Python drivers. Parameters that affect only a Go driver's internals, such as `parseTime` and `loc`, are ignored.
 """
 
 import re
@@ -21,32 +21,38 @@ DRIVERS: Final[tuple[Driver, ...]] = ("mysql", "postgres")
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """Where a database is, and how to log in. Its `repr` is safe to log."""
+    """A parsed data source: the address, credentials and settings of a database. Its `repr` is safe to log."""
 
     driver: Driver
     place: str
-    """For messages: database and server, without secrets."""
+    """The names of the database and its server, without credentials, for use in messages."""
     arguments: Mapping[str, str | int] = field(repr=False)
-    """Of the driver's `connect`."""
+    """Keyword arguments for the driver's `connect` function."""
     variables: Mapping[str, str] = field(repr=False)
-    """Set in each session, as they were given."""
+    """Session variables that are set on each connection, exactly as given."""
     tls: Tls = "false"
-    """Of MySQL; PostgreSQL has it in its arguments."""
+    """The TLS mode for MySQL. PostgreSQL takes its TLS settings from `arguments`."""
     read_timeout_s: float | None = None
-    """Longest wait for an answer, seconds; None = for ever."""
+    """Socket read timeout in seconds, or None for no timeout."""
     write_timeout_s: float | None = None
-    """Longest wait until the server takes what is sent, seconds; None = for ever."""
+    """Socket write timeout in seconds, or None for no timeout."""
 
     @property
     def for_reading(self) -> Self:
-        """The same, also if it is a standby; of several servers still the one that can be written to."""
+        """Return a copy of these connection settings that may also connect to a read-only PostgreSQL standby.
+
+        Settings with several hosts are returned unchanged, and still select the writable host.
+        """
         if self.driver != "postgres" or "," in f"{self.arguments.get('host')}{self.arguments.get('hostaddr')}":
             return self
         return replace(self, arguments={"target_session_attrs": "any", **self.arguments})
 
 
 def parse_source(driver: str, text: str) -> Source:
-    """What `text` says, for a driver of `DRIVERS`. Raises SourceError, with the Go driver's words where it has some."""
+    """Parse the data source `text` for one of `DRIVERS`.
+
+    Raises SourceError, with the Go driver's message if it has one for the error.
+    """
     match driver:
         case "mysql":
             return _parse_mysql(text)
@@ -59,9 +65,9 @@ MYSQL_PORT: Final = 3306
 MYSQL_SOCKET: Final = "/tmp/mysql.sock"  # noqa: S108  the Go driver's default
 
 _NETWORKS: Final = ("ip", "ip4", "ip6", "tcp4", "tcp6", "udp", "udp4", "udp6", "unixgram", "unixpacket")
-"""Others that Go knows."""
+"""Network names that Go accepts but this server does not support. They are safe to show in an error."""
 
-_MYSQL_OF_GO: Final = frozenset(
+_GO_MYSQL_PARAMETERS: Final = frozenset(
     [
         "allowAllFiles",
         "allowCleartextPasswords",
@@ -86,17 +92,20 @@ _MYSQL_OF_GO: Final = frozenset(
         "tinyInt1IsBool",
     ]
 )
-"""Parameters about the inside of the Go driver. The character set is always utf8mb4, the packet size the server's."""
+"""Ignored parameters of the Go MySQL driver.
+
+The character set is always utf8mb4, and the server's packet size applies.
+"""
 
 
 def _parse_mysql(text: str) -> Source:
-    """`[user[:password]@][protocol[(address)]]/database[?name=value&…]`: the password may hold any character."""
+    """Parse `[user[:password]@][protocol[(address)]]/database[?name=value&…]`. The password can contain anything."""
     head, slash, tail = text.rpartition("/")
     if not slash:
         raise SourceError("invalid DSN: missing the slash separating the database name")
-    login, _, server = head.rpartition("@")
-    user, _, password = login.partition(":")
-    if "@" in tail:  # the slash was one of the password, of which nothing is shown or looked up
+    credentials, _, server = head.rpartition("@")
+    user, _, password = credentials.partition(":")
+    if "@" in tail:  # the slash was in the password, which must not be shown or resolved as a host name
         raise SourceError("invalid DSN: missing the slash separating the database name")
     name, _, query = tail.partition("?")
     database = unquote(name)
@@ -105,9 +114,9 @@ def _parse_mysql(text: str) -> Source:
     address = _mysql_address(server)
     arguments |= address
     shown = address.get("unix_socket") or f"{address['host']}:{address['port']}"
-    if any(name.lower() == "password" for name in parameters):  # as a statement that would change the user's
+    if any(name.lower() == "password" for name in parameters):  # SET password=… would change the user's password
         raise SourceError(
-            "invalid DSN: the password belongs before the server, as in user:password@tcp(host:port)/database"
+            "invalid DSN: the password must precede the address, as in user:password@tcp(host:port)/database"
         )
     connect_timeout_s = _seconds(parameters.pop("timeout", "0"))
     if connect_timeout_s is not None:
@@ -119,7 +128,7 @@ def _parse_mysql(text: str) -> Source:
         tls=_mysql_tls(parameters.pop("tls", "false")),
         read_timeout_s=_seconds(parameters.pop("readTimeout", "0")),
         write_timeout_s=_seconds(parameters.pop("writeTimeout", "0")),
-        variables={name: unquote_plus(value) for name, value in parameters.items() if name not in _MYSQL_OF_GO},
+        variables={name: unquote_plus(value) for name, value in parameters.items() if name not in _GO_MYSQL_PARAMETERS},
     )
 
 
@@ -150,9 +159,10 @@ def _mysql_address(server: str) -> dict[str, str | int]:
         case "tcp":
             host, port = _host_and_port(address)
             return {"host": host or "127.0.0.1", "port": _port(port) if port else MYSQL_PORT}
-    shown = quote(protocol) if protocol in _NETWORKS else "[REDACTED]"  # it may be a part of the login
+    shown = quote(protocol) if protocol in _NETWORKS else "[REDACTED]"  # it may be part of the credentials
     raise SourceError(
-        f"default addr for network {shown} unknown: expected user:password@tcp(host:port)/database or user:password@unix(/path)/database"
+        f"default addr for network {shown} unknown: expected user:password@tcp(host:port)/database"
+        " or user:password@unix(/path)/database"
     )
 
 
@@ -199,10 +209,10 @@ _LIBPQ: Final = frozenset(
         "user",
     ]
 )
-"""Parameters that libpq knows. Others are settings of the session, as the Go driver has it."""
+"""The connection parameters of libpq. Any other parameter is a session setting, as in the Go driver."""
 
-_LIBPQ_OF_GO: Final = frozenset(("binary_parameters", "disable_prepared_binary_result"))
-"""Parameters about the inside of the Go driver."""
+_GO_POSTGRES_PARAMETERS: Final = frozenset(("binary_parameters", "disable_prepared_binary_result"))
+"""Ignored parameters, which affect only the internals of the Go PostgreSQL driver."""
 
 _LIBPQ_ITEM = re.compile(r"\s*([A-Za-z_][\w.$]*)\s*=(?:'((?:[^'\\]|\\.)*)'(?=\s|$)|((?!')(?:[^\s\\]|\\.)*))", re.DOTALL)
 
@@ -210,7 +220,7 @@ _URL_SERVER = re.compile(r"(?:\[[^\]]*\]|[\w.%~-]*)(?::[0-9]*)?")
 
 
 def _parse_postgres(text: str) -> Source:
-    """`name=value …`, or an URL. The environment (`PGHOST`, `PGPASSWORD`, …) fills what is missing."""
+    """Parse `name=value …` pairs or a URL. Missing values come from the environment (`PGHOST`, `PGPASSWORD`, …)."""
     is_url = text.startswith(("postgres://", "postgresql://"))
     given = _postgres_url(text) if is_url else _postgres_items(text)
     limits: dict[str, float | None] = {}
@@ -231,7 +241,7 @@ def _parse_postgres(text: str) -> Source:
         arguments=arguments,
         read_timeout_s=limits.get("readTimeout"),
         write_timeout_s=limits.get("writeTimeout"),
-        variables={name: value for name, value in given.items() if name not in _LIBPQ | _LIBPQ_OF_GO},
+        variables={name: value for name, value in given.items() if name not in _LIBPQ | _GO_POSTGRES_PARAMETERS},
     )
 
 
@@ -240,9 +250,9 @@ def _postgres_items(text: str) -> dict[str, str]:
     position, end = 0, len(text.rstrip())
     while position < end:
         match = _LIBPQ_ITEM.match(text, position)
-        if match is None:  # what stands there may be the rest of a password: it is not shown
+        if match is None:  # the unparsed text is not shown, because it may be part of a password
             raise SourceError(
-                "invalid connection string: expected name=value with blanks between, and quotes around a value with blanks"
+                "invalid connection string: expected space-separated name=value pairs; quote values that contain spaces"
             )
         name, quoted, plain = match.groups()
         found[name] = re.sub(r"\\(.)", r"\1", quoted if quoted is not None else plain, flags=re.DOTALL)
@@ -251,19 +261,22 @@ def _postgres_items(text: str) -> dict[str, str]:
 
 
 def _postgres_url(text: str) -> dict[str, str]:
-    """`postgres://user:password@host:port,host:port/database?name=value`: each part escaped, and optional."""
+    """Parse `postgres://user:password@host:port,host:port/database?name=value` into libpq parameters.
+
+    Every component is optional and percent-encoded.
+    """
     rest, _, query = text.partition("://")[2].partition("?")
     authority, _, database = rest.partition("/")
-    login, _, servers = authority.rpartition("@")
-    user, _, password = login.partition(":")
+    credentials, _, servers = authority.rpartition("@")
+    user, _, password = credentials.partition(":")
     items = [item.partition("=") for item in query.split("&") if item]
     if not (
         all(_URL_SERVER.fullmatch(server) for server in servers.split(","))
         and all(equals and "@" not in (name if name in _LIBPQ else name + value) for name, equals, value in items)
         and not re.search("[/@]", database)
-    ):  # what is wrong may be a part of a password: it is not shown
+    ):  # the invalid text is not shown, because it may be part of a password
         raise SourceError(
-            "invalid URL of the database: expected postgres://user:password@host:port/database, with / ? # and @ in a"
+            "invalid database URL: expected postgres://user:password@host:port/database, with / ? # and @ in a"
             " password written as %2F %3F %23 and %40"
         )
     addresses = [_host_and_port(server) for server in servers.split(",")]
@@ -279,7 +292,7 @@ def _postgres_url(text: str) -> dict[str, str]:
 
 
 def _host_and_port(address: str) -> tuple[str, str]:
-    """`host`, `host:port`, `[IPv6]:port` or a bare IPv6 address; the port is empty if there is none."""
+    """Split `host`, `host:port`, `[IPv6]:port` or a bare IPv6 address into host and port. The port may be empty."""
     if address.startswith("["):
         host, _, port = address[1:].partition("]")
         return host, port.removeprefix(":")
@@ -296,7 +309,7 @@ def _port(text: str) -> int:
 
 
 def _seconds(duration: str) -> float | None:
-    """Seconds of a duration in Go's form; None = no limit."""
+    """Parse a Go duration into seconds. Return None, meaning no timeout, if it is not positive."""
     try:
         value_ns = parse_duration(duration)
     except ValueError as error:

@@ -1,6 +1,6 @@
-"""Moves a whole store between a database and an LMDB file, the form in which nodes give each other their state.
+"""Copies a whole store between a database and an LMDB file, the format in which nodes exchange snapshots.
 
-Neither way holds more in memory than the state and a few blocks.
+In both directions, only the state and a few blocks are held in memory.
 """
 
 from collections.abc import Iterable, Iterator
@@ -14,44 +14,47 @@ from store.entries.message import is_lost
 from store.errors import CorruptionError, StoreError
 from store.lmdb import batch as lmdb_batch
 from store.lmdb import layout, stored
-from store.lmdb.environment import DATA_FILE, Environment, StoreIdentity, open_environment, opened_block
+from store.lmdb.environment import DATA_FILE, Environment, StoreIdentity, decode_block, open_environment
 from store.lmdb.records import DECODE_ERRORS
 from store.lmdb.snapshot import LOCK_FILE, PreparedCopy
 from store.lmdb.transaction import write as write_lmdb
-from store.machine.state import State, all_of
-from store.sql import opening, pieces
+from store.machine.state import State, all_records_changed
+from store.sql import chunked, opening
 from store.sql.collect import MessageRun, RowBatch, Tables
 from store.sql.database import Connection, Database
 from store.sql.keys import Encryption
 from store.sql.load import load
 from store.sql.sealing import RowCipher
-from store.sql.write import add, is_new
+from store.sql.write import add, advance_info
 
-PIECE_BYTES: Final = 4 * 1024 * 1024
-"""Messages that are written together, bytes."""
+CHUNK_BYTES: Final = 4 * 1024 * 1024
+"""Approximate number of message bytes per batch when a snapshot is inserted into an SQL database."""
 
 TABLES: Final = ("SubsPending", "Subscriptions", "Channels", "Clients")
-"""All that hold the state, beside messages and the row of ServerInfo."""
+"""The SQL tables that hold clients, channels and subscriptions: all data tables but Messages and ServerInfo."""
 
 
 def load_tables(
-    connection: Connection, place: str, found: opening.Found, *, is_caching: bool, takes_unicode: bool = True
+    connection: Connection, place: str, found: opening.StoredInfo, *, is_caching: bool, takes_unicode: bool = True
 ) -> tuple[State, Tables]:
-    """The state, and what the tables hold; raises CorruptionError, DatabaseError."""
+    """Load the clients, channels and subscriptions from the SQL database.
+
+    Return them with a record of what the tables contain, which lets later writes skip unchanged rows. Raises
+    CorruptionError and DatabaseError.
+    """
     try:
         return load(opening.read_rows(connection, place, found, takes_unicode=takes_unicode), is_caching=is_caching)
     except DECODE_ERRORS as error:
-        raise CorruptionError(place, "records of a server", str(error)) from error
+        raise CorruptionError(place, "valid protobuf records", str(error)) from error
 
 
 def export(
     database: Database, directory: Path, identity: StoreIdentity, encryption: Encryption | None = None
 ) -> tuple[int, int]:
-    """Write everything in `database` into `directory`, as an LMDB file of `identity`; index and term of its last entry.
+    """Export `database` to an LMDB file for `identity` in `directory`, and return its last entry's index and term.
 
-    What `encryption` decrypts is encrypted in the file with its keys for copies.
-
-    Also of a database of the original server, which has no entries. Raises StoreError; then no file is left.
+    Messages are decrypted with `encryption.rows`, and the file is encrypted with `encryption.copies`. A database of the
+    original server, which has no entries, can be exported too. Raises StoreError, in which case no file is left.
     """
     try:
         environment = open_environment(directory, identity, is_synced=False)
@@ -78,17 +81,17 @@ def _export(
         raise StoreError(f"{place} holds no data")
     state, _ = load_tables(connection, place, found, is_caching=True)
     position = found.info.position
-    state.changes = all_of(state)
+    state.changes = all_records_changed(state)
     write_lmdb(environment, lmdb_batch.collect(state, position.applied_index, position.applied_term))
-    stream = connection.stream("SELECT id, seq, data FROM Messages ORDER BY id, seq")
-    rows = cast("Iterator[tuple[int, int, bytes]]", stream)
-    living = (row for row in rows if row[0] in state.channels_by_id)
+    result = connection.stream("SELECT id, seq, data FROM Messages ORDER BY id, seq")
+    rows = cast("Iterator[tuple[int, int, bytes]]", result)
+    live_rows = (row for row in rows if row[0] in state.channels_by_id)
     blocks: dict[int, list[lmdb_batch.Stored]] = {}
     size = 0
-    for channel_id, first_seq, data in _blocks(living, None if encryption is None else encryption.rows):
+    for channel_id, first_seq, data in _blocks(live_rows, None if encryption is None else encryption.rows):
         blocks.setdefault(channel_id, []).append((first_seq, data))
         size += len(data)
-        if size >= PIECE_BYTES:
+        if size >= CHUNK_BYTES:
             _write_blocks(environment, blocks)
             blocks, size = {}, 0
     _write_blocks(environment, blocks)
@@ -105,7 +108,7 @@ def _write_blocks(environment: Environment, blocks: dict[int, list[lmdb_batch.St
 
 
 def _blocks(rows: Iterable[tuple[int, int, bytes]], cipher: RowCipher | None) -> Iterator[tuple[int, int, bytes]]:
-    """Channel id, first sequence and block of consecutive messages, as large as blocks may be."""
+    """Group consecutive rows into blocks of maximum size, and yield each with its channel ID and first sequence."""
     messages: list[bytes] = []
     current = first = size = 0
     for channel_id, seq, data in rows:
@@ -125,24 +128,30 @@ def _blocks(rows: Iterable[tuple[int, int, bytes]], cipher: RowCipher | None) ->
 def replace_all(
     connection: Connection, copy: PreparedCopy, tables: Tables, place: str, cipher: RowCipher | None = None
 ) -> None:
-    """Let the tables hold what `copy` holds and nothing else; `tables` knows only the row of ServerInfo. Raises DatabaseError."""
+    """Replace the contents of the tables with the snapshot `copy`. Raises DatabaseError.
+
+    `tables` is the in-memory record of which rows exist. It must be newly created, so that every row is written.
+    """
     state = copy.state
-    state.changes = all_of(state)
+    state.changes = all_records_changed(state)
     batch = tables.collect(state, copy.index, copy.term)
-    if not is_new(connection, batch, place):
+    if not advance_info(connection, batch, place):
         return
-    pieces.remove_all(connection)
+    chunked.remove_all(connection)
     for table in TABLES:
-        connection.execute(f"DELETE FROM {table}")  # noqa: S608  names of ours
+        connection.execute(f"DELETE FROM {table}")  # noqa: S608  schema names only
     add(connection, batch)
     lasts = {one.channel_id: (one.last_seq, one.last_timestamp_ns) for one in state.channels.values()}
-    for piece in _pieces(copy.environment, state):
-        piece.last_timestamps = lasts
-        add(connection, piece, cipher)
+    for chunk in _chunks(copy.environment, state):
+        chunk.last_timestamps = lasts
+        add(connection, chunk, cipher)
 
 
-def _pieces(environment: Environment, state: State) -> Iterator[RowBatch]:
-    """The live blocks of `environment`, PIECE_BYTES together."""
+def _chunks(environment: Environment, state: State) -> Iterator[RowBatch]:
+    """Read the messages of the LMDB store `environment`, and yield them for SQL insertion in batches.
+
+    A batch has about CHUNK_BYTES. Messages that limits have removed, and those of deleted channels, are skipped.
+    """
     batch, size = RowBatch(0, 0, b"", b""), 0
     with environment.handle.begin() as transaction:
         for key, value in transaction.cursor(environment.databases[layout.MESSAGES]):
@@ -150,10 +159,10 @@ def _pieces(environment: Environment, state: State) -> Iterator[RowBatch]:
             channel = state.channels_by_id.get(channel_id)
             if channel is None or first_seq + stored.count(value) <= channel.first_seq:
                 continue
-            data = opened_block(key, value, environment.data_path, environment.keyring)
+            data = decode_block(key, value, environment.data_path, environment.keyring)
             batch.messages.append(MessageRun(channel_id, first_seq, max(first_seq, channel.first_seq), data))
             size += len(data)
-            if size >= PIECE_BYTES:
+            if size >= CHUNK_BYTES:
                 yield batch
                 batch, size = RowBatch(0, 0, b"", b""), 0
     yield batch

@@ -1,7 +1,7 @@
-"""Writes one batch in one transaction, in as few statements as there are tables and changed channels.
+"""Writes one batch of rows in one transaction, using about one statement per table and changed channel.
 
-The row of ServerInfo is changed first, and only if it is as we left it: so nobody else has written in between, and a transaction
-whose commit succeeded though its answer was lost is found out and not written twice.
+The ServerInfo row is updated first, and only if it still has the value that this server last wrote. This detects other
+writers. It also detects a transaction that committed although the reply was lost, which is then not written twice.
 """
 
 from collections.abc import Iterator, Sequence
@@ -12,44 +12,55 @@ from google.protobuf.message import DecodeError
 from store.entries import block
 from store.entries.message import timestamp_ns
 from store.errors import LostCommitsError, RowExistsError, StoreError
-from store.sql import pending, pieces
+from store.sql import chunked, pending
 from store.sql import rows_pb2 as pb
 from store.sql.collect import RowBatch
 from store.sql.database import Connection
 from store.sql.sealing import RowCipher
 
 KEYS_MAX: Final = 1000
-"""Keys that one statement names."""
+"""Maximum number of keys in one DELETE statement."""
 
 REPLACE_INFO: Final = "UPDATE ServerInfo SET proto=%s WHERE uniquerow=1 AND proto=%s"
 
 TIMESTAMP_BYTES: Final = 10
 TIMESTAMP_MIN_NS: Final = 1 << 56
-"""From this time on, in 1972, a message ends with its timestamp in so many bytes."""
+"""The earliest timestamp (in 1972) whose protobuf field has the full length of TIMESTAMP_BYTES bytes.
+
+The field is last in a message, so from this time on it can be found without parsing the message.
+"""
 
 MESSAGE_COLUMNS: Final = ("id", "seq", "timestamp", "size", "data")
 
 
 class OtherWriterError(StoreError):
-    """Another server has written to the database: what we know of it is not true any more."""
+    """Another server has written to the database, so this server's record of its contents is out of date."""
 
     def __init__(self, place: str) -> None:
-        super().__init__(f"another server has written to {place}: this one must not go on")
+        super().__init__(f"another server has written to {place}: this server must stop")
         self.place = place
 
 
 def write(connection: Connection, batch: RowBatch, place: str, cipher: RowCipher | None = None) -> None:
-    """Write `batch`, unless it is there already; `cipher` encrypts payloads. Raises DatabaseError, OtherWriterError, LostCommitsError."""
-    if is_new(connection, batch, place):
+    """Write the row changes in `batch` to the database, unless an earlier attempt has already committed them.
+
+    `cipher` encrypts the payloads, and `place` names the database in errors. Raises DatabaseError, OtherWriterError if
+    another server has written to the database, or LostCommitsError if the database has lost committed transactions.
+    """
+    if advance_info(connection, batch, place):
         _remove(connection, batch)
         try:
             add(connection, batch, cipher)
-        except RowExistsError as error:  # the original leaves the row of ServerInfo as it is
+        except RowExistsError as error:  # the original writes without changing the ServerInfo row
             raise OtherWriterError(place) from error
 
 
-def is_new(connection: Connection, batch: RowBatch, place: str) -> bool:
-    """Replace the row of ServerInfo; False: the batch is written already. Raises OtherWriterError, LostCommitsError."""
+def advance_info(connection: Connection, batch: RowBatch, place: str) -> bool:
+    """Update the ServerInfo row for `batch` by compare-and-swap. Return False if the batch is already committed.
+
+    Raises OtherWriterError if another server has changed the row, or LostCommitsError if the database has reverted to
+    an older state. `place` names the database in these errors.
+    """
     if connection.execute(REPLACE_INFO, (batch.info, batch.info_before)):
         return True
     rows = connection.rows("SELECT proto FROM ServerInfo WHERE uniquerow=1")
@@ -63,7 +74,7 @@ def is_new(connection: Connection, batch: RowBatch, place: str) -> bool:
 
 
 def _position(info: bytes) -> pb.Position:
-    """Of whoever wrote `info`; empty if it was no server of ours."""
+    """Return the Raft log position in an encoded ServerInfo, or an empty one if another implementation wrote it."""
     try:
         return pb.ServerInfo.FromString(info).position
     except DecodeError:
@@ -71,10 +82,10 @@ def _position(info: bytes) -> pb.Position:
 
 
 def _remove(connection: Connection, batch: RowBatch) -> None:
-    for channel_id in batch.deleted_channels:  # its rows in the other tables follow in pieces, see store/sql/purge.py
+    for channel_id in batch.deleted_channels:  # store/sql/purge.py deletes the channel's rows later
         connection.execute("UPDATE Channels SET deleted=TRUE WHERE id=%s", (channel_id,))
     for channel_id, first_seq, end_seq in batch.trimmed:
-        pieces.remove(connection, channel_id, first_seq, end_seq)
+        chunked.remove(connection, channel_id, first_seq, end_seq)
     _delete(connection, "Clients", "id", batch.removed_clients)
     for channel_id, ids in batch.removed_subscriptions.items():
         _delete(connection, "Subscriptions", "subid", ids, "id=%s AND ", channel_id)
@@ -84,7 +95,7 @@ def _remove(connection: Connection, batch: RowBatch) -> None:
 
 
 def add(connection: Connection, batch: RowBatch, cipher: RowCipher | None = None) -> None:
-    """Write the new rows of `batch`."""
+    """Insert the new rows of `batch` and update the changed ones."""
     for channel_id, row in batch.changed_channels:
         connection.execute(
             "UPDATE Channels SET maxseq=%s, maxmsgs=%s, maxbytes=%s WHERE id=%s",
@@ -111,9 +122,10 @@ def add(connection: Connection, batch: RowBatch, cipher: RowCipher | None = None
 
 
 def message_rows(batch: RowBatch, cipher: RowCipher | None = None) -> Iterator[tuple[int, int, int, int, bytes]]:
-    """Rows of Messages. Their size is that of the plain message: limits count the same on all nodes.
+    """Yield the Messages rows of `batch`.
 
-    Messages that came together share their timestamp: finding it in each was most of the work (measured).
+    The size column is the size of the unencrypted message, so that limits apply equally on all nodes. Messages that
+    arrived together share a timestamp, which is parsed only once, because parsing it was measured to dominate the cost.
     """
     known_tail, time_ns = b"", 0
     for run in batch.messages:
@@ -129,11 +141,14 @@ def message_rows(batch: RowBatch, cipher: RowCipher | None = None) -> Iterator[t
             yield channel_id, seq, time_ns if seq != last_seq else last_ns, len(message), row
 
 
-def _delete(  # the names are ours, none comes from outside
+def _delete(  # the table and column names never come from input
     connection: Connection, table: str, column: str, keys: Sequence[object], condition: str = "", *values: object
 ) -> None:
     """Delete the rows with these keys, KEYS_MAX at a time."""
     for start in range(0, len(keys), KEYS_MAX):
-        some = keys[start : start + KEYS_MAX]
-        places = ",".join(["%s"] * len(some))
-        connection.execute(f"DELETE FROM {table} WHERE {condition}{column} IN ({places})", (*values, *some))  # noqa: S608
+        chunk = keys[start : start + KEYS_MAX]
+        placeholders = ",".join(["%s"] * len(chunk))
+        connection.execute(
+            f"DELETE FROM {table} WHERE {condition}{column} IN ({placeholders})",  # noqa: S608
+            (*values, *chunk),
+        )

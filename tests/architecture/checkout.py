@@ -1,4 +1,4 @@
-"""Names the files of this checkout that the architecture tests look at."""
+"""Lists the files of this checkout that the architecture tests check."""
 
 import shutil
 import subprocess
@@ -17,12 +17,12 @@ _NOT_OURS: Final = frozenset({"node_modules", "__pycache__", "out", "build", "di
 
 
 def relative(path: Path) -> str:
-    """Return the name of a file as it stands in reports and exemption tables: relative to the checkout, with slashes."""
+    """Return a file's name as reports and exemption tables spell it: relative to the checkout, with slashes."""
     return path.relative_to(ROOT).as_posix()
 
 
 def files(*folders: str, suffix: str) -> Iterator[Path]:
-    """Yield the files with that suffix below these folders, what tools left there excepted."""
+    """Yield the files with that suffix below these directories, except for files that tools left there."""
     for folder in folders:
         for path in sorted((ROOT / folder).rglob(f"*{suffix}")):
             if _NOT_OURS.isdisjoint(path.relative_to(ROOT).parts):
@@ -60,7 +60,7 @@ def tracked_files() -> list[Path]:
 
 
 def tracked_texts() -> Iterator[tuple[str, str]]:
-    """Yield name and text of each of these files, certificates and archives of tests excepted."""
+    """Yield the name and text of each tracked file, except for the tests' certificates and archives."""
     for path in tracked_files():
         with suppress(UnicodeDecodeError):
             yield relative(path), path.read_text(encoding="utf-8")

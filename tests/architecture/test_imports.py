@@ -1,7 +1,6 @@
-"""Who may import whom, and that nothing lies about unused."""
+"""Checks which modules may import which, and that no module is unused."""
 
 import importlib.metadata
-import re
 import subprocess
 import sys
 import tomllib
@@ -16,6 +15,7 @@ ENTRY_POINTS = {
     "server.__main__",
     "server.admin.__main__",
     "server.cli.alive_command",
+    "server.nats.embedded.launcher",
     *(target.partition(":")[0] for target in SCRIPTS.values()),
 }
 
@@ -38,10 +38,19 @@ def test_every_module_is_imported_by_another() -> None:
 
 
 def test_nobody_pays_for_what_he_does_not_use() -> None:
-    """Without an SQL store and monitoring, their libraries are not imported: they take a third of a second."""
-    code = "import sys, server.app, server.cli.serve_command, server.monitoring.http; print(*sys.modules)"
+    """The SQL and monitoring libraries take a third of a second to import, so they are imported only when used."""
+    code = "import sys, server.node.app, server.node.launch, server.cli.serve_command; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
-    unused = {"aiohttp", "psycopg", "pymysql", "server.data.database", "server.migrate", "store.migrate"}
+    unused = {
+        "aiohttp",
+        "psycopg",
+        "pymysql",
+        "rich",
+        "typer",
+        "server.storage.database",
+        "server.storage.migrate",
+        "store.migrate",
+    }
     assert unused & set(done.stdout.split()) == set()
 
 
@@ -59,10 +68,10 @@ def test_one_distribution_owns_the_name_nats() -> None:
 
 @pytest.mark.parametrize("package", PACKAGES)
 def test_the_map_shows_the_layers_of_the_contract(package: str) -> None:
-    """The groups in docs/design/map.md are the layers that pyproject.toml enforces."""
+    """The layers in docs/design/map.md are those that pyproject.toml enforces."""
     configuration = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
     contracts = configuration["tool"]["importlinter"]["contracts"]
     (layers,) = (one["layers"] for one in contracts if one.get("containers") == [package])
     _, _, section = (ROOT / "docs/design/map.md").read_text(encoding="utf-8").partition(f"## `{package}/`\n\n```text\n")
-    groups = section.partition("\n```")[0].split("\n\n")
-    assert [re.findall(r"^\w+", group, re.MULTILINE) for group in groups] == [layer.split(" | ") for layer in layers]
+    lines = section.partition("\n```")[0].splitlines()
+    assert [line.split(", ") for line in lines] == [layer.split(" | ") for layer in layers]

@@ -12,7 +12,7 @@ from tests.architecture.checkout import PACKAGES, files, package_modules, relati
 MAX_LINES = 600
 
 DOCSTRING = re.compile(r'(#.*\n)*r?"""\s*[^\s"]')
-"""The start of a module; to parse a thousand of them takes seconds."""
+"""Matches the docstring at the start of a module. Parsing a thousand modules would take seconds."""
 
 CLOCK_MODULE = "server/clock.py"
 WALL_CLOCK = {
@@ -73,13 +73,13 @@ def test_packages_hold_no_logic() -> None:
 
 
 def test_every_folder_with_modules_is_a_package() -> None:
-    """Import contracts and type checks see only folders with an `__init__.py`."""
+    """Import contracts and type checks see only directories with an `__init__.py`."""
     folders = {path.parent for path in files(*PACKAGES, suffix=".py")}
     assert [relative(folder) for folder in sorted(folders) if not (folder / "__init__.py").exists()] == []
 
 
 def test_only_the_clock_module_reads_the_time_of_day() -> None:
-    """Everything else is handed the time, so that tests can move it and followers do not invent it."""
+    """All other code receives the time as input, so tests can control it and followers do not use their own."""
     readers = [
         f"{relative(path)}:{line}"
         for path in package_modules()
@@ -107,5 +107,5 @@ def test_the_clock_check_sees(source: str) -> None:
 
 @pytest.mark.parametrize("source", ["import time\nx = time.monotonic_ns()", "from time import perf_counter"])
 def test_the_clock_check_ignores(source: str) -> None:
-    """A clock that only measures is no time of day."""
+    """The check ignores clocks that only measure intervals."""
     assert not list(wall_clock_reads(ast.parse(source)))

@@ -1,4 +1,4 @@
-"""What is generated, locked and shipped is in step with what is written."""
+"""Generated files, lock files and shipped packages are consistent with their sources."""
 
 import re
 import subprocess
@@ -31,7 +31,7 @@ def locked(name: str) -> dict[str, tuple[str, str]]:
 
 
 def run(*arguments: str) -> None:
-    """Run Python with these arguments at the top of the checkout; what it says is the message of a failure."""
+    """Run Python with these arguments at the top of the checkout. Its output becomes the failure message."""
     done = subprocess.run([sys.executable, *arguments], cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
@@ -40,6 +40,12 @@ def run(*arguments: str) -> None:
 def test_generated_files_are_fresh(tool: str) -> None:
     """Generating again changes nothing."""
     run(tool, "--check")
+
+
+def test_required_packages_are_declared() -> None:
+    """The design rests on these five (CONTRIBUTING.md, "Dependencies")."""
+    declared = {Requirement(text).name for text in project()["project"]["dependencies"]}
+    assert declared >= {"asyncio-nats-client", "lmdb", "protobuf", "pydantic", "pysyncobj"}
 
 
 @pytest.mark.parametrize("name", LOCKS)
@@ -54,7 +60,7 @@ def test_lock_has_only_pins_with_hashes(name: str) -> None:
     ("name", "needs_tools"), [("requirements.lock", False), ("requirements-dev.lock", True)], ids=["runtime", "dev"]
 )
 def test_lock_satisfies_the_project(name: str, needs_tools: bool) -> None:
-    """Each requirement of pyproject.toml is locked at a version that it allows; `tools/lock` writes the files anew."""
+    """Each requirement of pyproject.toml is locked at a version that it allows. `tools/lock` regenerates the files."""
     required = list(project()["project"]["dependencies"])
     if needs_tools:
         required += project()["dependency-groups"]["dev"]
@@ -87,7 +93,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def test_wheel_holds_our_packages_and_nothing_else(wheel: Path) -> None:
-    """The folders are the packages: the wheel has these three at its top, and every file of them."""
+    """The wheel has exactly the three packages at its top level, and contains all of their files."""
     with zipfile.ZipFile(wheel) as archive:
         names = {name for name in archive.namelist() if ".dist-info/" not in name}
     expected = {relative(path) for path in files(*PACKAGES, suffix="") if path.is_file()}

@@ -1,4 +1,4 @@
-"""docs/spec: in step with the tests, by a tool that sees each fault."""
+"""docs/spec is consistent with the tests, and tools/specification.py detects each kind of inconsistency."""
 
 import re
 from pathlib import Path
@@ -54,7 +54,8 @@ def test_without_docstring():
 '''
 WRITTEN = """\
 - **B1** One.
-  - Tests: [test_seen](../../tests/conformance/test_c.py), [test_one](../../tests/unit/test_a.py), [test_range](../../tests/unit/test_a.py), 1 more
+  - Tests: [test_seen](../../tests/conformance/test_c.py), [test_one](../../tests/unit/test_a.py), \
+[test_range](../../tests/unit/test_a.py), 1 more
 - **B2**
   As in the original.
 
@@ -64,7 +65,8 @@ WRITTEN = """\
   **Ours:** another
   table.
   - Not shown: the other half
-  - Tests: [test_part](../../tests/unit/test_a.py), [test_range](../../tests/unit/test_a.py), [test_wide](../../tests/unit/test_b.py)
+  - Tests: [test_part](../../tests/unit/test_a.py), [test_range](../../tests/unit/test_a.py), \
+[test_wide](../../tests/unit/test_b.py)
 
 ```
 """
@@ -84,7 +86,7 @@ DIFFERENCES = """
 
 @pytest.fixture
 def spec(tmp_path: Path) -> Path:
-    """The folder of pages in a small checkout."""
+    """The specification directory of a small test checkout."""
     files = {
         "docs/spec/README.md": "| page | numbers |\n|---|---|\n| old |\n\nEnd.\n",
         "docs/spec/wire.md": PAGE,
@@ -106,7 +108,7 @@ def test_pages_are_fresh_and_without_contradictions(capsys: pytest.CaptureFixtur
 
 
 def test_numbers_lead_to_an_entry() -> None:
-    """Whoever meets a number in any file finds its text in docs/spec. What stands behind `noqa:` is the linter's."""
+    """Every specification number in any file has an entry in docs/spec. Codes after `noqa:` belong to the linter."""
     entries = {entry.number for page in (ROOT / "docs" / "spec").glob("*.md") for entry in read_entries(page)}
     named = {
         (end, name)
@@ -118,14 +120,15 @@ def test_numbers_lead_to_an_entry() -> None:
 
 
 def test_entries_get_their_tests(spec: Path) -> None:
-    """The most telling come first; the rest of a page, and what is fresh already, stay as they are."""
+    """The most relevant tests are listed first. Other text, and entries that are up to date, are unchanged."""
     assert main([], spec.parents[1]) == 0
     pages = {path: path.read_text(encoding="utf-8") for path in spec.iterdir()}
     assert WRITTEN in pages[spec / "wire.md"]
     assert pages[spec / "wire.md"].endswith(PAGE[PAGE.index("```") :])
     assert pages[spec / "differences.md"].endswith(DIFFERENCES)
     assert pages[spec / "README.md"] == (
-        "| page | numbers |\n|---|---|\n| [Wire](wire.md) | B1\N{EN DASH}B10 |\n| [Process](process.md) | O4 |\n\nEnd.\n"
+        "| page | numbers |\n|---|---|\n| [Wire](wire.md) | B1\N{EN DASH}B10 |\n"
+        "| [Process](process.md) | O4 |\n\nEnd.\n"
     )
     assert main(["--check"], spec.parents[1]) == 0
     assert main([], spec.parents[1]) == 0
@@ -133,7 +136,7 @@ def test_entries_get_their_tests(spec: Path) -> None:
 
 
 def test_old_pages_are_found_and_not_written(spec: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """`--check` names each page that is missing or old, and leaves it alone."""
+    """`--check` names each missing or outdated page without changing it."""
     assert main(["--check"], spec.parents[1]) == 1
     old = ("README.md", "differences.md", "process.md", "wire.md")
     complaints = [f"docs/spec/{name} is out of date: run tools/specification.py" for name in old]
@@ -144,33 +147,39 @@ def test_old_pages_are_found_and_not_written(spec: Path, capsys: pytest.CaptureF
 @pytest.mark.parametrize(
     ("old", "new", "complaint"),
     [
-        ("**B2**", "**O4**", "docs/spec/process.md: O4 has an entry in wire.md already; one is allowed"),
+        ("**B2**", "**O4**", "docs/spec/process.md: O4 already has an entry in wire.md"),
         (
             "  - No test: ten follows\n",
             "",
-            "docs/spec/wire.md: B10 is in no docstring of a test; one must name it, or `- No test: …` say why there is none",
+            (
+                "docs/spec/wire.md: B10 is not cited by any test: "
+                "cite it in a docstring, or add `- No test: …` with a reason"
+            ),
         ),
         (
             "- Not shown",
             "- No test",
-            "docs/spec/wire.md: B2 has `- No test: …`, but tests/unit/test_a.py::test_part names it; one of the two is allowed",
+            (
+                "docs/spec/wire.md: B2 has `- No test: …`, but tests/unit/test_a.py::test_part cites it: "
+                "remove one of the two"
+            ),
         ),
         (
             "eleven.",
             "**Ours:** x",
-            "docs/spec/wire.md: B10 has more than one `**Ours:**`; one is allowed, at the end of the text",
+            "docs/spec/wire.md: B10 has more than one `**Ours:**`: use only one, at the end of the entry",
         ),
         (
             "**B1**",
             "B1",
-            "tests/unit/test_a.py::test_one: B1 is unknown; allowed are the numbers that have an entry in docs/spec",
+            "tests/unit/test_a.py::test_one: B1 has no entry in docs/spec",
         ),
     ],
 )
 def test_contradictions_are_found(
     spec: Path, capsys: pytest.CaptureFixture[str], old: str, new: str, complaint: str
 ) -> None:
-    """Each fault is told with file, number and what is allowed."""
+    """Each error is reported with the file, the number and the allowed alternatives."""
     (spec / "wire.md").write_text(PAGE.replace(old, new, 1), encoding="utf-8")
     assert main([], spec.parents[1]) == 1
     assert complaint in capsys.readouterr().err.splitlines()

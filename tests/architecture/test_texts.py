@@ -25,7 +25,7 @@ def prose(document: Path) -> str:
 
 
 def anchors(document: Path) -> set[str]:
-    """Anchors that a Markdown file has: its headings in small letters, blanks as hyphens, without punctuation."""
+    """The anchors of a Markdown file: its headings in lower case, with hyphens for spaces and no punctuation."""
     text = FENCED.sub("", document.read_text(encoding="utf-8"))
     headings = re.findall(r"^#+ +(.+?) *$", text, re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
@@ -68,7 +68,7 @@ def test_links_of_the_documentation_resolve() -> None:
     ],
 )
 def test_the_link_check_sees(tmp_path: Path, text: str, expected: list[str]) -> None:
-    """The check above tells links that lead somewhere from those that do not."""
+    """The link check distinguishes valid links from broken ones."""
     (tmp_path / "b.md").write_text("# The first & second\n", encoding="utf-8")
     document = tmp_path / "a.md"
     document.write_text(text, encoding="utf-8")
@@ -76,21 +76,22 @@ def test_the_link_check_sees(tmp_path: Path, text: str, expected: list[str]) -> 
 
 
 def missing_paths(text: str) -> list[str]:
-    """Paths of source in a text at which there is nothing."""
+    """The source paths in a text that do not exist."""
     return [path for path in SOURCE_PATH.findall(text) if not (ROOT / path).exists()]
 
 
 def test_paths_of_source_exist() -> None:
-    """Whoever follows a path in a document, or in a module of the packages, finds the file or folder."""
+    """Every source path in a document, or in a module of the packages, names an existing file or directory."""
     places = [*documents(), *package_modules()]
     named = {relative(place): missing_paths(place.read_text(encoding="utf-8")) for place in places}
     assert {place: paths for place, paths in named.items() if paths} == {}
 
 
 def test_the_path_check_sees() -> None:
-    """The check above knows paths from what only looks like one."""
+    """The path check distinguishes source paths from strings that only resemble them."""
     text = (
-        "`server/hot`, raft/gone.py: `store/machine/` /etc/server/x https://example.org/store/x ./server/y data/store/z"
+        "`server/broker/ingest`, raft/gone.py: `store/machine/` "
+        "/etc/server/x https://example.org/store/x ./server/y data/store/z"
     )
     assert missing_paths(text) == ["raft/gone.py"]
 

@@ -1,4 +1,4 @@
-"""Steps that tests of clusters share: a leader that goes and comes back, publishes that are repeated, what each node sent."""
+"""Shared steps for cluster tests: stop and restore the leader, retry publishes, and count each node's traffic."""
 
 import asyncio
 import json
@@ -35,17 +35,17 @@ RECOVERY_S: Final = 40.0
 
 
 async def leader_of(nodes: ThreeNodes, *, other_than: ClusterNode | None = None) -> ClusterNode:
-    """The leader, or the next one, while clients go on answering heartbeats."""
+    """Return the current or next leader, without blocking the clients' heartbeat responses."""
     return await asyncio.to_thread(nodes.wait_leader, other_than=other_than)
 
 
 async def wait_said(nodes: ThreeNodes, text: str) -> None:
-    """Returns when any node's log has the text: a line written before an answer may be read behind it."""
+    """Wait until any node's log contains the text. A line written before a response may be read after it."""
     await asyncio.to_thread(nodes.wait_until, lambda: any(text in node.log for node in nodes.nodes.values()), text)
 
 
 async def end_leader(nodes: ThreeNodes, way: Way) -> ClusterNode:
-    """The leader goes; which one it was. There need not be another one yet."""
+    """Take the leader down and return it. A new leader may not have been elected yet."""
     old = await leader_of(nodes)
     match way:
         case "killed":
@@ -58,7 +58,7 @@ async def end_leader(nodes: ThreeNodes, way: Way) -> ClusterNode:
 
 
 def bring_back(old: ClusterNode) -> None:
-    """A node that was ended or paused goes on."""
+    """Restart a stopped node, or resume a paused one."""
     if old.is_paused:
         old.resume()
     else:
@@ -66,7 +66,10 @@ def bring_back(old: ClusterNode) -> None:
 
 
 async def all_follow(nodes: ThreeNodes, nats: RawNats) -> ClusterNode:
-    """The leader, when each other running node has just told it that it has all entries: none misses the next change."""
+    """Return the leader once every other running node has confirmed that it has all entries.
+
+    No node then misses the next change.
+    """
     async with asyncio.timeout(RECOVERY_S):
         while True:
             leader = await leader_of(nodes)
@@ -77,7 +80,7 @@ async def all_follow(nodes: ThreeNodes, nats: RawNats) -> ClusterNode:
 
 
 async def _wait_followers(nodes: ThreeNodes, nats: RawNats, leader: ClusterNode) -> None:
-    """Returns when the leader was answered by everybody, or does not lead any more."""
+    """Wait until every follower has responded to the leader, or the leader has stepped down."""
     missing = {node.node_id for node in nodes.running} - {leader.node_id}
 
     def heard(message: NatsMessage) -> None:
@@ -94,7 +97,10 @@ async def _wait_followers(nodes: ThreeNodes, nats: RawNats, leader: ClusterNode)
 
 
 async def end_alike(nodes: ThreeNodes, copies: Path, *, digest: Callable[[Store], str] = digest) -> None:
-    """Kills all nodes: they have the same by `digest` (R6). `copies` is a directory for copies of what they have."""
+    """Kill all nodes and check that their states have the same `digest` (R6).
+
+    Their data is copied to the directory `copies`.
+    """
     async with await RawNats.connect(nodes.url) as nats:
         await all_follow(nodes, nats)
     stopped = {}
@@ -108,7 +114,7 @@ async def end_alike(nodes: ThreeNodes, copies: Path, *, digest: Callable[[Store]
 
 @asynccontextmanager
 async def changed_leader(nodes: ThreeNodes, way: Way) -> AsyncIterator[ClusterNode]:
-    """Inside, another node leads, which is given; the former leader comes back at the end."""
+    """Yield a new leader for the duration of the block, then bring the former leader back."""
     old = await end_leader(nodes, way)
     try:
         yield await leader_of(nodes, other_than=old)
@@ -117,7 +123,7 @@ async def changed_leader(nodes: ThreeNodes, way: Way) -> AsyncIterator[ClusterNo
 
 
 async def publish_again(client: RawClient, channel: str, data: bytes) -> pb.PubAck:
-    """Publishes, again and again if need be, until it is acked: what a careful application does."""
+    """Retry a publish until it is acked, as a careful application does."""
     async with asyncio.timeout(RECOVERY_S):
         while True:
             with suppress(TimeoutError):
@@ -127,7 +133,10 @@ async def publish_again(client: RawClient, channel: str, data: bytes) -> pb.PubA
 
 
 async def make_lead(nodes: ThreeNodes, client: RawClient, chosen: ClusterNode, last: bytes) -> None:
-    """Has a follower lead: it alone has the message `last`, which is published in a channel of its own, beside the leader."""
+    """Make a follower the leader.
+
+    Apart from the old leader, only that follower has the message `last`, which is published to a separate channel.
+    """
     leader = await leader_of(nodes)
     assert chosen is not leader
     (third,) = [node for node in nodes.nodes.values() if node not in (chosen, leader)]
@@ -140,7 +149,7 @@ async def make_lead(nodes: ThreeNodes, client: RawClient, chosen: ClusterNode, l
 
 
 class Publisher:
-    """Publishes numbers one after the other from `start` to `stop`, each until it is acked."""
+    """Publishes consecutive numbers between `start` and `stop`, retrying each until it is acked."""
 
     def __init__(self, client: RawClient, channel: str) -> None:
         self.acked: list[bytes] = []
@@ -159,7 +168,7 @@ class Publisher:
         await self._task
 
     async def wait_more(self, count: int) -> None:
-        """Returns when `count` more were acked."""
+        """Wait until `count` more publishes are acked."""
         wanted = len(self.acked) + count
         async with asyncio.timeout(RECOVERY_S):
             while len(self.acked) < wanted:
@@ -177,7 +186,7 @@ class Publisher:
 
 
 async def read_all(client: RawClient, channel: str, last: bytes) -> list[pb.MsgProto]:
-    """Everything in the channel, from the first message to one with the payload `last`; sequences have no gap (B403)."""
+    """Read the channel from its first message to the payload `last`, and check that no sequence is missing (B403)."""
     reader = await client.subscribe(channel, start=pb.First)
     assert reader.error == ""
     await reader.wait_until(lambda: any(message.data == last for message in reader.received))
@@ -187,7 +196,7 @@ async def read_all(client: RawClient, channel: str, last: bytes) -> list[pb.MsgP
 
 
 def unflagged_duplicates(received: Iterable[pb.MsgProto]) -> list[int]:
-    """Sequences that came before, and again without the flag (B394)."""
+    """Return the sequences that were delivered again without the redelivered flag (B394)."""
     seen: set[int] = set()
     wrong = []
     for message in received:
@@ -198,12 +207,12 @@ def unflagged_duplicates(received: Iterable[pb.MsgProto]) -> list[int]:
 
 
 def numbers(*subscriptions: RawSubscription) -> set[bytes]:
-    """Payloads that came to any of these."""
+    """Return the payloads that any of the subscriptions received."""
     return {message.data for one in subscriptions for message in one.received}
 
 
 async def nobody_answers(client: RawClient, subject: str, payload: bytes, *, timeout_s: float = 1.0) -> bool:
-    """Whether a request has no answer, or NATS says that nobody listens."""
+    """Whether a request times out or NATS reports "no responders"."""
     try:
         await client.nats.request(subject, payload, timeout_s=timeout_s)
     except (TimeoutError, NoRespondersError):
@@ -212,7 +221,7 @@ async def nobody_answers(client: RawClient, subject: str, payload: bytes, *, tim
 
 
 async def has_no_responders(client: RawClient, subject: str) -> bool:
-    """Whether NATS says that nobody listens; what no server answers may have reached one."""
+    """Whether NATS reports "no responders". A request that merely times out may have reached a server."""
     try:
         await client.nats.request(subject, timeout_s=RETRY_S)
     except TimeoutError:
@@ -224,7 +233,7 @@ async def has_no_responders(client: RawClient, subject: str) -> bool:
 
 @dataclass(slots=True)
 class Sent:
-    """What NATS knows of the connection on which one node serves clients."""
+    """The NATS statistics of the connection on which one node serves clients."""
 
     messages: int
     """So many has the node sent."""
@@ -233,7 +242,7 @@ class Sent:
 
 
 async def client_connections(nats: NatsProcess, monitoring_port: int, cluster_id: str) -> dict[int, Sent]:
-    """The clients' connections of all nodes by their number at NATS."""
+    """Return the connections on which the nodes serve clients, by NATS connection ID."""
 
     def read() -> list[dict[str, object]]:
         url = f"http://{HOST}:{monitoring_port}/connz?subs=1"
@@ -243,7 +252,10 @@ async def client_connections(nats: NatsProcess, monitoring_port: int, cluster_id
 
     found = await asyncio.to_thread(read)
     return {
-        int(str(one["cid"])): Sent(int(str(one["in_msgs"])), set(map(str, one.get("subscriptions_list") or ())))  # type: ignore[call-overload]
+        int(str(one["cid"])): Sent(
+            int(str(one["in_msgs"])),
+            set(map(str, one.get("subscriptions_list") or ())),  # type: ignore[call-overload]
+        )
         for one in found
         if one.get("name") == f"_NSS-{cluster_id}-general"
     }

@@ -1,4 +1,4 @@
-"""Gives every conformance test a running server, clients of its own and names nobody else uses."""
+"""Fixtures that give each conformance test a running server, its own clients and unique names."""
 
 from collections.abc import AsyncIterator, Iterator
 
@@ -12,7 +12,10 @@ from tests.support.server_process import ServerProcess
 
 
 def run_server(process: ServerProcess) -> Iterator[ServerProcess]:
-    """Runs one server for several tests; at the end it must still live, have logged no traceback, and stop in order."""
+    """Run one server for several tests.
+
+    At the end it must still be running, have logged no traceback, and stop gracefully.
+    """
     with process:
         yield process
         assert process.is_running, process.log

@@ -1,4 +1,4 @@
-"""Makes payloads that no honest client sends: cut, flipped, random and ill-typed protobuf. Pure and seeded."""
+"""Generates malformed protobuf payloads: truncated, bit-flipped, random and ill-typed. Pure and seeded."""
 
 import random
 from collections.abc import Iterator
@@ -39,7 +39,7 @@ ILL_TYPED = (
 
 
 def payloads(valid: bytes, seed: int) -> Iterator[bytes]:
-    """Spoilt variants of one valid message; the same seed gives the same ones."""
+    """Generate corrupt variants of one valid message. The same seed yields the same variants."""
     chance = random.Random(seed)
     for size in range(len(valid)):
         yield valid[:size]

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from types import TracebackType
@@ -47,13 +48,13 @@ class Clients:
             await connection.close()
 
     def forget(self) -> None:
-        """Close nothing at the end but the connections: the server is gone."""
+        """Close only the NATS connections at the end, because the server is down."""
         self._clients.clear()
 
     async def connect(
         self, client_id: str | None = None, *, identity: ClientIdentity | None = None, cluster_id: str = "test-cluster"
     ) -> RawClient:
-        """A registered client under a new id unless one is given; raises ConnectionRefusedError with the error text."""
+        """Register a client, under a new ID by default. A refusal raises ConnectionRefusedError with the error text."""
         if identity is None:
             identity = ClientIdentity(client_id if client_id is not None else new_name("client"))
         client = await RawClient.connect(self.url, identity.client_id, identity=identity, cluster_id=cluster_id)
@@ -68,7 +69,7 @@ class Clients:
         return connection
 
     async def reconnected(self, client: RawClient) -> RawClient:
-        """The same STAN client over a new NATS connection, as a client library does when NATS comes back."""
+        """Move the STAN client to a new NATS connection, as a client library does when it reconnects."""
         await client.nats.close()
         again = RawClient(await self.nats(), client.identity, client.cluster_id)
         again.subjects = client.subjects
@@ -134,10 +135,10 @@ async def accepted(acks: list[asyncio.Future[pb.PubAck]]) -> None:
 
 
 async def settle(client: RawClient) -> None:
-    """Returns when all that the server sent to this client because of what happened so far has arrived.
+    """Wait until the client has received everything that the server sent for earlier events.
 
-    The server answers and delivers over one NATS connection: a message that is published, stored and delivered now
-    comes later than what was due before it.
+    The server sends responses and deliveries over one NATS connection. A message that is published, stored and
+    delivered now therefore arrives after everything that was due before it.
     """
     channel = new_name("barrier")
     subscription = await client.subscribe(channel)
@@ -148,7 +149,7 @@ async def settle(client: RawClient) -> None:
 
 
 async def start_ticks(client: RawClient) -> RawSubscription:
-    """A subscription that gets the same message about once per second: a clock made of events."""
+    """Create a subscription that receives the same message about once per second, for use as a clock."""
     channel = new_name("ticks")
     ticks = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 1)
@@ -157,7 +158,7 @@ async def start_ticks(client: RawClient) -> RawSubscription:
 
 
 async def join(client: RawClient, channel: str, group: str = "g", **options: Any) -> RawSubscription:
-    """A member of a queue group from the first message on that acks nothing by itself, unless `options` say otherwise."""
+    """Join a queue group at the first message, with manual acks unless `options` override that."""
     options = {"auto_ack": False, "start": pb.First, **options}
     member = await client.subscribe(channel, queue_group=group, **options)
     assert member.error == ""
@@ -165,14 +166,17 @@ async def join(client: RawClient, channel: str, group: str = "g", **options: Any
 
 
 async def settle_all(*clients: RawClient) -> None:
-    """As `settle`, for several clients: behind the barrier of the first one, what was due to the others is on its way."""
+    """Apply `settle` to several clients.
+
+    After the first client's barrier, the messages due to the others are already in transit.
+    """
     await settle(clients[0])
     for client in clients[1:]:
         await client.nats.flush()
 
 
 async def wait_total(members: Sequence[RawSubscription], condition: Callable[[list[pb.MsgProto]], bool]) -> None:
-    """Returns when `condition` holds for what all members received together; raises TimeoutError."""
+    """Wait until `condition` holds for the combined messages of all queue members, or raise TimeoutError."""
     tasks = [
         asyncio.ensure_future(
             member.wait_until(lambda: condition([message for one in members for message in one.received]))
@@ -186,18 +190,27 @@ async def wait_total(members: Sequence[RawSubscription], condition: Callable[[li
         task.result()
 
 
+def is_probe(heartbeat: NatsMessage) -> bool:
+    """Whether a message on a heartbeat inbox is a probe (B450) rather than a regular heartbeat."""
+    return re.search(r"\.p\d+-\d+$", heartbeat.reply) is not None
+
+
 async def wait_heartbeats(client: RawClient, count: int) -> None:
-    """Returns with the arrival of the heartbeat `count` from now: the outcome of the one before is known then (B340)."""
+    """Wait for `count` more heartbeats.
+
+    When the last one arrives, the server knows the outcome of the previous one (B340).
+    """
     beats: asyncio.Queue[NatsMessage] = asyncio.Queue()
     sid = client.nats.subscribe(client.identity.heartbeat_inbox, beats.put_nowait)
     async with asyncio.timeout(BURST_TIMEOUT_S):
         for _ in range(count):
-            await beats.get()
+            while is_probe(await beats.get()):
+                pass
     client.nats.unsubscribe(sid)
 
 
 async def fail_heartbeats(client: RawClient) -> None:
-    """The client stops answering; returns when the server knows (B342)."""
+    """Stop answering heartbeats, and wait until the server has noticed (B342)."""
     client.answers_heartbeats = False
     await wait_heartbeats(client, 2)
 
@@ -213,7 +226,7 @@ async def until(probe: Callable[[], Awaitable[bool]], what: str, *, timeout_s: f
 
 
 def listen(nats: RawNats, subject: str) -> list[NatsMessage]:
-    """Everything that arrives on `subject` from now on."""
+    """Collect the messages that arrive on `subject` from now on."""
     received: list[NatsMessage] = []
     nats.subscribe(subject, received.append)
     return received

@@ -9,7 +9,7 @@ from tests.support.raw_client import RawClient, RawSubscription
 
 
 async def full_subscription(client: RawClient, channel: str, *, max_in_flight: int = 3) -> RawSubscription:
-    """A subscription that has as many unacked messages as it may have; ten are stored."""
+    """Create a subscription with `MaxInflight` pending messages, on a channel that holds ten."""
     subscription = await client.subscribe(channel, max_in_flight=max_in_flight, auto_ack=False)
     await publish_numbered(client, channel, 10)
     await settle(client)
@@ -105,7 +105,7 @@ async def test_acks_on_unknown_inboxes_are_ignored(client: RawClient, channel: s
 
 @pytest.mark.asyncio
 async def test_acks_are_never_answered(client: RawClient, channel: str) -> None:
-    """B110: not even a good ack that asks for it."""
+    """B110: even a valid ack with a reply subject gets no response."""
     subscription = await full_subscription(client, channel)
     reply = client.nats.new_inbox()
     answers: list[bytes] = []
@@ -118,7 +118,10 @@ async def test_acks_are_never_answered(client: RawClient, channel: str) -> None:
 
 @pytest.mark.asyncio
 async def test_acked_message_does_not_come_again(client: RawClient, channel: str) -> None:
-    """B250, B270: an ack after a redelivery ends it; its neighbours go on being counted."""
+    """B250, B270: an ack after a redelivery stops further redeliveries.
+
+    The counts of the other messages keep growing.
+    """
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 2)
     assert marks(await subscription.take(4)) == [(1, False, 0), (2, False, 0), (1, True, 1), (2, True, 1)]

@@ -1,4 +1,4 @@
-"""Messages that limits remove reach the operator's archive script, whatever ends the server (O62, O551 to O553)."""
+"""Messages that limits remove reach the archive script, however the server stops (O62, O551 to O553)."""
 
 import os
 import struct
@@ -24,7 +24,7 @@ KILLS = 3
 
 @pytest.fixture
 def script(tmp_path: Path) -> Path:
-    """A script that moves what it gets to a folder of the environment."""
+    """A script that moves its input files to a directory named in the environment."""
     path = tmp_path / "script"
     path.write_text(SCRIPT)
     path.chmod(0o700)
@@ -32,7 +32,7 @@ def script(tmp_path: Path) -> Path:
 
 
 def options(script: Path, unit: int = 10) -> list[str]:
-    """Of a server that archives units of so many messages, and keeps two."""
+    """Return the options for a server that archives slices of the given size and keeps two."""
     return ["-mm", f"{2 * unit}", "-file_slice_max_msgs", f"{unit}", "-file_slice_archive_script", str(script)]
 
 
@@ -50,12 +50,12 @@ def archived(folder: Path) -> list[tuple[int, bytes]]:
 
 
 def numbered(last: int) -> list[tuple[int, bytes]]:
-    """What `archived` finds of messages 1 to `last`."""
+    """Return the expected result of `archived` for messages 1 to `last`."""
     return [(number, b"%d" % number) for number in range(1, last + 1)]
 
 
 async def publish(url: str, first: int, count: int, *channels: str, cluster_id: str = "test-cluster") -> None:
-    """Numbered messages to each channel."""
+    """Publish numbered messages to each channel."""
     async with Clients(url) as clients:
         client = await clients.connect(cluster_id=cluster_id)
         for channel in channels:
@@ -118,7 +118,7 @@ async def test_script_that_did_not_run_is_called_by_the_next_start(tmp_path: Pat
     environment = {**os.environ, "TARGET": str(target)}
     later = script.rename(tmp_path / "later")
     with ServerProcess(directory=tmp_path / "data", options=options(script), environment=environment) as server:
-        server.wait_for_log(f'[WRN] STREAM: archive script "{script}" is no program that can be run')
+        server.wait_for_log(f'[WRN] STREAM: archive script "{script}" is not an executable program')
         await publish(server.url, 1, 35, "foo")
         server.wait_for_log(f'[INF] STREAM: Error invoking archive script "{script}": fork/exec {script}: no such file')
         server.stop()

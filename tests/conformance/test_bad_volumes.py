@@ -1,4 +1,4 @@
-"""Volumes that are full, not mounted or somebody else's, and names that nobody knows: the log says what to change."""
+"""Full, unmounted or inaccessible volumes, and unknown names: the log explains what to change."""
 
 import asyncio
 import contextlib
@@ -28,7 +28,10 @@ AS_A_USER = ("setpriv", f"--bounding-set={OVERRIDES}", f"--inh-caps={OVERRIDES}"
 
 
 def test_volume_of_another_user(tmp_path: Path) -> None:
-    """O22, O194, O255: both users are named, whether the folder is closed or a file in it; so is a log file's path."""
+    """O22, O194, O255: the error names both users, whether the directory or a file in it is inaccessible.
+
+    The error for a log file names its path.
+    """
     if os.geteuid() != 0 or subprocess.run([*AS_A_USER[:3], "true"], capture_output=True, check=False).returncode:
         pytest.skip("giving a folder to another user needs root, and setpriv")
     volume = tmp_path / "volume"
@@ -37,7 +40,7 @@ def test_volume_of_another_user(tmp_path: Path) -> None:
     reason = fatal_line(refused_start(ServerProcess(directory=volume, command=AS_A_USER)))
     assert reason == (
         f'"{volume}/store.lock" cannot be written: Permission denied: "{volume}" belongs to user 4711 (mode 755),'
-        " this server runs as user 0: change one of both"
+        " this server runs as user 0: change the owner or run the server as that user"
     )
     done = subprocess.run(
         [*AS_A_USER, "-l", f"{volume}/log"], cwd=REPOSITORY, capture_output=True, text=True, timeout=60, check=False
@@ -46,11 +49,15 @@ def test_volume_of_another_user(tmp_path: Path) -> None:
 
 
 def test_volume_that_is_not_mounted(tmp_path: Path) -> None:
-    """O206, O409: the store's is told from a first start by a line of the log only; without the log's volume nothing starts."""
+    """O206, O409: a missing log volume prevents the start.
+
+    A missing store volume differs from a first start only by a log line.
+    """
     data, log, away = tmp_path / "data", tmp_path / "log", tmp_path / "away"
     options = ("-clustered", "-cluster_node_id", "a", "-cluster_peers", "a", "-cluster_log_path", str(log))
     anew = (
-        f'"{data}" held no data, this node begins anew: if it had some, stop it and look whether its volume is mounted'
+        f'"{data}" contained no data, starting as a new node: if you expected data, stop the server and check that'
+        " the volume is mounted"
     )
     with ServerProcess(directory=data, options=options) as server:
         assert anew in server.log
@@ -62,12 +69,14 @@ def test_volume_that_is_not_mounted(tmp_path: Path) -> None:
     away.rename(log)
     data.rename(away)
     with ServerProcess(directory=data, options=options) as server:
-        text = f'"{data}" held no store, though this node has a log in "{log}/test-cluster": is its volume mounted?'
+        text = (
+            f'"{data}" contained no store, but this node has a journal in "{log}/test-cluster": is its volume mounted?'
+        )
         assert text in server.log
 
 
 def fill(disk: Path) -> None:
-    """Take all that is free, while others write, too."""
+    """Use up all free space, even while other processes are writing."""
     with (disk / "filler").open("wb") as filler:
         size = 0
         while free := os.statvfs(disk).f_bavail * os.statvfs(disk).f_frsize:
@@ -78,7 +87,10 @@ def fill(disk: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_full_volume(tmp_path: Path, channel: str) -> None:
-    """O196, O532, R8: filled by others at once while it serves, and full at the start: what was acked is there afterwards."""
+    """O196, O532, R8: acked messages survive a full volume.
+
+    Another process fills the volume suddenly while the server runs, and it is still full at the next start.
+    """
     disk = tmp_path / "disk"
     disk.mkdir()
     mount_tmpfs(disk, "size=600m")
@@ -119,13 +131,16 @@ async def test_full_volume(tmp_path: Path, channel: str) -> None:
 
 @pytest.mark.asyncio
 async def test_limited_address_space(tmp_path: Path, channel: str) -> None:
-    """O532, B124, R8: `ulimit -v` bounds the store; nearly full it refuses publishes in words, serves, and starts again."""
+    """O532, B124, R8: `ulimit -v` limits the size of the store.
+
+    When the store is nearly full, the server refuses publishes with an error, keeps serving, and can restart.
+    """
     limited = ("prlimit", f"--as={1500 * MIB}", *SERVER)
     server = ServerProcess(directory=tmp_path / "data", command=limited)
     acked = 0
     try:
         server.start()
-        server.wait_for_log("data.mdb can grow to 750 MiB only")
+        server.wait_for_log("data.mdb can grow to only 750 MiB")
         for _ in range(2):
             async with Clients(server.url) as clients:
                 client = await clients.connect()
@@ -145,7 +160,7 @@ async def test_limited_address_space(tmp_path: Path, channel: str) -> None:
         server.stop()
         server.options = ("-mb", str(100 * MIB))
         server.start()
-        server.wait_for_log("the store has room, publishes are accepted")
+        server.wait_for_log("the store has free space again, publishes are accepted")
         async with Clients(server.url) as clients:
             client = await clients.connect()
             assert (await client.publish(channel, b"x")).error == ""
@@ -155,7 +170,7 @@ async def test_limited_address_space(tmp_path: Path, channel: str) -> None:
 
 @pytest.mark.asyncio
 async def test_full_memory(tmp_path: Path, channel: str) -> None:
-    """O532, B124: a store in memory ends no server either; what limits remove makes room."""
+    """O532, B124: a full memory store does not stop the server. Messages that limits remove free space."""
     disk = tmp_path / "disk"
     disk.mkdir()
     mount_tmpfs(disk, "size=400m")
@@ -193,6 +208,6 @@ def test_names_that_do_not_resolve(tmp_path: Path) -> None:
     try:
         server.spawn()
         server.wait_for_log(f'Error trying to connect to route (attempt 1): lookup for host "{UNKNOWN_HOST}"')
-        server.wait_for_log("a new cluster is formed when all peers were seen once; missing: b, c")
+        server.wait_for_log("waiting for all peers before forming a new cluster; missing: b, c")
     finally:
         server.stop()

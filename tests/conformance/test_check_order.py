@@ -1,7 +1,7 @@
-"""Which fault of a request is named when it has several (B40, B41, B60-B66, B82-B85, B90-B94, B101, B105, B120).
+"""Which error is reported for a request with several faults (B40, B41, B60-B66, B82-B85, B90-B94, B101, B105, B120).
 
-The faults of each operation stand in the order in which the server must find them. Every one is sent alone, and together
-with each later one that a request can have at the same time.
+The faults of each operation are listed in the order in which the server must detect them. Each fault is sent alone, and
+then combined with each later fault that can occur in the same request.
 """
 
 import itertools
@@ -40,7 +40,7 @@ Request = TypeVar(
 
 @dataclass(frozen=True)
 class Fault(Generic[Request]):
-    """A fault and its text; `spoil` puts it into a request, `None`: the request does not decode."""
+    """A fault and its error text. `spoil` injects it into a request; `None` means that the request is undecodable."""
 
     name: str
     text: str
@@ -72,7 +72,7 @@ def _unknown_client(message: pb.PubMsg) -> None:
 
 
 def case_conflict(name: str) -> str:
-    """B63 of a channel that exists."""
+    """Return the B63 error for a name that differs from an existing channel only in case."""
     return f'rejecting channel "{name.upper()}" because channel "{name}" alreay exists (different cases not allowed)'
 
 
@@ -157,14 +157,14 @@ Case = tuple[Fault[Request], ...]
 
 
 def cases(faults: list[Fault[Request]]) -> list[Case[Request]]:
-    """Each fault alone, and each two that go together, in the order of the list."""
+    """Return each single fault and each compatible pair of faults, in list order."""
     alone: list[Case[Request]] = [(fault,) for fault in faults]
     pairs = itertools.combinations(faults, 2)
     return alone + [pair for pair in pairs if frozenset(fault.name for fault in pair) not in IMPOSSIBLE]
 
 
 def spoilt(request: Request, case: Case[Request]) -> bytes:
-    """The request with all faults of the case; later ones first, so that the first one is there in any case."""
+    """Inject all faults of the case into the request, in reverse order so that the first is never overwritten."""
     tail = b""
     for fault in reversed(case):
         if fault.spoil is None:
@@ -181,7 +181,7 @@ def _every(faults: list[Fault[Request]]) -> pytest.MarkDecorator:
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[ServerProcess]:
-    """A server with room for two channels and two subscriptions on each."""
+    """A server that allows two channels, with two subscriptions each."""
     with ServerProcess(store="MEMORY", options=("-mc", "2", "-msu", str(MAX_SUBSCRIPTIONS))) as process:
         yield process
         assert process.is_running
@@ -190,7 +190,7 @@ def server() -> Iterator[ServerProcess]:
 
 @pytest_asyncio.fixture
 async def client(clients: Clients) -> AsyncIterator[RawClient]:
-    """The client of the spoilt requests, with its durable on both channels; its id is in use by nobody else."""
+    """The sender of the faulty requests. It has a unique client ID and a durable on both channels."""
     client = await clients.connect("holder")
     for channel in (FREE, FULL):
         assert (await client.subscribe(channel, durable_name=DURABLE, auto_ack=False)).error == ""
@@ -204,7 +204,7 @@ async def client(clients: Clients) -> AsyncIterator[RawClient]:
 
 @pytest_asyncio.fixture
 async def member(client: RawClient) -> RawSubscription:
-    """What requests to end a subscription are about: a member of a queue group."""
+    """The queue member that the unsubscribe and close requests refer to."""
     return await join(client, FREE, "ending")
 
 
@@ -220,7 +220,7 @@ async def test_connect(client: RawClient, case: Case[pb.ConnectRequest]) -> None
 @_every(PUBLISH)
 @pytest.mark.asyncio
 async def test_publish(client: RawClient, case: Case[pb.PubMsg]) -> None:
-    """B63, B90-B93, B120: what is wrong with the request first, then what is wrong with a new channel; with the guid."""
+    """B63, B90-B93, B120: the request is validated before a new channel is, and the error carries the GUID."""
     message = client.publish_message(FREE, b"data")
     payload = spoilt(message, case)
     answer = await client.publish_raw(message.subject, payload)
@@ -241,7 +241,10 @@ async def test_publish_on_another_subject(client: RawClient, fault: Fault[pb.Pub
 @_every(SUBSCRIBE)
 @pytest.mark.asyncio
 async def test_subscribe(client: RawClient, case: Case[pb.SubscriptionRequest]) -> None:
-    """B60-B66, B82-B85, B120: the fields in order, the client, the channel, the durable, the limit; nothing but the text."""
+    """B60-B66, B82-B85, B120: the checks of a subscribe request run in a fixed order.
+
+    The order is the fields, the client, the channel, the durable and the limit. The response contains only the error.
+    """
     payload = spoilt(subscription_request(client, FREE), case)
     answer = await client.nats.request(client.subjects.subRequests, payload)
     assert pb.SubscriptionResponse.FromString(answer.data) == pb.SubscriptionResponse(error=case[0].text)
@@ -250,7 +253,7 @@ async def test_subscribe(client: RawClient, case: Case[pb.SubscriptionRequest]) 
 @_every(SUBSCRIBE[:13] + SUBSCRIBE[14:])
 @pytest.mark.asyncio
 async def test_join(client: RawClient, case: Case[pb.SubscriptionRequest]) -> None:
-    """B82-B85: the same for a member of a durable queue group, which nobody else can have online."""
+    """B82-B85: the same order applies to a member of a durable queue group, which cannot be a duplicate durable."""
     payload = spoilt(subscription_request(client, FREE, qGroup="g", durableName=DURABLE), case)
     answer = await client.nats.request(client.subjects.subRequests, payload)
     assert pb.SubscriptionResponse.FromString(answer.data) == pb.SubscriptionResponse(error=case[0].text)

@@ -1,4 +1,4 @@
-"""End of a client by request (B105, B106, B345, B346, B350)."""
+"""Closing a client with a close request (B105, B106, B345, B346, B350)."""
 
 import pytest
 
@@ -46,7 +46,7 @@ async def test_client_id_is_free_after_the_close(clients: Clients) -> None:
 async def test_plain_subscriptions_end_and_durables_go_offline(
     client: RawClient, clients: Clients, channel: str
 ) -> None:
-    """B345, B350: nothing is delivered any more; the durable goes on where it was when it is resumed."""
+    """B345, B350: deliveries stop, and the durable later resumes at its position."""
     leaving = await clients.connect()
     plain = await leaving.subscribe(channel, auto_ack=False)
     durable = await leaving.subscribe(channel, durable_name="d", auto_ack=False)
@@ -78,7 +78,7 @@ async def test_pubacks_of_earlier_publishes_still_come(clients: Clients, channel
 
 @pytest.mark.asyncio
 async def test_two_closes_at_once(clients: Clients) -> None:
-    """B105: the first one succeeds, the second finds nobody."""
+    """B105: the first close succeeds, and the second finds no client."""
     client = await clients.connect()
     request = pb.CloseRequest(clientID=client.identity.client_id).SerializeToString()
     inbox = client.nats.new_inbox()

@@ -1,4 +1,4 @@
-"""A leader whose disk has damaged a message: another node has it, and leads (B238)."""
+"""When a message is corrupt on the leader's disk, a node with an intact copy takes over (B238)."""
 
 import asyncio
 from pathlib import Path
@@ -16,7 +16,7 @@ PAYLOAD = b"this one is damaged on one disk"
 
 @pytest.mark.asyncio
 async def test_leader_that_cannot_read_a_message_lets_another_one_lead() -> None:
-    """B238: subscribers get it, and what follows, from another node; the one with the damage goes on as a follower."""
+    """B238: another node delivers that message and the following ones. The damaged node continues as a follower."""
     with ThreeNodes() as nodes:
         async with Clients(nodes.url) as clients:
             client = await clients.connect(cluster_id=nodes.cluster_id)
@@ -35,7 +35,7 @@ async def test_leader_that_cannot_read_a_message_lets_another_one_lead() -> None
             assert [message.data for message in subscription.received] == [b"1", b"2", b"3", PAYLOAD, b"5", b"6", b"7"]
             assert await leader_of(nodes) is not damaged
             await asyncio.to_thread(damaged.wait_for, "Error looking up message kept:")
-            await asyncio.to_thread(damaged.wait_for, "another node is to lead, as this one cannot read a message")
+            await asyncio.to_thread(damaged.wait_for, "transferring leadership because this node cannot read a message")
             await publish_numbered(client, "kept", 3, first=8)
             await subscription.wait_count(10)
             assert damaged.is_running
@@ -43,7 +43,7 @@ async def test_leader_that_cannot_read_a_message_lets_another_one_lead() -> None
 
 
 def damage(directory: Path) -> int:
-    """Turn a bit of the payload wherever a stopped node's store has it; how often that is."""
+    """Flip a bit in every copy of the payload in a stopped node's store, and return the number of copies."""
     (file,) = directory.rglob("data.mdb")
     data = bytearray(file.read_bytes())
     found = 0

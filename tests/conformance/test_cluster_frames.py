@@ -1,6 +1,6 @@
-"""What comes over the nodes' own subjects and is not of the cluster is dropped, with a line in the log, and breaks nothing (O441).
+"""Frames on the nodes' subjects that do not come from the cluster are logged and dropped without harm (O441).
 
-While it comes clients are served as ever: nobody stops to lead, every publish is acked.
+Clients are served normally meanwhile: the leader does not step down, and every publish is acked.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 
 from raft.membership import Member
-from raft.peers.frame import Frame, FrameKind, Header, NodeInfo, decode_frame, encode_frame, encode_info, key_of
+from raft.peers.frame import Frame, FrameKind, Header, NodeInfo, decode_frame, derive_key, encode_frame, encode_info
 from tests.conformance.cluster_steps import Publisher, all_follow, leader_of, read_all, wait_said
 from tests.conformance.hostile import payloads
 from tests.conformance.steps import Clients
@@ -27,12 +27,12 @@ MAX_PAYLOAD = 4 * 1024 * 1024
 LARGE_BYTES = 2 * 1024 * 1024
 MAC_BYTES = 32
 
-ALLOWED = ("reason=", "two processes seem to run with node id")
+ALLOWED = ("reason=", "two processes appear to use node ID")
 
 
 @pytest.fixture(scope="module")
 def nats() -> Iterator[NatsProcess]:
-    """A NATS server with room for large frames."""
+    """A NATS server that accepts large frames."""
     with NatsProcess(configuration=f"max_payload: {MAX_PAYLOAD}") as process:
         yield process
 
@@ -47,7 +47,7 @@ def secret_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def run(nats: NatsProcess, cluster_id: str, *options: str) -> Iterator[ThreeNodes]:
-    """A cluster whose nodes live to the end, and have warned of nothing but frames."""
+    """Run a cluster whose nodes must stay up and may warn only about frames."""
     with ThreeNodes(nats=nats, cluster_id=cluster_id, options=("-mc", "0", *options)) as running:
         yield running
         assert len(running.running) == 3
@@ -74,12 +74,12 @@ async def clients(nats: NatsProcess) -> AsyncIterator[Clients]:
 
 
 def subject(cluster_id: str, node_id: str) -> str:
-    """Where a node listens."""
+    """Return the subject on which a node receives frames."""
     return f"_STAN.raft.{cluster_id}.{node_id}"
 
 
 async def attack(nodes: ThreeNodes, clients: Clients, frames: Callable[[str], list[bytes]]) -> None:
-    """Sends the frames made for each node while clients are served; the leader stays, and all that is acked is there."""
+    """Send each node its frames under client load, and check that the leader stays and no acked message is lost."""
     client = await clients.connect(cluster_id=nodes.cluster_id)
     enemy = await clients.nats()
     leader = await all_follow(nodes, client.nats) if nodes.cluster_id == PLAIN else await leader_of(nodes)
@@ -111,7 +111,7 @@ async def recorded(nodes: ThreeNodes, clients: Clients, count: int) -> list[byte
 
 
 def spoilt(frame: bytes, seed: int) -> list[bytes]:
-    """Cut short, with bits turned, and with more behind it."""
+    """Corrupt frames by truncating them, flipping bits and appending bytes."""
     return [*payloads(frame, seed), frame + b"\x00", frame + frame]
 
 
@@ -140,7 +140,10 @@ async def test_recorded_frames(plain: ThreeNodes, clients: Clients) -> None:
 
 @pytest.mark.asyncio
 async def test_frames_of_another_cluster(plain: ThreeNodes, sealed: ThreeNodes, clients: Clients) -> None:
-    """O412, O441: its nodes have the same names; what they say is not taken, with a code that is missing or too much."""
+    """O412, O441: frames of another cluster with the same node IDs are rejected.
+
+    They either lack the MAC or carry an unexpected one.
+    """
     theirs = await recorded(sealed, clients, 60)
     ours = await recorded(plain, clients, 60)
     await attack(plain, clients, lambda _: [*theirs, *(frame[:-MAC_BYTES] for frame in theirs)])
@@ -151,11 +154,11 @@ async def test_frames_of_another_cluster(plain: ThreeNodes, sealed: ThreeNodes, 
 
 @pytest.mark.asyncio
 async def test_node_with_another_secret(sealed: ThreeNodes, clients: Clients) -> None:
-    """O441: it knows the names and the form, but not the secret: it is nobody, and its request to join leads nowhere."""
+    """O441: a node with valid names and framing but the wrong secret is not authenticated and cannot join."""
 
     def frames(node_id: str) -> list[bytes]:
         hello = as_frame(Member("a", "0" * 32), node_id, sequence=1)
-        keys = (key_of(OTHER_SECRET, SEALED), key_of(SECRET, "other"), None)
+        keys = (derive_key(OTHER_SECRET, SEALED), derive_key(SECRET, "other"), None)
         return [b"".join(encode_frame(hello.header, [hello.body], key)) for key in keys]
 
     await attack(sealed, clients, frames)
@@ -164,7 +167,7 @@ async def test_node_with_another_secret(sealed: ThreeNodes, clients: Clients) ->
 
 @pytest.mark.asyncio
 async def test_hellos_of_invented_nodes(plain: ThreeNodes, clients: Clients) -> None:
-    """O441: a cluster without a secret hears out whoever knows the form; hundreds of invented nodes cost it nothing."""
+    """O441: a cluster without a secret accepts any well-formed frame. Hundreds of fake nodes do not harm it."""
 
     def frames(node_id: str) -> list[bytes]:
         members = [Member(f"invented{number}", f"{number:032x}") for number in range(500)]
@@ -176,7 +179,10 @@ async def test_hellos_of_invented_nodes(plain: ThreeNodes, clients: Clients) -> 
 
 @pytest.mark.asyncio
 async def test_hello_in_the_name_of_a_member(plain: ThreeNodes, clients: Clients) -> None:
-    """O441: an invented journal of a member's name is not the member; the cluster goes on without its secret, too."""
+    """O441: a hello with a member's name and a fake journal is not treated as that member.
+
+    The cluster keeps working, even without a secret.
+    """
 
     def frames(node_id: str) -> list[bytes]:
         names = [name for name in plain.nodes if name != node_id]
@@ -187,7 +193,7 @@ async def test_hello_in_the_name_of_a_member(plain: ThreeNodes, clients: Clients
 
 
 def as_frame(source: Member, destination: str, *, sequence: int) -> Frame:
-    """A hello of a node that says that it was never part of a cluster, in a late session."""
+    """Build a hello frame, with a late session, from a node that claims never to have been in a cluster."""
     header = Header(
         kind=FrameKind.HELLO,
         source=source,

@@ -1,6 +1,6 @@
-"""How a cluster begins, goes on over any end of its nodes, and refuses data that is not a node's own (O402-O426).
+"""Cluster formation, recovery after nodes stop, and rejection of another node's data (O402-O426).
 
-Trailing logs are few here, so that a node that comes back late, or empty, is filled by a snapshot.
+Few trailing log entries are kept here, so a node that returns late or empty is restored from a snapshot.
 """
 
 import asyncio
@@ -21,19 +21,19 @@ from tests.support.server_process import READY_TEXT, SIGTERM_STATUS
 from tests.support.three_nodes import CLUSTER_ID, NODE_IDS, ClusterNode, ThreeNodes, bad_lines
 
 ALLOWED = (
-    "no majority confirms this leader: it keeps silent until one does",
+    "no majority confirms this leader: not serving clients until quorum is restored",
     "cannot be reached for 10 seconds",
     "is stored, --cluster_node_id",
     # A node that comes back empty before its silence was noticed:
-    "two processes seem to run with node id",
-    "asks to join with another journal, but a node of that id is running: refused",
-    "the cluster does not accept this node: another running node has the id",
+    "two processes appear to use node ID",
+    "join with a new journal: a node with that ID is still running",
+    "the cluster refused this node's join request: another running node has the id",
     'streaming state was recovered but cluster log path "',
     "[FTL] STREAM: Failed to start: node ID of the journal in",
     "entries between them are missing and are fetched from the leader",
     "is its volume mounted?",
     # All nodes stop one after the other, and the one that is asked to lead may just have done so:
-    "leadership was not handed over in time",
+    "leadership transfer timed out",
 )
 """Warnings and errors that the tests of this module provoke."""
 
@@ -90,7 +90,7 @@ async def test_what_nodes_say_and_store(nodes: ThreeNodes, client: RawClient, ch
 
 @pytest.mark.asyncio
 async def test_no_membership_requests_without_the_option(nodes: ThreeNodes, client: RawClient) -> None:
-    """O430: nobody listens for them."""
+    """O430: the server does not subscribe to membership requests."""
     for verb in ("add", "remove"):
         with pytest.raises(NoRespondersError):
             await client.nats.request(f"_STAN.raft.{CLUSTER_ID}.node.{verb}", b"x")
@@ -125,7 +125,10 @@ async def test_stored_configuration_and_id_count(nodes: ThreeNodes, client: RawC
 async def test_restart_in_every_order(
     nodes: ThreeNodes, client: RawClient, channel: str, order: tuple[str, ...]
 ) -> None:
-    """O413, O424, B399: all nodes end, killed at once or in order, and are started one after the other: all goes on."""
+    """O413, O424, B399: the cluster recovers when all nodes are started one by one.
+
+    They were either killed at once or stopped gracefully.
+    """
     subscription = await client.subscribe(channel, durable_name="d", auto_ack=False, ack_wait_s=1)
     await publish_numbered(client, channel, 20)
     await subscription.wait_count(20)
@@ -151,7 +154,7 @@ async def test_restart_in_every_order(
 
 @pytest.mark.asyncio
 async def test_no_majority_no_answers(nodes: ThreeNodes, client: RawClient, channel: str) -> None:
-    """O413, B398: one node of three serves nobody, though it runs; with a second one all goes on by itself."""
+    """O413, B398: one running node of three serves no client. Service resumes by itself when a second node starts."""
     await publish_numbered(client, channel, 5)
     for node_id in NODE_IDS:
         await asyncio.to_thread(nodes[node_id].kill)
@@ -169,7 +172,7 @@ async def test_no_majority_no_answers(nodes: ThreeNodes, client: RawClient, chan
 @pytest.mark.parametrize("lost", ["store", "both"])
 @pytest.mark.asyncio
 async def test_lost_data_is_refilled(nodes: ThreeNodes, client: RawClient, channel: str, lost: str) -> None:
-    """O410, O426: a node without its store, or without store and log, gets everything from the leader, by a snapshot."""
+    """O410, O426: a node that lost its store, or its store and log, is restored by a snapshot from the leader."""
     subscription = await client.subscribe(channel, durable_name="d", auto_ack=False)
     await publish_numbered(client, channel, 300)
     await subscription.wait_count(300)
@@ -186,7 +189,7 @@ async def test_lost_data_is_refilled(nodes: ThreeNodes, client: RawClient, chann
     if lost == "both":
         await asyncio.to_thread(
             nodes.wait_until,
-            lambda: f'node "{node.node_id}" has the log and becomes a member' in log_of(nodes),
+            lambda: f'node "{node.node_id}" has caught up and becomes a member' in log_of(nodes),
             "member",
         )
     await make_lead(nodes, client, node, lost.encode())
@@ -199,7 +202,7 @@ async def test_lost_data_is_refilled(nodes: ThreeNodes, client: RawClient, chann
 
 @pytest.mark.asyncio
 async def test_follower_that_is_late_is_restored(nodes: ThreeNodes, client: RawClient, channel: str) -> None:
-    """O426: what happened while a node was away comes by a snapshot, when the leader's log does not reach back so far."""
+    """O426: a node that was down catches up from a snapshot if the leader's log does not reach back far enough."""
     node = (await asyncio.to_thread(nodes.followers))[-1]
     await asyncio.to_thread(node.kill)
     for first in range(1, 501, 50):
@@ -212,7 +215,7 @@ async def test_follower_that_is_late_is_restored(nodes: ThreeNodes, client: RawC
 
 @pytest.mark.asyncio
 async def test_store_without_log_is_refused(nodes: ThreeNodes, client: RawClient, channel: str) -> None:
-    """O409: every time, with the text; its log put back, the node goes on."""
+    """O409: every start fails with the error, until the node's log is restored."""
     await publish_numbered(client, channel, 1)
     node = (await asyncio.to_thread(nodes.followers))[0]
     await asyncio.to_thread(node.stop)
@@ -233,7 +236,7 @@ async def test_store_without_log_is_refused(nodes: ThreeNodes, client: RawClient
 @pytest.mark.parametrize("part", ["data", "log"])
 @pytest.mark.asyncio
 async def test_data_of_another_node_is_refused(nodes: ThreeNodes, client: RawClient, part: str) -> None:
-    """O405, O417: store or log of another node, swapped by mistake: neither starts; nothing is changed by the attempt."""
+    """O405, O417: nodes whose stores or logs were swapped refuse to start, and the attempt changes no data."""
     ours, theirs = await asyncio.to_thread(nodes.followers)
     for node in (ours, theirs):
         await asyncio.to_thread(node.kill)
@@ -252,7 +255,10 @@ async def test_data_of_another_node_is_refused(nodes: ThreeNodes, client: RawCli
 
 @pytest.mark.asyncio
 async def test_formation_in_any_order(nats: NatsProcess, nodes: ThreeNodes) -> None:
-    """O402, O412: the first ones wait for all peers, whoever that is; another cluster on the same NATS sees nothing of it."""
+    """O402, O412: whichever nodes start first wait for all peers.
+
+    Another cluster on the same NATS server is unaffected.
+    """
     await leader_of(nodes)
     cluster = ThreeNodes(nats=nats, cluster_id="formed")
     try:
@@ -260,7 +266,7 @@ async def test_formation_in_any_order(nats: NatsProcess, nodes: ThreeNodes) -> N
             cluster[node_id].spawn()
         for node_id in ("c", "a"):
             await asyncio.to_thread(
-                cluster[node_id].wait_for, "a new cluster is formed when all peers were seen once; missing: b"
+                cluster[node_id].wait_for, "waiting for all peers before forming a new cluster; missing: b"
             )
         async with Clients(nats.url) as clients:
             with pytest.raises(NoRespondersError):
@@ -282,7 +288,10 @@ async def test_formation_in_any_order(nats: NatsProcess, nodes: ThreeNodes) -> N
 
 @pytest.mark.asyncio
 async def test_nobody_to_join_and_two_beginnings(nats: NatsProcess) -> None:
-    """O403, O408: five tries, then the text and status 1; two nodes that begin one cluster end both, naming each other."""
+    """O403, O408: a node with no cluster to join logs an error after five attempts and exits with status 1.
+
+    Two nodes that bootstrap the same cluster both exit, each naming the other.
+    """
     lonely = ThreeNodes(("x",), nats=nats, cluster_id="lonely", peers=False)
     double = ThreeNodes((), nats=nats, cluster_id="double", peers=False)
     try:
@@ -306,7 +315,7 @@ async def test_nobody_to_join_and_two_beginnings(nats: NatsProcess) -> None:
 
 
 def log_of(nodes: ThreeNodes) -> str:
-    """What all nodes have said."""
+    """Return the combined log of all nodes."""
     return "\n".join(node.log for node in nodes.nodes.values())
 
 

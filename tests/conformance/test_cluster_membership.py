@@ -1,6 +1,6 @@
-"""How nodes come into a running cluster and leave it: joining by themselves, and by requests of operators (O402, O403, O430-O434).
+"""Nodes join and leave a running cluster, by themselves or at an operator's request (O402, O403, O430-O434).
 
-The cluster begins with one node and is grown to three. Every test leaves it with a, b and c as members, all running.
+The cluster starts with one node and grows to three. Every test leaves a, b and c as running cluster members.
 """
 
 import asyncio
@@ -31,22 +31,23 @@ CHANGE_S = 20.0
 ALLOWED = (
     "Error adding node",
     "Error removing node",
-    "a request to join the cluster is not one of ours and is refused",
-    "asks to join with another journal, but a node of that id is running: refused",
-    "two processes seem to run with node id",
-    "another running node has our node id",
-    "the cluster does not accept this node: another running node has the id",
+    "refused a malformed or incompatible join request",
+    "join with a new journal: a node with that ID is still running",
+    "two processes appear to use node ID",
+    "another running node uses this node's ID",
+    "the cluster refused this node's join request: another running node has the id",
     "failed to join Raft group",
-    "no majority confirms this leader: it keeps silent until one does",
+    "no majority confirms this leader: not serving clients until quorum is restored",
+    "this node was removed from its cluster",
     "cannot be reached for 10 seconds",
-    "this node is no member of its cluster",
+    "this node is not a member of its cluster",
 )
 """Warnings and errors that the tests of this module provoke."""
 
 
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[ThreeNodes]:
-    """The first node alone, at first; other nodes are made by the tests."""
+    """A cluster that starts with only its first node. The tests create the other nodes."""
     options = ("-mc", "0", "-cluster_allow_add_remove_node")
     with ThreeNodes((), cluster_id=CLUSTER_ID, options=options, peers=False) as running:
         yield running
@@ -68,14 +69,14 @@ async def client(nodes: ThreeNodes) -> AsyncIterator[RawClient]:
 
 
 async def change(client: RawClient, subject: str, node_id: str) -> bytes:
-    """The answer to a request about a member."""
+    """Send a membership request and return the response."""
     return (await client.nats.request(subject, node_id.encode(), timeout_s=CHANGE_S)).data
 
 
 async def needs_both(
     nodes: ThreeNodes, client: RawClient, away: ClusterNode, needed: ClusterNode, channel: str
 ) -> None:
-    """Of three members one is away: what is acked now is on the two others, hence on `needed`, which counts."""
+    """With one of three cluster members down, check that an ack proves that `needed` counts towards the quorum."""
     await asyncio.to_thread(away.kill)
     await publish_again(client, channel, b"needs %s" % needed.node_id.encode())
     away.spawn()
@@ -95,11 +96,11 @@ async def test_one_node_alone(nodes: ThreeNodes, client: RawClient) -> None:
 
 @pytest.mark.asyncio
 async def test_grown_to_three(nodes: ThreeNodes, client: RawClient) -> None:
-    """O402, O403: nodes that know nothing ask the leader and become members; the messages are theirs, too."""
+    """O402, O403: empty nodes ask the leader to join, become cluster members, and receive the messages."""
     subscription = await client.subscribe("kept", durable_name="d")
     for node_id in ("b", "c"):
         nodes.make(node_id).spawn()
-        await wait_said(nodes, f'node "{node_id}" has the log and becomes a member')
+        await wait_said(nodes, f'node "{node_id}" has caught up and becomes a member')
     members = "configuration members=a, b, c"
     for node in nodes.nodes.values():
         await asyncio.to_thread(node.wait_for, members)
@@ -131,7 +132,7 @@ async def test_answers_to_requests(nodes: ThreeNodes, client: RawClient) -> None
 
 @pytest.mark.asyncio
 async def test_id_that_is_no_text(nodes: ThreeNodes, client: RawClient) -> None:
-    """O431: bytes that are no UTF-8 are no id; nobody of that name takes a place, and a part of the majority."""
+    """O431: an ID that is not UTF-8 is refused, so no such member counts towards the quorum."""
     answer = (await client.nats.request(ADD, b"\xff\xfe", timeout_s=CHANGE_S)).data
     if answer == OK:  # the tests behind this one need their majority
         await client.nats.request(REMOVE, b"\xff\xfe", timeout_s=CHANGE_S)
@@ -140,8 +141,8 @@ async def test_id_that_is_no_text(nodes: ThreeNodes, client: RawClient) -> None:
 
 
 @pytest.mark.asyncio
-async def test_removed_node_is_not_told_and_can_come_back(nodes: ThreeNodes, client: RawClient) -> None:
-    """O432, O433: a removed follower runs on, and nobody sends to it any more; added again, it has its old state."""
+async def test_removed_node_runs_on_and_can_come_back(nodes: ThreeNodes, client: RawClient) -> None:
+    """O432, O433: a removed follower runs on, and gets no more entries; added again, it has its old state."""
     leader = await leader_of(nodes)
     removed, other = await asyncio.to_thread(nodes.followers)
     mark = removed.mark()
@@ -169,14 +170,14 @@ async def test_removed_node_is_not_told_and_can_come_back(nodes: ThreeNodes, cli
 
 
 def is_append(message: NatsMessage, target: ClusterNode) -> bool:
-    """Whether that is a frame with entries, or the leader's heartbeat, for `target`."""
+    """Whether the frame carries entries or a leader heartbeat for `target`."""
     frame = decode_frame(message.data)
     is_data = frame.header.kind is FrameKind.DATA and frame.header.fragment_count == 1
     return frame.header.destination == target.node_id and is_data and isinstance(decode(frame.body), AppendEntries)
 
 
 async def until_frames(client: RawClient, frames: list[NatsMessage], target: ClusterNode, count: int) -> None:
-    """Returns when so many frames went to that node: a clock made of what the nodes say to one another."""
+    """Wait until the given number of frames was sent to the node. Cluster traffic serves as a clock."""
 
     async def are_there() -> bool:
         await client.nats.flush()
@@ -187,7 +188,7 @@ async def until_frames(client: RawClient, frames: list[NatsMessage], target: Clu
 
 @pytest.mark.asyncio
 async def test_removed_node_that_restarts_waits_to_be_added(nodes: ThreeNodes, client: RawClient) -> None:
-    """O404, O433: with its old state it disturbs nobody, and is taken again on request."""
+    """O404, O433: its old state does not disrupt the cluster, and it is added again on request."""
     removed = (await asyncio.to_thread(nodes.followers))[0]
     assert await change(client, REMOVE, removed.node_id) == OK
     await asyncio.to_thread(removed.kill)
@@ -207,7 +208,10 @@ async def test_removed_node_that_restarts_waits_to_be_added(nodes: ThreeNodes, c
 
 @pytest.mark.asyncio
 async def test_leader_removes_itself(nodes: ThreeNodes, client: RawClient) -> None:
-    """O433: the answer comes first, then it ends in order with status 0, and the rest goes on; it can come back."""
+    """O433: the leader responds and then exits gracefully with status 0.
+
+    The other nodes continue, and it can rejoin.
+    """
     leader = await leader_of(nodes)
     subscription = await client.subscribe("self", durable_name="d")
     await publish_numbered(client, "self", 10)
@@ -219,7 +223,7 @@ async def test_leader_removes_itself(nodes: ThreeNodes, client: RawClient) -> No
     await subscription.wait_until(lambda: subscription.received[-1].data == b"11")
     assert await change(client, ADD, leader.node_id) == OK
     leader.spawn()
-    await wait_said(nodes, f'node "{leader.node_id}" has the log and becomes a member')
+    await wait_said(nodes, f'node "{leader.node_id}" has caught up and becomes a member')
     other = next(node for node in await asyncio.to_thread(nodes.followers) if node is not leader)
     await needs_both(nodes, client, other, leader, "self")
     assert len(await read_all(client, "self", b"needs %s" % leader.node_id.encode())) >= 12
@@ -232,7 +236,7 @@ async def test_absent_node_is_added_then_started(nodes: ThreeNodes, client: RawC
     await publish_numbered(client, "late", 10)
     late = nodes.make("late")
     late.spawn()
-    await wait_said(nodes, 'node "late" has the log and becomes a member')
+    await wait_said(nodes, 'node "late" has caught up and becomes a member')
     answers = await asyncio.gather(*(change(client, REMOVE, node_id) for node_id in ("late", "none", "late")))
     assert answers == [OK, OK, OK]
     await asyncio.to_thread(late.stop)
@@ -242,7 +246,7 @@ async def test_absent_node_is_added_then_started(nodes: ThreeNodes, client: RawC
 
 @pytest.mark.asyncio
 async def test_no_change_that_costs_the_majority(nodes: ThreeNodes, client: RawClient) -> None:
-    """O431, O434: with one of three nodes down, the other running one is not removed; the cluster goes on serving."""
+    """O431, O434: with one of three nodes down, removing another is refused. The cluster keeps serving."""
     down, needed = await asyncio.to_thread(nodes.followers)
     leader = await leader_of(nodes)
     frames: list[NatsMessage] = []
@@ -266,7 +270,7 @@ async def test_no_change_that_costs_the_majority(nodes: ThreeNodes, client: RawC
 
 @pytest.mark.asyncio
 async def test_foreign_requests_to_join(nodes: ThreeNodes, client: RawClient) -> None:
-    """O441: what no node of ours has sent is refused with a line in the log, has no answer, and breaks nothing."""
+    """O441: a request that no node of this server sent is logged, gets no response, and does no harm."""
     leader = await leader_of(nodes)
     term = leader.leads_in
     good = JoinRequest(version=1, node_id="foreign", incarnation="0" * 32)
@@ -287,13 +291,13 @@ async def test_foreign_requests_to_join(nodes: ThreeNodes, client: RawClient) ->
         client.nats.publish(JOIN, payload, reply=inbox)
     await publish_numbered(client, "foreign", 10)
     assert (await client.ping()).error == ""
-    await asyncio.to_thread(leader.wait_for, "a request to join the cluster is not one of ours and is refused")
+    await asyncio.to_thread(leader.wait_for, "refused a malformed or incompatible join request")
     assert answers == []
     assert leader.leads_in == term
 
 
 def is_acceptable(payload: bytes) -> bool:
-    """Whether a spoilt request is a right one of some node after all."""
+    """Whether a corrupted request is nevertheless a valid request from some node."""
     try:
         request = JoinRequest.FromString(payload)
     except Exception:  # noqa: BLE001  whatever protobuf says
@@ -304,12 +308,15 @@ def is_acceptable(payload: bytes) -> bool:
 
 @pytest.mark.asyncio
 async def test_second_process_with_the_id_of_a_running_node(nodes: ThreeNodes, client: RawClient) -> None:
-    """O403: it is refused by the leader and ends after its tries, and the node it is named after goes on as a member."""
+    """O403: the leader rejects the duplicate, which exits after its retries.
+
+    The running node remains a cluster member.
+    """
     named, other = await asyncio.to_thread(nodes.followers)
     second = nodes.make(named.node_id, name="second")
     second.spawn()
     assert await asyncio.to_thread(second.wait_end) == 1
     assert f"failed to join Raft group {CLUSTER_ID}" in second.lines[-1]
-    await wait_said(nodes, "asks to join with another journal, but a node of that id is running: refused")
+    await wait_said(nodes, "join with a new journal: a node with that ID is still running")
     await publish_again(client, "named", b"1")
     await needs_both(nodes, client, other, named, "named")

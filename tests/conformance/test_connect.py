@@ -1,4 +1,7 @@
-"""Connecting: subjects of the answer, checks, client ids in use, names (B1-B7, B21, B24, B40-B48, B50-B55, B60)."""
+"""Connect requests: response subjects, validation, duplicate client IDs and names.
+
+Covers B1-B7, B21, B24, B40-B48, B50-B55 and B60.
+"""
 
 import asyncio
 
@@ -16,7 +19,7 @@ REPLACED = "client has been replaced or is no longer registered"
 
 
 def connect_request(nats: RawNats, client_id: str, **fields: object) -> pb.ConnectRequest:
-    """A correct request with a heartbeat inbox nobody listens to; `fields` replace or add to it."""
+    """Build a valid request whose heartbeat inbox has no subscriber. `fields` override or extend it."""
     request = pb.ConnectRequest(clientID=client_id, heartbeatInbox=nats.new_inbox(), protocol=1, connID=b"conn")
     for name, value in fields.items():
         setattr(request, name, value)
@@ -151,7 +154,10 @@ async def test_shared_connid_stays_with_the_one_that_remains(clients: Clients) -
 
 @pytest.mark.asyncio
 async def test_probe_of_another_server_is_a_connect_like_any_other(clients: Clients) -> None:
-    """B146: a server that starts connects under the cluster id; it gets the full answer, and its close is answered, too."""
+    """B146: a starting server connects with the cluster ID as its client ID.
+
+    It receives the full response, and its close request is answered too.
+    """
     nats = await clients.nats()
     probe = pb.ConnectRequest(clientID="test-cluster", heartbeatInbox=nats.new_inbox())
     answer = await ask_connect(nats, probe)
@@ -176,7 +182,7 @@ async def test_many_clients(clients: Clients) -> None:
 
 @pytest.mark.asyncio
 async def test_client_id_of_a_living_client_is_refused(client: RawClient, clients: Clients, channel: str) -> None:
-    """B50: the old client is asked once by an empty heartbeat, answers, and goes on."""
+    """B50: the existing client answers one empty heartbeat and stays registered."""
     heartbeats = listen(client.nats, client.identity.heartbeat_inbox)
     with pytest.raises(ConnectionRefusedError, match=ALREADY_REGISTERED):
         await clients.connect(client.identity.client_id)

@@ -1,4 +1,4 @@
-"""Disks that fail and data that is damaged: a clear end with the reason, and nothing acked is lost (R1, R8, O533, O534, O556)."""
+"""Disk failures and corrupt data cause an exit with a reason, and lose no acked message (R1, R8, O533, O534, O556)."""
 
 import asyncio
 import json
@@ -31,7 +31,7 @@ async def filled(directory: Path, *options: str) -> None:
 
 
 async def stored_payloads(server: ServerProcess, count: int) -> list[bytes]:
-    """What a new subscriber reads from `c`."""
+    """Return the payloads that a new subscriber reads from `c`."""
     async with Clients(server.url) as clients:
         client = await clients.connect()
         subscription = await client.subscribe("c", start=pb.First)
@@ -40,7 +40,7 @@ async def stored_payloads(server: ServerProcess, count: int) -> list[bytes]:
 
 
 def flip(file: Path, offset: int, bits: int = 0xFF) -> None:
-    """Change these bits of one byte."""
+    """Flip the given bits of one byte."""
     with file.open("r+b") as data:
         data.seek(offset)
         byte = data.read(1)[0]
@@ -50,14 +50,14 @@ def flip(file: Path, offset: int, bits: int = 0xFF) -> None:
 
 @pytest.mark.asyncio
 async def test_damaged_middle_of_the_journal(tmp_path: Path) -> None:
-    """O556: frames that were synced and acked are never cut off as if they were a torn tail: file and offset are named."""
+    """O556: fsynced and acked frames are never truncated as a torn write. The error names the file and offset."""
     await filled(tmp_path)
     (segment,) = sorted((tmp_path / "journal").glob("*.segment"))
     flip(segment, 512 * 4 + 100)
     reason = fatal_line(refused_start(ServerProcess(directory=tmp_path)))
     assert str(segment) in reason
     assert "2048" in reason
-    assert reason.endswith("; one start with --file_truncate_bad_eof drops what cannot be read")
+    assert reason.endswith("; start once with --file_truncate_bad_eof to drop the unreadable data")
     flip(segment, 512 * 4 + 100)
     with ServerProcess(directory=tmp_path) as server:
         assert await stored_payloads(server, MESSAGES) == [b"%d" % number for number in range(1, MESSAGES + 1)]
@@ -65,7 +65,10 @@ async def test_damaged_middle_of_the_journal(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_start_that_drops_what_cannot_be_read(tmp_path: Path) -> None:
-    """O65, O556: the journal's damage costs nothing that the store has; the next start may not have the option again."""
+    """O65, O556: dropping corrupt journal data loses nothing that is in the store.
+
+    The option is refused on two consecutive starts.
+    """
     repairing = ServerProcess(directory=tmp_path, options=["-file_truncate_bad_eof"])
     await filled(tmp_path)
     with ServerProcess(directory=tmp_path) as server:  # stopped in order: the store has everything
@@ -73,7 +76,7 @@ async def test_start_that_drops_what_cannot_be_read(tmp_path: Path) -> None:
     for segment in (tmp_path / "journal").glob("*.segment"):
         flip(segment, 512 * 4 + 100)
     with repairing:
-        repairing.wait_for_log(f"dropped what cannot be read of the journal: from byte 2048 of {tmp_path}/journal/")
+        repairing.wait_for_log(f"dropped unreadable journal data: from byte 2048 of {tmp_path}/journal/")
         assert await stored_payloads(repairing, MESSAGES) == [b"%d" % number for number in range(1, MESSAGES + 1)]
         async with Clients(repairing.url) as clients:
             await publish_numbered(await clients.connect(), "c", 1, first=MESSAGES + 1)
@@ -87,7 +90,10 @@ async def test_start_that_drops_what_cannot_be_read(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_damaged_messages_are_dropped_on_request(tmp_path: Path) -> None:
-    """O534, O556: they hold up their subscribers, and the log names the option; with it the others arrive, as numbered."""
+    """O534, O556: corrupt messages block their subscribers, and the log names the option that drops them.
+
+    With that option, the other messages are delivered with their sequence numbers unchanged.
+    """
     contents = [b"%d." % number * 1000 for number in range(1, MESSAGES + 1)]
     with ServerProcess(directory=tmp_path) as server:
         async with Clients(server.url) as clients:
@@ -101,7 +107,7 @@ async def test_damaged_messages_are_dropped_on_request(tmp_path: Path) -> None:
     with ServerProcess(directory=tmp_path) as server:
         async with Clients(server.url) as clients:
             await (await clients.connect()).subscribe("c", start=pb.First)
-            server.wait_for_log("messages cannot be read and hold up their subscribers: one start with --file_trunc")
+            server.wait_for_log("unreadable messages are blocking their subscribers: start once with --file_trunc")
     with ServerProcess(directory=tmp_path, options=["-file_truncate_bad_eof"]) as server:
         lost = re.search(r"messages (\d+) to (\d+) of channel c are lost", server.log)
         assert lost is not None
@@ -117,7 +123,7 @@ async def test_power_failure_without_syncs(tmp_path: Path) -> None:
     (segment,) = sorted((tmp_path / "journal").glob("*.segment"))
     flip(segment, 512 * 4 + 100)
     with ServerProcess(directory=tmp_path) as server:
-        server.wait_for_log("the end of the journal was not on disk when the machine stopped, and is cut")
+        server.wait_for_log("truncated the journal: its end had not reached the disk when the machine stopped")
         async with Clients(server.url) as clients:
             client = await clients.connect()
             await publish_numbered(client, "c", 1, first=MESSAGES + 1)
@@ -131,14 +137,17 @@ async def test_power_failure_without_syncs(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_flipped_bit_at_the_end_of_the_journal(tmp_path: Path) -> None:
-    """O556: the last frame was acked, perhaps, so it is no torn end: the bit is put right, on the disk, too, and told."""
+    """O556: a flipped bit in the last frame is corrected on disk and logged.
+
+    The frame may have been acked, so it must not be treated as a torn write.
+    """
     await filled(tmp_path)
     (segment,) = sorted((tmp_path / "journal").glob("*.segment"))
     last_frame = (len(segment.read_bytes().rstrip(b"\0")) - 1) // 512 * 512
     flip(segment, last_frame + 10, 4)
     with ServerProcess(directory=tmp_path) as server:
-        assert f"a flipped bit in the journal was put right: its disk may be failing file={segment}" in server.log
-        assert "cut the unfinished end" not in server.log
+        assert f"corrected a flipped bit in the journal: the disk may be failing file={segment}" in server.log
+        assert "discarded an incomplete write" not in server.log
         assert await stored_payloads(server, MESSAGES) == [b"%d" % number for number in range(1, MESSAGES + 1)]
     with ServerProcess(directory=tmp_path) as server:
         assert "a flipped bit" not in server.log
@@ -159,7 +168,7 @@ async def test_torn_end_of_the_journal(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_damaged_store(tmp_path: Path) -> None:
-    """O534, O556: a store whose pages are rubbish is named, not read, and never replaced by a new one."""
+    """O534, O556: a store with corrupt pages is named in the error. It is never read, or replaced by a new one."""
     await filled(tmp_path)
     data = tmp_path / "store" / "data.mdb"
     with data.open("r+b") as file:
@@ -167,7 +176,7 @@ async def test_damaged_store(tmp_path: Path) -> None:
     content = data.read_bytes()
     assert str(data) in fatal_line(refused_start(ServerProcess(directory=tmp_path)))
     reason = fatal_line(refused_start(ServerProcess(directory=tmp_path, options=["-file_truncate_bad_eof"])))
-    assert reason.endswith("; this cannot be repaired: restore a backup, or begin anew with an empty directory")
+    assert reason.endswith("; this cannot be repaired: restore a backup, or start with an empty directory")
     assert data.read_bytes() == content
 
 
@@ -183,7 +192,10 @@ async def test_store_without_its_journal(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_journal_without_its_store(tmp_path: Path) -> None:
-    """The journal is trimmed behind the store: without it entries are missing, and the text says which."""
+    """The journal is trimmed once the store has its entries.
+
+    Without the store they are missing, and the error lists them.
+    """
     with ServerProcess(directory=tmp_path) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -207,11 +219,11 @@ async def test_journal_of_a_newer_version(tmp_path: Path) -> None:
     reason = fatal_line(refused_start(ServerProcess(directory=tmp_path)))
     assert str(identity) in reason
     assert "99" in reason
-    assert "reads version 2 only" in reason
+    assert "reads only version 2" in reason
 
 
 async def publish_until_refused(client: RawClient) -> list[int]:
-    """Publishes numbers one by one until the server is gone; those that were acked."""
+    """Publish numbers one by one until the server is down, and return those that were acked."""
     acked: list[int] = []
     for number in range(1, 2_000):
         try:
@@ -232,7 +244,10 @@ async def publish_until_refused(client: RawClient) -> list[int]:
     [("pwritev,pwritev2", 60, "EIO"), ("pwritev,pwritev2", 90, "ENOSPC"), ("fdatasync", 4, "EIO")],
 )
 async def test_failed_write_ends_the_process(tmp_path: Path, call: str, when: int, error: str) -> None:
-    """R8, O196, O522: after a failed write or sync nothing is acked any more; the reason is logged; what was acked is there."""
+    """R8, O196, O522: after a failed write or fsync, the server logs the reason and acks nothing more.
+
+    Messages that were already acked survive.
+    """
     trace = ["strace", "-f", "-qq", "-o", "/dev/null", "-e", f"trace={call}"]
     inject = ["-e", f"inject={call}:error={error}:when={when}+"]
     server = ServerProcess(directory=tmp_path, command=[*trace, *inject, sys.executable, "-m", "server"])

@@ -1,10 +1,10 @@
-"""Values that count where an operator gives none (B425)."""
+"""Default values of the settings (B425)."""
 
+from server.broker.delivery.schedule import SLACK_NS
+from server.broker.requests.clients import DUPLICATE_PROBE_S
 from server.config.model import Options, StoreLimits
-from server.delivery.schedule import SLACK_NS
-from server.frontend.clients import DUPLICATE_PROBE_S
-from server.leader.leadership import SECOND_SERVER_PROBE_S
 from server.nats.connection import RECONNECT_WAIT_S
+from server.node.leader.leadership import SECOND_SERVER_PROBE_S
 
 
 def test_defaults() -> None:

@@ -81,7 +81,7 @@ async def test_full_subscription_waits_for_acks(client: RawClient, channel: str)
 
 @pytest.mark.asyncio
 async def test_window_is_full_across_batches(client: RawClient, channel: str) -> None:
-    """B232: one message at a time, published while the subscription has room and while it has none."""
+    """B232: messages are published one at a time, both while the window has space and while it is full."""
     subscription = await client.subscribe(channel, max_in_flight=2, auto_ack=False)
     for count in range(1, 5):
         await publish_numbered(client, channel, 1)
@@ -95,7 +95,7 @@ async def test_window_is_full_across_batches(client: RawClient, channel: str) ->
 
 @pytest.mark.asyncio
 async def test_stalled_subscription_delays_nobody(clients: Clients, channel: str) -> None:
-    """B233, B241: others of the same and of other clients, and publishers, go on."""
+    """B233, B241: publishers and other subscriptions, of the same client or of others, are not delayed."""
     client, other = await clients.connect(), await clients.connect()
     stalled = await client.subscribe(channel, max_in_flight=1, auto_ack=False)
     neighbours = [await client.subscribe(channel), await other.subscribe(channel)]
@@ -109,7 +109,7 @@ async def test_stalled_subscription_delays_nobody(clients: Clients, channel: str
 
 @pytest.mark.asyncio
 async def test_removed_messages_are_skipped(limited_server: ServerProcess, channel: str) -> None:
-    """B204, B235: a stalled subscription goes on at the first message that is still there."""
+    """B204, B235: a stalled subscription resumes at the first message that is still stored."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         subscription = await client.subscribe(channel, max_in_flight=1, auto_ack=False)
@@ -129,7 +129,7 @@ async def test_removed_messages_are_skipped(limited_server: ServerProcess, chann
 
 @pytest.mark.asyncio
 async def test_message_lost_on_the_way_comes_again(clients: Clients, channel: str) -> None:
-    """B237: a client that was away for a moment gets it after the ack wait, flagged."""
+    """B237: a client that was briefly disconnected receives the message after the ack wait, flagged."""
     client = await clients.connect()
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     client.nats.unsubscribe(subscription.nats_sid)

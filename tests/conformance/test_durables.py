@@ -64,7 +64,7 @@ async def test_resume_sends_pending_then_new(client: RawClient, channel: str) ->
 @pytest.mark.asyncio
 @pytest.mark.parametrize("start", [pb.First, pb.LastReceived, pb.SequenceStart, pb.TimeDeltaStart])
 async def test_start_position_is_ignored_on_resume(client: RawClient, channel: str, start: pb.StartPosition) -> None:
-    """B222: a resumed durable goes on where it was."""
+    """B222: a resumed durable continues from its stored position."""
     await durable_with_pending(client, channel, acked=3, pending=0)
     await publish_numbered(client, channel, 2)
     resumed = await client.subscribe(
@@ -87,7 +87,10 @@ async def test_counts_survive_close_and_resume(client: RawClient, channel: str) 
 
 @pytest.mark.asyncio
 async def test_resume_ignores_max_in_flight_for_pending(client: RawClient, channel: str) -> None:
-    """B284, B285: five pending and room for two: all five come, and the fourth ack releases the next new one."""
+    """B284, B285: all five pending messages arrive although the window is two.
+
+    The fourth ack releases the next new message.
+    """
     await durable_with_pending(client, channel, acked=0, pending=5)
     await publish_numbered(client, channel, 3)
     resumed = await client.subscribe(channel, durable_name="d", max_in_flight=2, auto_ack=False)
@@ -152,7 +155,7 @@ async def test_messages_removed_while_offline_are_skipped(limited_server: Server
 
 @pytest.mark.asyncio
 async def test_unsubscribe_forgets_the_durable(client: RawClient, channel: str) -> None:
-    """B288: afterwards the same name starts anew with the request's position, nothing flagged."""
+    """B288: a new durable with the same name starts at the requested position, with no message flagged."""
     durable = await client.subscribe(channel, durable_name="d", auto_ack=False)
     await publish_numbered(client, channel, 3)
     await durable.wait_count(3)
@@ -239,7 +242,10 @@ async def test_replacing_is_for_plain_durables_only(replacing_server: ServerProc
 
 @pytest.mark.asyncio
 async def test_resume_in_every_way_a_durable_goes_offline(clients: Clients, channel: str) -> None:
-    """B282, B283: by its close, by the close of its client, by a replacement: progress is kept, count and flag go on."""
+    """B282, B283: a durable keeps its progress, redelivery count and redelivered flag while offline.
+
+    It goes offline when it is closed, when its client is closed, or when it is replaced.
+    """
     client = await clients.connect()
     durable = await client.subscribe(channel, durable_name="d", auto_ack=False)
     await publish_numbered(client, channel, 3)

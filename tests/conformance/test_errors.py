@@ -195,7 +195,7 @@ async def test_hostile_payloads_get_one_answer_each(clients: Clients, channel: s
 
 
 async def check_service(client: RawClient, clients: Clients, channel: str) -> None:
-    """Every operation works for an honest client."""
+    """Check that every operation works for a well-behaved client."""
     subscription = await client.subscribe(channel)
     await publish_numbered(client, channel, 3)
     assert len(await subscription.take(3)) == 3
@@ -303,7 +303,10 @@ INJECTIONS = [
 async def test_no_name_of_a_client_gets_into_the_nats_protocol(
     client: RawClient, clients: Clients, channel: str, text: str
 ) -> None:
-    """B41, B61, B85: inboxes with line ends, blanks or wildcards are refused, in channels and replies they do no harm."""
+    """B41, B61, B85: inboxes with line breaks, spaces or wildcards are refused.
+
+    The same characters are harmless in channel names and reply subjects.
+    """
     evil = listen(client.nats, "evil.>")
     client.nats.subscribe("evil", evil.append)
     connect = pb.ConnectRequest(clientID=new_name("client"), heartbeatInbox=text, protocol=1, connID=b"c")

@@ -1,10 +1,10 @@
-"""Heartbeats and what they decide (B8, B44, B47, B73, B74, B242, B268, B293, B340-B347)."""
+"""Heartbeats and the effects of missing them (B8, B44, B47, B73, B74, B242, B268, B293, B340-B347)."""
 
 import asyncio
 
 import pytest
 
-from tests.conformance.steps import Clients, listen, marks, new_name, publish_numbered, settle, start_ticks
+from tests.conformance.steps import Clients, is_probe, listen, marks, new_name, publish_numbered, settle, start_ticks
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import ClientIdentity, RawClient, RawSubscription
 from tests.support.raw_nats import NatsMessage
@@ -15,13 +15,17 @@ CLOSED_TIMEOUT_S = 30.0
 
 
 class Heart:
-    """Answers the heartbeats of a client by a plan, one item per heartbeat; after its end it does not answer."""
+    """Answers a client's heartbeats according to a plan with one item per heartbeat, and then stops answering.
+
+    Probes (B450) are not counted. They are answered if the last heartbeat was.
+    """
 
     def __init__(self, client: RawClient, *plan: bool) -> None:
         client.answers_heartbeats = False
         self.beats: list[NatsMessage] = []
         self._nats = client.nats
         self._plan = iter(plan)
+        self._is_answering = False
         self._changed = asyncio.Event()
         client.nats.subscribe(client.identity.heartbeat_inbox, self._beat)
 
@@ -33,21 +37,25 @@ class Heart:
                 await self._changed.wait()
 
     def _beat(self, message: NatsMessage) -> None:
-        self.beats.append(message)
-        if next(self._plan, False):
+        if not is_probe(message):
+            self.beats.append(message)
+            self._is_answering = next(self._plan, False)
+        if self._is_answering:
             self._nats.publish(message.reply)
         self._changed.set()
 
 
 async def wait_timed_out(server: ServerProcess, client: RawClient) -> None:
-    """O216: the server logs that it closed the client for its heartbeats."""
+    """O216: wait until the server logs that it closed the client for missed heartbeats."""
     text = f"[Client:{client.identity.client_id}] Timed out on heartbeats"
     await asyncio.to_thread(server.wait_for_log, text, timeout_s=CLOSED_TIMEOUT_S)
 
 
 @pytest.mark.asyncio
 async def test_failing_clients_are_closed_and_healthy_ones_stay(probing_server: ServerProcess, channel: str) -> None:
-    """B8, B73, B340-B342, B345, B347, O216: closed after three failures in a row; a success starts the count anew.
+    """B8, B73, B340-B342, B345, B347, O216: a client is closed after three consecutive failures.
+
+    A success resets the count.
 
     A client that never pings stays. A vanished client ("no responders") is closed before a silent one: the wait for its
     answers is skipped.
@@ -109,10 +117,11 @@ async def test_waiting_for_one_client_delays_nothing(channel: str) -> None:
 
 @pytest.mark.asyncio
 async def test_redelivery_and_pings_of_failing_clients(channel: str) -> None:
-    """B47, B74, B242, B268, B293, B342: heartbeats after 3 s, the next 3.2 s later; one failure is allowed.
+    """B47, B74, B242, B268, B293, B342: redelivery and pings depend on the outcome of heartbeats.
 
-    Four clients fail their first heartbeat. "recovers" answers its second one, "never" none, "replaced" is replaced by a
-    new instance that resumes its durable, "pings" sends a ping.
+    The first heartbeat is sent after 3 s and the next 3.2 s later. One failure is allowed. Four clients fail their
+    first heartbeat: "recovers" answers the second, "never" answers none, "replaced" is replaced by a new instance that
+    resumes its durable, and "pings" sends a ping.
     """
     options = ("-hbi", "3s", "-hbt", "200ms", "-hbf", "1")
     with ServerProcess(store="MEMORY", options=options) as server:

@@ -1,6 +1,6 @@
-"""What clients see when another node becomes leader: nothing but a pause (B130-B134, B380-B404).
+"""Clients see a leader change only as a pause (B130-B134, B380-B404).
 
-Three nodes on one NATS server; the leader is killed, stopped in order, or paused. Clients keep their connection to NATS.
+Three nodes share one NATS server. The leader is killed, stopped gracefully, or paused. Clients stay connected to NATS.
 """
 
 import asyncio
@@ -50,14 +50,14 @@ from tests.support.three_nodes import CLUSTER_ID, STEPPED_DOWN_TEXT, ThreeNodes,
 
 EVERY_WAY = pytest.mark.parametrize("way", WAYS)
 
-HELD_TEXT = "no majority confirms this leader: it keeps silent until one does"
+HELD_TEXT = "no majority confirms this leader: not serving clients until quorum is restored"
 
 MONITORING_PORT = free_port()
 
 
 @pytest.fixture(scope="module")
 def nats() -> Iterator[NatsProcess]:
-    """A NATS server that tells of its connections."""
+    """A NATS server with monitoring of its connections."""
     with NatsProcess(options=("-m", str(MONITORING_PORT))) as process:
         yield process
 
@@ -88,7 +88,10 @@ async def connect(clients: Clients) -> RawClient:
 @EVERY_WAY
 @pytest.mark.asyncio
 async def test_everything_goes_on(nodes: ThreeNodes, clients: Clients, channel: str, way: Way) -> None:
-    """B132, B390, B392, B403: same subjects, subscriptions, durables and ack inboxes; no loss, no gap, marked duplicates."""
+    """B132, B390, B392, B403: subjects, subscriptions, durables and ack inboxes survive a leader change.
+
+    No message is lost, sequences have no gap, and duplicates are flagged.
+    """
     client, publisher = await connect(clients), await connect(clients)
     plain = await client.subscribe(channel)
     durable = await client.subscribe(channel, durable_name="d")
@@ -165,7 +168,10 @@ async def test_unacked_messages_come_again_in_time(nodes: ThreeNodes, clients: C
 @pytest.mark.parametrize("way", ["killed", "paused"])
 @pytest.mark.asyncio
 async def test_queue_group_loses_nothing(nodes: ThreeNodes, clients: Clients, channel: str, way: Way) -> None:
-    """B390, B394: one member holds 50 messages, another acks its own; all that is held comes again, flagged, to anyone."""
+    """B390, B394: all pending messages are redelivered, flagged, to any queue member.
+
+    One queue member holds 50 messages without acking them, while another acks its messages.
+    """
     client = await connect(clients)
     holder = await join(client, channel, durable_name="d", max_in_flight=50, ack_wait_s=3)
     worker = await join(client, channel, durable_name="d", auto_ack=True, ack_wait_s=3)
@@ -187,7 +193,7 @@ async def test_queue_group_loses_nothing(nodes: ThreeNodes, clients: Clients, ch
 @pytest.mark.parametrize("way", ["killed", "stopped"])
 @pytest.mark.asyncio
 async def test_what_is_registered_stays_so(nodes: ThreeNodes, clients: Clients, channel: str, way: Way) -> None:
-    """B380, B395: clients, ends of subscriptions and names in use are known to the new leader as to the old one."""
+    """B380, B395: the new leader has the same clients, closed subscriptions and names in use as the old one."""
     client, closed = await connect(clients), await connect(clients)
     offline = await client.subscribe(channel, durable_name="offline", auto_ack=False)
     removed = await client.subscribe(channel, durable_name="removed", auto_ack=False)
@@ -270,7 +276,7 @@ async def test_former_leader_is_silent_when_it_wakes_up(
 
 @pytest.mark.asyncio
 async def test_short_pause_changes_nothing(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
-    """B390: a leader that stands still for a moment goes on; nothing is lost, nothing comes twice unmarked."""
+    """B390: a leader that stalls briefly continues. No message is lost, and every duplicate is flagged."""
     client = await connect(clients)
     subscription = await client.subscribe(channel)
     async with Publisher(client, channel) as publisher:
@@ -288,7 +294,10 @@ async def test_short_pause_changes_nothing(nodes: ThreeNodes, clients: Clients, 
 
 @pytest.mark.asyncio
 async def test_nobody_answers_in_the_gap(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
-    """B130, B133, B391: without a leader NATS says at once that nobody listens; what was sent then is not done later."""
+    """B130, B133, B391: without a leader, NATS reports "no responders" at once.
+
+    Requests sent in that period are not executed later.
+    """
     client = await connect(clients)
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
     await publish_numbered(client, channel, 1)
@@ -327,7 +336,10 @@ async def test_nobody_answers_in_the_gap(nodes: ThreeNodes, clients: Clients, ch
 
 @pytest.mark.asyncio
 async def test_no_majority_no_service(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
-    """B398, B401: the leader that is left alone answers nothing and gives up; with a majority all goes on by itself."""
+    """B398, B401: a leader without a quorum answers no request and steps down.
+
+    Service resumes by itself once there is a quorum.
+    """
     client = await connect(clients)
     subscription = await client.subscribe(channel)
     await publish_numbered(client, channel, 10)
@@ -352,7 +364,10 @@ async def test_no_majority_no_service(nodes: ThreeNodes, clients: Clients, chann
 
 @pytest.mark.asyncio
 async def test_unknown_outcome_is_no_success(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
-    """B402, B403, B404: what was proposed and not committed is not confirmed; it can be done again, and leaves no gap."""
+    """B402, B403, B404: an uncommitted proposal is not acknowledged.
+
+    It can be retried, and leaves no gap in the sequence.
+    """
     client = await connect(clients)
     await publish_numbered(client, channel, 5)
     leader = await leader_of(nodes)
@@ -422,7 +437,7 @@ async def test_changes_under_load_lose_nothing(nodes: ThreeNodes, clients: Clien
 
 @pytest.mark.asyncio
 async def test_subscription_made_at_once_is_complete(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
-    """B134: whoever is answered first by the new leader gets messages, and its acks count."""
+    """B134: the first subscription that the new leader confirms receives messages, and its acks count."""
     client = await connect(clients)
     old = await end_leader(nodes, "killed")
     subscription = None

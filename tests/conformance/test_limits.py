@@ -27,7 +27,7 @@ FILE_OVERHEAD = 40
 
 
 async def stored(client: RawClient, channel: str) -> list[pb.MsgProto]:
-    """Everything the channel holds now."""
+    """Return all messages that the channel holds now."""
     reader = await client.subscribe(channel, start=pb.First)
     assert reader.error == ""
     await settle(client)
@@ -98,7 +98,7 @@ async def test_max_bytes(channel: str) -> None:
 
 @pytest.mark.asyncio
 async def test_max_age(aging_server: ServerProcess, channel: str) -> None:
-    """B328, B202, O504, O510: messages go without traffic, the last one too; sequences go on."""
+    """B328, B202, O504, O510: all messages expire without any traffic, and sequence numbers continue."""
     async with Clients(aging_server.url) as clients:
         client = await clients.connect()
         await publish_numbered(client, channel, 3)
@@ -114,7 +114,10 @@ async def test_max_age(aging_server: ServerProcess, channel: str) -> None:
 
 @pytest.mark.asyncio
 async def test_expired_pending_messages_free_a_full_subscription(aging_server: ServerProcess, channel: str) -> None:
-    """B267, B329: the one in flight expired before it was due again; delivery goes on with what is there, as new."""
+    """B267, B329: the pending message expires before its redelivery.
+
+    Delivery continues with the remaining messages, unflagged.
+    """
     async with Clients(aging_server.url) as clients:
         client = await clients.connect()
         subscription = await client.subscribe(channel, max_in_flight=1, ack_wait_s=2, auto_ack=False)
@@ -242,7 +245,10 @@ async def test_zero_is_unlimited(channel: str) -> None:
 
 @pytest.mark.asyncio
 async def test_inactive_channels_are_deleted(channel: str) -> None:
-    """B200, B336-B339, O214, O509: offline durables go with the channel, online subscriptions keep it; then all is new."""
+    """B200, B336-B339, O214, O509: an inactive channel is deleted together with its offline durables.
+
+    Online subscriptions prevent the deletion. A recreated channel starts from scratch.
+    """
     with ServerProcess(options=("-mi", "1s", "-mc", "3")) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -299,7 +305,10 @@ async def test_last_end_starts_the_inactivity_clock(channel: str) -> None:
 
 @pytest.mark.asyncio
 async def test_age_at_the_next_start(channel: str) -> None:
-    """B202, B328, B334, O504, O508, O510: a lower age counts before anybody is served; nothing comes back, sequences go on."""
+    """B202, B328, B334, O504, O508, O510: a lower age limit is applied at startup, before clients are served.
+
+    Expired messages do not reappear, and sequence numbers continue.
+    """
     with ServerProcess() as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
@@ -320,7 +329,10 @@ async def test_age_at_the_next_start(channel: str) -> None:
 
 @pytest.mark.asyncio
 async def test_deleted_channel_does_not_come_back(channel: str) -> None:
-    """B200, B336, O509, O525: neither its messages nor its durable, although the server is killed as soon as it says so."""
+    """B200, B336, O509, O525: the messages and the durable of a deleted channel stay deleted.
+
+    The server is killed as soon as it logs the deletion.
+    """
     with ServerProcess(options=("-mi", "1s")) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()

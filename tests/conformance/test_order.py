@@ -1,4 +1,4 @@
-"""Order between requests of one client that are sent without waiting for each other (B125-B127)."""
+"""Ordering of pipelined requests from one client (B125-B127)."""
 
 import pytest
 
@@ -81,7 +81,7 @@ async def test_subscription_close_then_connection_close(client: RawClient, clien
 async def test_acked_publish_then_subscribe_new_only(
     client: RawClient, clients: Clients, channel: str, publisher: str
 ) -> None:
-    """B126: the subscription starts after a message whose PubAck was seen, whoever published it."""
+    """B126: the subscription starts after any message whose PubAck was received, by any publisher."""
     other = client if publisher == "the same client" else await clients.connect()
     for number in range(1, 11):
         await publish_numbered(other, channel, 1)
@@ -138,7 +138,7 @@ async def test_subscribe_then_connection_close_without_waiting(clients: Clients,
 async def test_end_of_a_durable_then_subscribe_without_waiting(
     client: RawClient, channel: str, subject: str, first: int
 ) -> None:
-    """B127, B222, B288: after an unsubscribe the name starts anew at the request's position, after a close it resumes."""
+    """B127, B222, B288: a durable starts at the requested position after an unsubscribe. After a close, it resumes."""
     durable = await client.subscribe(channel, durable_name="d", max_in_flight=3)
     await publish_numbered(client, channel, 3)
     await durable.wait_count(3)

@@ -1,4 +1,4 @@
-"""Publishing: checks, answers, order, sizes (B18, B90-B99, B200, B203, B205)."""
+"""Publishing: validation, PubAcks, ordering and message sizes (B18, B90-B99, B200, B203, B205)."""
 
 import random
 import time
@@ -273,7 +273,10 @@ def _delivered_size(channel: str, data_size: int, sequence: int) -> int:
 
 @pytest.mark.asyncio
 async def test_message_that_could_not_be_redelivered_is_refused(tmp_path: Path) -> None:
-    """B97: what would exceed the max payload with its redelivery fields is refused; the channel goes on."""
+    """B97: a message that would exceed the max payload with its redelivery fields is refused.
+
+    The channel keeps working.
+    """
     (tmp_path / "nats.conf").write_text(f"max_payload: {MAX_PAYLOAD}\n")
     with (
         NatsProcess(options=("-c", str(tmp_path / "nats.conf"))) as nats,

@@ -1,4 +1,7 @@
-"""Durable queue groups: the end of the last member, rest, return (B222, B271, B300-B303, B314-B318, B336, B337, B350)."""
+"""Durable queue groups: the last queue member leaves, and the queue group stays offline and resumes.
+
+Covers B222, B271, B300-B303, B314-B318, B336, B337 and B350.
+"""
 
 import asyncio
 import random
@@ -26,7 +29,7 @@ LONG_S = 3600
 
 
 async def leave(client: RawClient, member: RawSubscription, end: str) -> None:
-    """The member leaves by `end`: unsubscribe, close, connection (and its client comes back)."""
+    """Remove the queue member as `end` specifies: unsubscribe, close, or close the connection and reconnect."""
     if end == "unsubscribe":
         assert (await client.unsubscribe(member)).error == ""
     elif end == "close":
@@ -49,9 +52,9 @@ async def leave(client: RawClient, member: RawSubscription, end: str) -> None:
     ],
 )
 async def test_last_member_leaves(clients: Clients, channel: str, durable: str, end: str, rests: bool) -> None:
-    """B314-B316, B222, B350: only a durable group whose last member does not unsubscribe is there when somebody joins.
+    """B314-B316, B222, B350: only a durable queue group survives, and only if its last member does not unsubscribe.
 
-    It is resumed by any client: all pending first, flagged and whatever its max in flight, then new messages.
+    Any client can resume it. Pending messages arrive first, flagged and regardless of `MaxInflight`, then new ones.
     """
     first, second = await clients.connect(), await clients.connect()
     member = await join(first, channel, durable_name=durable)
@@ -77,7 +80,10 @@ async def test_last_member_leaves(clients: Clients, channel: str, durable: str, 
 @pytest.mark.parametrize("end", ["unsubscribe", "close", "connection"])
 @pytest.mark.parametrize("last_end", ["unsubscribe", "close"])
 async def test_member_of_several_leaves(clients: Clients, channel: str, end: str, last_end: str) -> None:
-    """B315, B312: how the first one leaves does not matter, an unsubscribe removes the member only; the last one decides."""
+    """B315, B312: only the last queue member to leave decides whether the queue group is kept.
+
+    An earlier unsubscribe removes only that queue member.
+    """
     first, second = await clients.connect(), await clients.connect()
     leaving = await join(first, channel, durable_name="d", ack_wait_s=LONG_S)
     staying = await join(second, channel, durable_name="d", ack_wait_s=LONG_S)
@@ -118,7 +124,7 @@ async def test_nothing_reaches_a_resting_group(clients: Clients, channel: str) -
 @pytest.mark.asyncio
 @pytest.mark.parametrize("subject", ["unsubRequests", "subCloseRequests"])
 async def test_resting_group_is_not_found(client: RawClient, channel: str, subject: str) -> None:
-    """B102: neither its old inboxes nor its name reach a group without members; it goes on as it was."""
+    """B102: an offline queue group cannot be addressed by its old inboxes or its name, and stays unchanged."""
     member = await join(client, channel, durable_name="d")
     await publish_numbered(client, channel, 1)
     await member.wait_count(1)
@@ -239,7 +245,7 @@ async def test_counts_go_on_over_rests(clients: Clients, channel: str) -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("durable_name", ["", "d"])
 async def test_last_sent_survives_who_had_the_last_message(clients: Clients, channel: str, durable_name: str) -> None:
-    """B317: the one that got and acked the newest message leaves first; it never comes again, nor does what was acked."""
+    """B317: acked messages are not redelivered when the queue member that acked the newest message leaves first."""
     one, two = await clients.connect(), await clients.connect()
     old, newest = [await join(client, channel, durable_name=durable_name, ack_wait_s=LONG_S) for client in (one, two)]
     await publish_numbered(one, channel, 4)
@@ -303,7 +309,10 @@ async def test_resting_groups_go_with_an_unused_channel(channel: str) -> None:
 
 @pytest.mark.asyncio
 async def test_close_and_join_at_the_same_time(clients: Clients, channel: str) -> None:
-    """B318: however close and join meet, the group is one and goes on where it was; nothing is lost."""
+    """B318: however the close and the join interleave, there is one queue group.
+
+    It keeps its position and loses no message.
+    """
     one, two = await clients.connect(), await clients.connect()
     member = await join(one, channel, durable_name="d", ack_wait_s=LONG_S)
     for number in range(30):
@@ -315,7 +324,8 @@ async def test_close_and_join_at_the_same_time(clients: Clients, channel: str) -
         assert closed.error == ""
         await settle(leaver)
         member = following
-    # Nothing was ever acked: the last one to join gets all, after a moment when it joined before the other had left (B312).
+    # Nothing was acked, so the last member to join receives every message. If it joined before the previous member
+    # left, the messages arrive after a short delay (B312).
     await member.wait_until(lambda: set(member.sequences) >= set(range(1, 91)))
     await settle_all(one, two)
     assert set(member.sequences) == set(range(1, 91))
@@ -325,7 +335,10 @@ async def test_close_and_join_at_the_same_time(clients: Clients, channel: str) -
 @pytest.mark.parametrize("durable_name", ["", "d"])
 @pytest.mark.parametrize("end", ["unsubscribe", "close"])
 async def test_end_and_join_in_one_read(client: RawClient, channel: str, durable_name: str, end: str) -> None:
-    """B127, B222, B314, B315, B318: sent without waiting, in this order, many times: as if each had waited for the other."""
+    """B127, B222, B314, B315, B318: pipelined leave and join requests take effect in order.
+
+    Over many rounds, the result is the same as if each request had waited for the previous response.
+    """
     await publish_numbered(client, channel, 2)
     member = await join(client, channel, durable_name=durable_name, start=pb.SequenceStart, start_sequence=2)
     await member.wait_count(1)
@@ -343,7 +356,10 @@ async def test_end_and_join_in_one_read(client: RawClient, channel: str, durable
 
 @pytest.mark.asyncio
 async def test_join_and_end_in_one_read(client: RawClient, channel: str) -> None:
-    """B127, B100, B318: a member that leaves before its answer came was there: the group rests and has all that is pending."""
+    """B127, B100, B318: a queue member that leaves before its subscribe response arrives still counts as joined.
+
+    The queue group goes offline and keeps all pending messages.
+    """
     first = await join(client, channel, durable_name="d", ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 3)
     await first.wait_count(3)

@@ -1,7 +1,7 @@
-"""Queue groups: who is a member, who gets a new message, when a group waits (B222, B241-B249, B300-B308, B330, B421).
+"""Queue groups: membership, distribution of new messages, and stalls (B222, B241-B249, B300-B308, B330, B421).
 
-Redelivery and leaving members: test_queue_redelivery.py. Durable groups: test_queue_durables.py. Silent clients:
-test_queue_heartbeats.py.
+See test_queue_redelivery.py for redelivery and queue members that leave, test_queue_durables.py for durable queue
+groups, and test_queue_heartbeats.py for unresponsive clients.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ TOO_MANY = "too many subscriptions per channel"
 
 @pytest.mark.asyncio
 async def test_each_group_and_each_plain_subscription_gets_every_message(clients: Clients, channel: str) -> None:
-    """B300-B302: groups differ by channel, durable name and group name, whoever their members are."""
+    """B300-B302: a queue group is identified by channel, durable name and group name, not by its members."""
     one, two = await clients.connect(), await clients.connect()
     groups = [
         [await join(one, channel), await join(two, channel)],
@@ -62,7 +62,10 @@ async def test_one_client_may_have_several_members(clients: Clients, channel: st
 @pytest.mark.asyncio
 @pytest.mark.parametrize("group", ["d:g", "g:", ":", "a b", "*", ">", "é\n", "x" * 255])
 async def test_group_names_have_no_character_rule(client: RawClient, channel: str, group: str) -> None:
-    """B65, B302: any string is a group; a colon in it does not make it durable, so it ends with its member."""
+    """B65, B302: any string is a valid queue group name.
+
+    A colon does not make the queue group durable, so it is removed with its last member.
+    """
     member = await join(client, channel, group)
     await publish_numbered(client, channel, 1)
     await member.wait_count(1)
@@ -230,7 +233,7 @@ async def test_full_member_that_leaves_does_not_hold_the_group(client: RawClient
 
 @pytest.mark.asyncio
 async def test_last_place_of_a_leaving_member_with_room(client: RawClient, channel: str) -> None:
-    """B307: when the only member with room leaves, the group waits for those that remain, and goes on by their acks."""
+    """B307: when the only queue member with a free window leaves, delivery waits for acks from the others."""
     full, roomy = await join(client, channel, max_in_flight=1), await join(client, channel, max_in_flight=10)
     await publish_numbered(client, channel, 2)
     await settle(client)
@@ -263,7 +266,7 @@ async def test_member_filled_by_redelivery_does_not_hold_the_group(client: RawCl
 
 @pytest.mark.asyncio
 async def test_full_group_holds_up_nobody_else(client: RawClient, channel: str) -> None:
-    """B241, B300: another group, a plain subscription and the publisher go on."""
+    """B241, B300: another queue group, a plain subscription and the publisher are not delayed."""
     full = await join(client, channel, max_in_flight=1)
     other = await join(client, channel, "h", auto_ack=True)
     plain = await client.subscribe(channel)
@@ -371,7 +374,10 @@ async def test_members_that_leave_make_room(limited_server: ServerProcess, chann
 
 @pytest.mark.asyncio
 async def test_one_of_two_resumes_a_resting_group_at_the_limit(limited_server: ServerProcess, channel: str) -> None:
-    """B330, B84: sent together, the first one takes the group's place, the second one finds none; the group goes on."""
+    """B330, B84: of two simultaneous requests, the first takes the offline queue group's slot.
+
+    The second is refused, and the queue group keeps working.
+    """
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         resting = await join(client, channel, durable_name="d")

@@ -33,7 +33,10 @@ def server() -> Iterator[ServerProcess]:
 
 @pytest.mark.asyncio
 async def test_members_of_silent_clients_come_last(clients: Clients, channel: str) -> None:
-    """B305, B306, B342: avoided while another one has room; the mark is the client's, so a later member has it, too."""
+    """B305, B306, B342: members of an unresponsive client are skipped while another member has a free window.
+
+    The state belongs to the client, so it also applies to a queue member that joins later.
+    """
     healthy, silent = await clients.connect(), await clients.connect()
     avoided = await join(silent, channel)
     taken = await join(healthy, channel, max_in_flight=4)
@@ -121,7 +124,7 @@ async def test_due_messages_of_silent_clients_go_round(clients: Clients, channel
 
 @pytest.mark.asyncio
 async def test_pending_of_a_timed_out_client_goes_to_the_others(probing_server: ServerProcess, channel: str) -> None:
-    """B312, B341, B345: also when nobody said good-bye."""
+    """B312, B341, B345: the pending messages are redistributed even though the client sent no close request."""
     async with Clients(probing_server.url) as clients:
         healthy, vanishing = await clients.connect(), await clients.connect()
         await join(vanishing, channel, ack_wait_s=LONG_S)

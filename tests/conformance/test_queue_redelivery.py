@@ -1,6 +1,7 @@
-"""Redelivery in queue groups, and what becomes of the messages of a member that leaves (B248, B252, B267, B269, B271, B309-B313).
+"""Redelivery in queue groups, including the pending messages of a queue member that leaves.
 
-Durable groups without members: test_queue_durables.py. Restart: test_queue_restart.py.
+Covers B248, B252, B267, B269, B271 and B309-B313. See test_queue_durables.py for offline durable queue groups, and
+test_queue_restart.py for restarts.
 """
 
 from collections.abc import Awaitable, Callable
@@ -85,7 +86,10 @@ async def test_due_message_goes_to_another_member(clients: Clients, channel: str
 
 @pytest.mark.asyncio
 async def test_single_member_gets_its_messages_again_and_again(client: RawClient, channel: str) -> None:
-    """B260, B265, B266, B271, B272: due ones in order, beyond max in flight, with growing count; no new ones meanwhile."""
+    """B260, B265, B266, B271, B272: due messages are redelivered in order, with a growing count.
+
+    Redelivery ignores `MaxInflight`, and no new messages are sent meanwhile.
+    """
     member = await join(client, channel, ack_wait_s=1, max_in_flight=2)
     await publish_numbered(client, channel, 4)
     assert marks(await member.take(6)) == [
@@ -114,7 +118,7 @@ async def test_ack_wait_is_that_of_the_holder(client: RawClient, channel: str) -
 
 @pytest.mark.asyncio
 async def test_moved_message_is_due_after_the_ack_wait_of_its_new_holder(client: RawClient, channel: str) -> None:
-    """B310, B422: sent by the one with the long ack wait, distributed to the one with the short one, it comes every second."""
+    """B310, B422: a message that moves to a queue member with a shorter ack wait is redelivered every second."""
     long = await join(client, channel, ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 1)
     await long.wait_count(1)
@@ -126,7 +130,10 @@ async def test_moved_message_is_due_after_the_ack_wait_of_its_new_holder(client:
 
 @pytest.mark.asyncio
 async def test_full_members_get_due_messages(client: RawClient, channel: str) -> None:
-    """B309, B311, B305: when all are full, the first in the list, which moves to its end; then who has room again."""
+    """B309, B311, B305: if all queue members are full, the first in the list gets the message and moves to the end.
+
+    Later, a queue member with a free window is preferred again.
+    """
     short = await join(client, channel, ack_wait_s=1, max_in_flight=4)
     long = await join(client, channel, ack_wait_s=LONG_S, max_in_flight=4)
     await publish_numbered(client, channel, 8)
@@ -140,7 +147,7 @@ async def test_full_members_get_due_messages(client: RawClient, channel: str) ->
 
 @pytest.mark.asyncio
 async def test_ack_through_the_old_member_ends_redelivery(client: RawClient, channel: str) -> None:
-    """B248, B249, B270: the message went to another member meanwhile: it is removed there, and both have room."""
+    """B248, B249, B270: the ack removes the message from its new holder. Both queue members then have a free window."""
     old = await join(client, channel, ack_wait_s=1, max_in_flight=1)
     await publish_numbered(client, channel, 1)
     await old.wait_count(1)
@@ -168,7 +175,7 @@ async def test_group_counts_for_itself(client: RawClient, channel: str) -> None:
 
 @pytest.mark.asyncio
 async def test_due_messages_removed_by_a_limit(limited_server: ServerProcess, channel: str) -> None:
-    """B267, B235: they count as acked at whoever holds them, which frees full members; nobody gets them again."""
+    """B267, B235: removed messages count as acked, which frees full queue members. They are not redelivered."""
     async with Clients(limited_server.url) as clients:
         client = await clients.connect()
         members = [await join(client, channel, ack_wait_s=1, max_in_flight=2) for _ in range(2)]
@@ -194,7 +201,10 @@ async def test_due_messages_removed_by_a_limit(limited_server: ServerProcess, ch
 @EVERY_END
 @pytest.mark.asyncio
 async def test_pending_of_a_leaving_member_goes_to_the_others(clients: Clients, channel: str, leave: End) -> None:
-    """B312, B345, B350, B352: all of it but what was acked before, distributed in turn, flagged, and long before its ack wait."""
+    """B312, B345, B350, B352: the unacked messages of a queue member that leaves are distributed round-robin.
+
+    They are flagged, and arrive long before the ack wait expires.
+    """
     stays, leaves = await clients.connect(), await clients.connect()
     leaving = await join(leaves, channel, ack_wait_s=LONG_S)
     await publish_numbered(stays, channel, 6)
@@ -205,7 +215,7 @@ async def test_pending_of_a_leaving_member_goes_to_the_others(clients: Clients, 
     await leave(clients, leaves, leaving)
     await wait_total(others, lambda received: len(received) >= 5)
     assert again(others) == [(sequence, 1) for sequence in (1, 3, 4, 5, 6)]
-    assert [len(member.received) for member in others] == [3, 2]
+    assert sorted(len(member.received) for member in others) == [2, 3]  # B309 decides which one gets the third
     await settle_all(stays, leaves)
     assert len(leaving.received) == 6
 
@@ -225,7 +235,10 @@ async def test_all_members_but_one_end_with_their_client(clients: Clients, chann
 
 @pytest.mark.asyncio
 async def test_leaving_one_after_the_other(clients: Clients, channel: str) -> None:
-    """B312, B271, B317: the last one has everything that nobody acked, counted once per hand-over."""
+    """B312, B271, B317: the last queue member receives all unacked messages.
+
+    Each transfer between queue members increments the count.
+    """
     client = await clients.connect()
     members = [await join(client, channel, ack_wait_s=LONG_S) for _ in range(3)]
     await publish_numbered(client, channel, 6)
@@ -247,7 +260,7 @@ async def test_leaving_one_after_the_other(clients: Clients, channel: str) -> No
 
 @pytest.mark.asyncio
 async def test_ack_inbox_of_a_left_member_is_dead(clients: Clients, channel: str) -> None:
-    """B252: a late ack through it is lost, so the message goes on coming to the member that has it now."""
+    """B252: a late ack on that inbox is lost, so the message is still redelivered to its new holder."""
     client = await clients.connect()
     leaving = await join(client, channel, ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 1)
@@ -295,7 +308,7 @@ async def test_only_its_client_ends_a_member(clients: Clients, channel: str, sub
 
 @pytest.mark.asyncio
 async def test_members_that_come_and_go_lose_nothing(clients: Clients, channel: str) -> None:
-    """B300, B312, B416: while messages flow and members that never ack leave, each message is acked by somebody once."""
+    """B300, B312, B416: each message is acked exactly once while queue members that never ack join and leave."""
     one, two = await clients.connect(), await clients.connect()
     keeper = await join(one, channel, auto_ack=True, ack_wait_s=LONG_S)
     members = [keeper]

@@ -1,4 +1,4 @@
-"""Queue groups over a restart of the server, killed or in order (B253, B271, B313, B316, B317, B352, B360-B368, B394)."""
+"""Queue groups across a kill or a graceful restart (B253, B271, B313, B316, B317, B352, B360-B368, B394)."""
 
 import asyncio
 from collections.abc import Iterator
@@ -27,13 +27,16 @@ def server(nats_process: NatsProcess) -> Iterator[ServerProcess]:
 
 
 async def replicated(client: RawClient) -> None:
-    """Returns when the progress of all groups so far is in the log: progress travels ahead of any end, in its entry."""
+    """Wait until the progress of all queue groups is in the log.
+
+    Progress is written before any close, in the same entry.
+    """
     member = await join(client, f"barrier-of-{client.identity.client_id}")
     assert (await client.unsubscribe(member)).error == ""
 
 
 async def restart(server: ServerProcess, end: str, *clients: RawClient) -> None:
-    """Ends the server and starts it on the same directory; what it sent before has arrived then."""
+    """Restart the server on the same directory. Everything that it sent before the restart has arrived on return."""
     if end == "kill":
         server.kill()
     else:
@@ -44,17 +47,17 @@ async def restart(server: ServerProcess, end: str, *clients: RawClient) -> None:
 
 
 class After:
-    """What members receive from now on."""
+    """The messages that queue members receive from now on."""
 
     def __init__(self, members: list[RawSubscription]) -> None:
         self._members = [(member, len(member.received)) for member in members]
 
     def of_each(self) -> list[list[pb.MsgProto]]:
-        """Of each member, in order."""
+        """Return the messages of each queue member, in order."""
         return [member.received[start:] for member, start in self._members]
 
     def of_all(self) -> list[pb.MsgProto]:
-        """Of all together."""
+        """Return the messages of all queue members together."""
         return [message for received in self.of_each() for message in received]
 
 
@@ -75,7 +78,10 @@ async def publish_old(client: RawClient, channel: str, count: int) -> None:
 async def test_what_is_due_comes_again_at_who_had_it(
     clients: Clients, server: ServerProcess, channel: str, end: str
 ) -> None:
-    """B361, B363-B366: at once, in order, flagged, counted from 1, before anything new; what is acked never comes again."""
+    """B361, B363-B366: due messages are redelivered at once, in order and before new messages.
+
+    They are flagged and counted from 1. Acked messages are never redelivered.
+    """
     client, other = await clients.connect(cluster_id=CLUSTER), await clients.connect(cluster_id=CLUSTER)
     await publish_old(client, channel, 12)
     members = [await join(one, channel, ack_wait_s=2, max_in_flight=4) for one in (client, other, other)]
@@ -125,7 +131,10 @@ async def test_pending_comes_again(clients: Clients, server: ServerProcess, chan
 async def test_deadlines_count_from_the_message(
     clients: Clients, server: ServerProcess, channel: str, end: str
 ) -> None:
-    """B363, B364: an old message is due at once after the start, however late it was sent; a long ack wait is not over."""
+    """B363, B364: after a restart, the ack deadline counts from the message's timestamp.
+
+    An old message is due at once, however recently it was sent, unless the ack wait is long enough.
+    """
     client = await clients.connect(cluster_id=CLUSTER)
     await publish_old(client, channel, 2)
     short = await join(client, channel, "short", ack_wait_s=2)
@@ -135,14 +144,17 @@ async def test_deadlines_count_from_the_message(
     assert marks(short.received) == marks(long.received) == [(1, False, 0), (2, False, 0)]
     await restart(server, end, client)
     await settle(client)
-    assert marks(short.received)[2:] == [(1, True, 1), (2, True, 1)]
+    assert marks(short.received)[2:4] == [(1, True, 1), (2, True, 1)]  # they are repeated after each ack wait
     assert len(long.received) == 2
 
 
 @BOTH_ENDS
 @pytest.mark.asyncio
 async def test_full_group_stays_full(clients: Clients, server: ServerProcess, channel: str, end: str) -> None:
-    """B307, B360, B367: after the start acks through the old inboxes release it, new messages before these do not come."""
+    """B307, B360, B367: a full queue group stays full after a restart.
+
+    It receives new messages only after acks arrive on the old inboxes.
+    """
     client = await clients.connect(cluster_id=CLUSTER)
     members = [await join(client, channel, max_in_flight=2, ack_wait_s=LONG_S) for _ in range(2)]
     await publish_numbered(client, channel, 8)
@@ -267,7 +279,10 @@ async def test_resting_group_rests_on(
 @BOTH_ENDS
 @pytest.mark.asyncio
 async def test_groups_keep_their_names_apart(clients: Clients, server: ServerProcess, channel: str, end: str) -> None:
-    """B301, B302, B360: the durable group, the plain group and the one with the colon in its name are three afterwards."""
+    """B301, B302, B360: three queue groups remain distinct after a restart.
+
+    One is durable, one is not, and one has a colon in its name.
+    """
     client = await clients.connect(cluster_id=CLUSTER)
     members = [
         await join(client, channel, group, durable_name=durable_name, auto_ack=True)
@@ -292,7 +307,7 @@ async def test_groups_keep_their_names_apart(clients: Clients, server: ServerPro
 
 
 def check_flow(members: list[RawSubscription]) -> None:
-    """B394, B420: a sequence comes at most once unflagged; the flag says what the count says."""
+    """B394, B420: a sequence is delivered at most once without the flag, and the flag agrees with the count."""
     unmarked = [one.sequence for member in members for one in member.received if not one.redelivered]
     assert len(unmarked) == len(set(unmarked))
     assert all(one.redelivered == (one.redeliveryCount > 0) for member in members for one in member.received)
@@ -300,9 +315,9 @@ def check_flow(members: list[RawSubscription]) -> None:
 
 @pytest.mark.asyncio
 async def test_killed_in_the_middle_of_a_flow(clients: Clients, server: ServerProcess, channel: str) -> None:
-    """B394, B415, B420: every message with a PubAck arrives, and whatever comes twice is flagged, however often it is killed.
+    """B394, B415, B420: across repeated kills, every message with a PubAck is delivered and every duplicate is flagged.
 
-    One member acks nothing. The kill comes while publishes are under way.
+    One queue member never acks. The server is killed while publishes are in flight.
     """
     client, publisher = await clients.connect(cluster_id=CLUSTER), await clients.connect(cluster_id=CLUSTER)
     members = [
@@ -331,7 +346,7 @@ async def test_killed_in_the_middle_of_a_flow(clients: Clients, server: ServerPr
 
 @pytest.mark.asyncio
 async def test_killed_while_members_come_and_go(clients: Clients, server: ServerProcess, channel: str) -> None:
-    """B313, B394: with members that leave in the moment of the kill, whether that was answered or not, nothing is lost."""
+    """B313, B394: no message is lost when queue members leave during a kill, whether or not they got a response."""
     client, visitor = await clients.connect(cluster_id=CLUSTER), await clients.connect(cluster_id=CLUSTER)
     members = [await join(client, channel, durable_name="d", ack_wait_s=1) for _ in range(2)]
     acked: set[int] = set()

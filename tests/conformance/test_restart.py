@@ -1,6 +1,7 @@
-"""What survives the server: killed, stopped in order, and with a MEMORY store (B44, B200, B253, B291, B360-B369, B394).
+"""State across a kill, a graceful restart, and a restart with a MEMORY store.
 
-The NATS server outlives the streaming server here, so clients notice nothing but a pause (B360).
+Covers B44, B200, B253, B291, B360-B369 and B394. The NATS server outlives the streaming server here, so clients see
+only a pause (B360).
 """
 
 from collections.abc import Iterator
@@ -32,7 +33,7 @@ async def connect(clients: Clients) -> RawClient:
 
 
 async def end_server(server: ServerProcess, end: str, client: RawClient) -> None:
-    """Ends the server one way or the other; what it sent to `client` before has arrived then."""
+    """Kill or stop the server. Everything that it sent to `client` has arrived on return."""
     if end == "kill":
         server.kill()
     else:
@@ -41,7 +42,7 @@ async def end_server(server: ServerProcess, end: str, client: RawClient) -> None
 
 
 async def restart(server: ServerProcess, end: str, client: RawClient) -> None:
-    """Ends the server and starts it on the same directory."""
+    """Restart the server on the same directory."""
     await end_server(server, end, client)
     server.start()
 
@@ -49,7 +50,10 @@ async def restart(server: ServerProcess, end: str, client: RawClient) -> None:
 @BOTH_ENDS
 @pytest.mark.asyncio
 async def test_everything_goes_on(clients: Clients, server: ServerProcess, channel: str, end: str) -> None:
-    """B200, B203, B360, B361, B367, O520: clients, plain and durable subscriptions, ack inboxes, messages, sequences."""
+    """B200, B203, B360, B361, B367, O520: the state survives a restart.
+
+    That covers clients, plain and durable subscriptions, ack inboxes, messages and sequence numbers.
+    """
     client, publisher = await connect(clients), await connect(clients)
     plain = await client.subscribe(channel)
     durable = await client.subscribe(channel, durable_name="d")
@@ -109,7 +113,7 @@ async def test_orderly_stop_loses_no_ack_and_sends_nothing_twice(
 
 @pytest.mark.asyncio
 async def test_crash_marks_possible_duplicates(clients: Clients, server: ServerProcess, channel: str) -> None:
-    """B366, B394, O523: whatever comes a second time is flagged, nothing is lost, and progress goes on."""
+    """B366, B394, O523: every duplicate is flagged, no message is lost, and delivery continues."""
     client = await connect(clients)
     unacked = await client.subscribe(channel, auto_ack=False, ack_wait_s=1)
     acked = await client.subscribe(channel)

@@ -26,7 +26,7 @@ CLIENT_SUBJECTS = (
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[ServerProcess]:
-    """A server with an unusual cluster id, whose NATS server tells who listens to what."""
+    """A server with an unusual cluster ID, whose NATS server reports its subscriptions."""
     with ServerProcess(store="MEMORY", cluster_id="Other_1", monitoring=True) as process:
         yield process
 
@@ -87,7 +87,10 @@ async def test_puback_goes_to_the_reply_subject(clients: Clients, channel: str, 
 
 
 def test_client_subjects_open_last() -> None:
-    """B134: not before the leadership's first entry and the look for a second server; publishes first, then ack inboxes, connect last."""
+    """B134: client subjects open after the leadership's first entry and the check for a second server.
+
+    The order is the publish subject, then the ack inboxes, and the connect subject last.
+    """
     with leading() as leader:
         me = leader.client()
         me.subscribe("foo", "in")

@@ -1,4 +1,4 @@
-"""Subscribe requests: checks in their order, names, answers (B61-B66, B80-B89)."""
+"""Subscribe requests: order of validation, names and responses (B61-B66, B80-B89)."""
 
 import asyncio
 from collections.abc import Callable
@@ -157,7 +157,7 @@ async def test_refused_resume_leaves_the_durable_as_it_was(client: RawClient, ch
 
 @pytest.mark.asyncio
 async def test_duplicate_durable_leaves_the_first_one_online(client: RawClient, channel: str) -> None:
-    """B83.3, B84, B290: refused even for the same inbox; the first goes on."""
+    """B83.3, B84, B290: the duplicate is refused even with the same inbox, and the first durable keeps working."""
     durable = await client.subscribe(channel, durable_name="d")
     request = subscription_request(client, channel, durableName="d", inbox=durable.inbox)
     assert await ask_subscribe(client, request) == pb.SubscriptionResponse(error="stan: duplicate durable registration")

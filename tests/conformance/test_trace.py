@@ -14,7 +14,10 @@ from tests.support.server_process import ServerProcess
     ("options", "is_traced", "is_debugged"), [(["-SV"], True, False), (["-SD"], False, True), (["-SDV"], True, True)]
 )
 async def test_lines_per_message(options: list[str], is_traced: bool, is_debugged: bool) -> None:
-    """O216, O218: one line for each publish, PubAck, delivery, ack and redelivery, with -SV only; service is the same."""
+    """O216, O218: -SV logs one line for each publish, PubAck, delivery, ack and redelivery.
+
+    Without it these lines are absent, and clients are served the same either way.
+    """
     with ServerProcess(store="MEMORY", options=options) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect("tracer")
@@ -77,7 +80,7 @@ async def test_lines_about_channels_and_clients() -> None:
 
 @pytest.mark.asyncio
 async def test_lines_about_refused_requests() -> None:
-    """O214, O220, O221: each tells who asked for what, on the level of the original."""
+    """O214, O220, O221: each line names the client and its request, at the same log level as in the original."""
     with ServerProcess(store="MEMORY", options=["-mc", "1", "-msu", "1"]) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect("me")

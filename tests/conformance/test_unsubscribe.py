@@ -7,11 +7,11 @@ from tests.conformance.steps import Clients, ask, publish_numbered, settle
 from tests.support.raw_client import RawClient, RawSubscription
 
 BOTH = pytest.mark.parametrize("subject", ["unsubRequests", "subCloseRequests"])
-"""The same request goes to two subjects (B100)."""
+"""Runs a test for both unsubscribe and close, which use the same request message (B100)."""
 
 
 async def end(client: RawClient, subject: str, request: pb.UnsubscribeRequest) -> str:
-    """Sends the request to the subject of that field of the ConnectResponse; the answer's error."""
+    """Send the request to the subject in the given ConnectResponse field, and return the response's error."""
     answer = await ask(client.nats, getattr(client.subjects, subject), request, pb.SubscriptionResponse.FromString)
     assert answer.ackInbox == ""
     return answer.error
@@ -99,7 +99,7 @@ async def test_channel_of_the_request_counts(client: RawClient, channel: str, su
 @BOTH
 @pytest.mark.asyncio
 async def test_durable_name_is_ignored(client: RawClient, channel: str, subject: str) -> None:
-    """B102: a plain subscription ends by its inbox whatever durable name stands there."""
+    """B102: a plain subscription is closed by its inbox, whatever durable name the request has."""
     subscription = await client.subscribe(channel)
     assert await end(client, subject, request_for(client, subscription, durableName="other")) == ""
 

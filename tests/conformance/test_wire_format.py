@@ -1,4 +1,4 @@
-"""What goes over the wire, written and read by hand: field numbers, exact bytes, exact texts (B10, B20-B24, B120)."""
+"""The wire format, checked without the protobuf library: field numbers, bytes and texts (B10, B20-B24, B120)."""
 
 import asyncio
 from typing import Final
@@ -88,7 +88,7 @@ def varint(value: int) -> bytes:
 
 
 def wire(*fields: tuple[int, int | str | bytes]) -> bytes:
-    """A message of these fields, number and value each."""
+    """Encode a message from pairs of field number and value."""
     encoded = b""
     for number, value in fields:
         if isinstance(value, int):
@@ -125,6 +125,7 @@ async def test_conversation_byte_for_byte(clients: Clients, channel: str) -> Non
     nats, client_id = await clients.nats(), new_name("client")
     hears: asyncio.Queue[NatsMessage] = asyncio.Queue()
     nats.subscribe("raw.inbox", hears.put_nowait)
+    nats.subscribe("raw.heartbeat", lambda message: nats.publish(message.reply, b""))
 
     async def ask(subject: str, *fields: tuple[int, int | str | bytes]) -> bytes:
         answer = await nats.request(subject, wire(*fields))

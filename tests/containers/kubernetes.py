@@ -1,7 +1,7 @@
-"""Runs a real Kubernetes of several machines: each is a network namespace with a kubelet, a containerd and a kube-proxy.
+"""Runs a real Kubernetes cluster. Each machine is a network namespace with a kubelet, containerd and kube-proxy.
 
-For the namespaces that tests/containers/run.sh makes, so that nothing of it outlives them. Two things differ from a real one:
-network policies have no effect, and the machines share a kernel.
+It is meant to run in the namespaces that tests/containers/run.sh creates, so that nothing outlives them. It differs
+from a production cluster in two respects: network policies have no effect, and the machines share a kernel.
 """
 
 import json
@@ -21,10 +21,10 @@ from tests.support.cluster.namespaces import CLIENTS, Network, entering
 from tests.support.cluster.processes import LoggedProcess
 
 PROGRAMS: Final = os.environ.get("KUBERNETES_PROGRAMS", "")
-"""Folder with kubectl, helm, kubelet, etcd and the others; tools/check_containers sets it."""
+"""The directory with kubectl, helm, kubelet, etcd and the other programs. tools/check_containers sets it."""
 
 TIMEOUT_S: Final = 120.0
-"""Of one command, which may wait for machines or pods."""
+"""The timeout of one command, which may wait for machines or pods."""
 
 POD_ADDRESSES: Final = "10.78.{machine}.0/24"
 SERVICE_ADDRESSES: Final = "10.79.0.0/24"
@@ -34,15 +34,15 @@ ENTRY: Final = "all"
 """Name of the only entry in each list of a kubeconfig."""
 
 VOLUMES: Final = 12
-"""On each machine, of 10 GiB. One that was used is not used again."""
+"""The number of 10 GiB volumes on each machine. Volumes are not reused."""
 
 SANDBOX_IMAGE: Final = "localhost/pause:check"
-"""Of the container that holds a pod's network. It only waits."""
+"""The image of the container that holds a pod's network. It only waits."""
 SERVER_IMAGE: Final = "docker.io/library/nats-streaming-server:latest"
-"""What the manifests call `nats-streaming-server:latest`."""
+"""The image that the manifests call `nats-streaming-server:latest`."""
 
 CONTROL_GROUP: Final = "/kubernetes_check"
-"""Of all pods; tools/check_containers removes it."""
+"""The control group of all pods. tools/check_containers removes it."""
 
 CONTAINERD: Final = """
 version = 2
@@ -72,7 +72,10 @@ NAME_SERVER: Final = """
 
 
 class Kubernetes:
-    """A cluster with so many machines, each with `VOLUMES` volumes, from `start` to `close`. `folder` must not exist."""
+    """A cluster whose machines have `VOLUMES` volumes each. It runs from `start` to `close`.
+
+    The directory `folder` must not exist yet.
+    """
 
     def __init__(self, machines: int, folder: Path) -> None:
         self._folder = folder
@@ -81,12 +84,12 @@ class Kubernetes:
         self._programs: list[LoggedProcess] = []
         self.network = Network([f"machine-{number}" for number in range(1, machines + 1)])
         self.clients_namespace = self.network.clients_namespace
-        """From here clients reach services and pods."""
+        """The namespace from which clients reach services and pods."""
         self._host = self.network.addresses[CLIENTS]
         self._api = f"https://{self._host}:6443"
 
     def start(self) -> None:
-        """Return when pods can be started; `close` it, whether that succeeds or not."""
+        """Start the cluster and wait until pods can run. Call `close` even if this fails."""
         self._folder.mkdir()
         self._write("login.json", _login(self._api))
         self._start_control_plane()
@@ -99,25 +102,25 @@ class Kubernetes:
         self.kubectl("wait", "--for=condition=Ready", "node", "--all", f"--timeout={TIMEOUT_S:.0f}s")
 
     def close(self) -> None:
-        """Ends everything. The pods end with the namespaces of run.sh."""
+        """Stop everything. The pods exit when the namespaces of run.sh are removed."""
         for program in self._programs:
             program.kill()
         self.network.close()
 
     def kubectl(self, *arguments: str, stdin: str = "") -> str:
-        """What the command prints, run from the checkout."""
+        """Run kubectl from the checkout and return its output."""
         return self._command("kubectl", *arguments, stdin=stdin)
 
     def helm(self, *arguments: str) -> str:
-        """What the command prints, run from the checkout."""
+        """Run helm from the checkout and return its output."""
         return self._command("helm", *arguments)
 
     def apply(self, *objects: Mapping[str, Any]) -> None:
-        """`kubectl apply` of objects that are no file."""
+        """Run `kubectl apply` on objects that are not in a file."""
         self.kubectl("apply", "-f", "-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 
     def kill(self, namespace: str, pod: str) -> None:
-        """Kill -9 of its only container."""
+        """Kill the pod's only container with SIGKILL."""
         path = "{.spec.nodeName} {.status.containerStatuses[0].containerID}"
         machine, container = self.kubectl(
             "--namespace", namespace, "get", "pod", pod, f"--output=jsonpath={path}"
@@ -137,7 +140,7 @@ class Kubernetes:
         return "\n".join(texts)
 
     def report_ended(self) -> str:
-        """For a failure: the ends of the logs of those of our programs that should run, and do not."""
+        """For a failure report: the log tails of the cluster's programs that have exited unexpectedly."""
         ended = (program for program in self._programs if not program.is_running)
         return "\n".join("\n".join([f"--- {program.name} has ended", *program.texts()[-60:]]) for program in ended)
 
@@ -159,14 +162,14 @@ class Kubernetes:
         run("ctr", f"--address={self._folder}/{machine}/containerd.sock", "--namespace=k8s.io", *arguments)
 
     def _write(self, name: str, content: str | Mapping[str, Any]) -> str:
-        """Path of a new file below the folder."""
+        """Write a new file in the cluster's directory and return its path."""
         path = self._folder / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(content if isinstance(content, str) else json.dumps(content))
         return str(path)
 
     def _start(self, name: str, *arguments: str, machine: str = "") -> LoggedProcess:
-        """On a machine, or beside them."""
+        """Start a program on one of the machines, or outside them."""
         namespace = self.network.places[machine].namespace if machine else self.clients_namespace
         path = shutil.which(name, path=f"{PROGRAMS}:{os.environ['PATH']}")
         assert path is not None, name
@@ -235,7 +238,7 @@ class Kubernetes:
 
 
 def _login(api: str) -> dict[str, Any]:
-    """A kubeconfig with every right."""
+    """Create a kubeconfig with full permissions."""
     return {
         "apiVersion": "v1",
         "kind": "Config",
@@ -247,7 +250,7 @@ def _login(api: str) -> dict[str, Any]:
 
 
 def _pod_network(addresses: str, folder: Path) -> dict[str, Any]:
-    """A bridge on the machine; the others have a route to it."""
+    """Create a pod bridge on the machine, and routes to it on the other machines."""
     return {
         "cniVersion": "0.4.0",
         "name": "pods",
@@ -269,7 +272,7 @@ def _pod_network(addresses: str, folder: Path) -> dict[str, Any]:
 
 
 def _kubelet(folder: Path, host: str, name_server: str) -> dict[str, Any]:
-    """Without authentication, swap's and disk's limits."""
+    """Set up a kubelet without authentication and without swap and disk limits."""
     return {
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
@@ -293,7 +296,7 @@ def _kubelet(folder: Path, host: str, name_server: str) -> dict[str, Any]:
 
 
 def _storage_class() -> dict[str, Any]:
-    """The one of claims that name none. A claim waits for its pod, so that it gets a volume of the pod's machine."""
+    """The default storage class. A claim waits for its pod, so that it gets a volume on the pod's machine."""
     return {
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",

@@ -1,4 +1,4 @@
-"""Runs podman, and containers of the image that is tested."""
+"""Runs podman commands, and containers of the image under test."""
 
 import os
 import subprocess
@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 IMAGE: Final = os.environ.get("STREAMING_IMAGE", "")
 TIMEOUT_S: Final = 60.0
-"""Of one command, and of what is awaited from a container. A loaded machine needs 20 s for a start."""
+"""The timeout of a command or of a wait for a container. A start can take 20 s on a loaded machine."""
 
 READY: Final = "Streaming Server is ready"
 ROOT: Final = Path(__file__).parents[2]
@@ -23,7 +23,7 @@ _pause: Final = threading.Event()
 
 
 def run(*words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-    """One command, from the checkout; what it says is the message of a failure."""
+    """Run one command from the checkout. Its output becomes the failure message."""
     done = subprocess.run(
         words,
         cwd=ROOT,
@@ -49,7 +49,10 @@ def log_of(name: str) -> str:
 
 
 def retry(look: Callable[[], T]) -> T:
-    """What `look` returns, as soon as it raises neither AssertionError nor OSError; after `TIMEOUT_S`, its last error."""
+    """Call `look` until it raises neither AssertionError nor OSError, and return its result.
+
+    After `TIMEOUT_S`, the last error is raised.
+    """
     deadline = time.monotonic() + TIMEOUT_S
     while True:
         try:
@@ -82,7 +85,7 @@ class Container:
         return podman("inspect", "--format", "{{.NetworkSettings.IPAddress}}", self.name)
 
     def wait_log(self, text: str, *, times: int = 1) -> str:
-        """The log, once it has `text` so many times."""
+        """Wait until the log contains `text` the given number of times, and return the log."""
 
         def look() -> str:
             log = log_of(self.name)
@@ -92,7 +95,7 @@ class Container:
         return retry(look)
 
     def health(self) -> tuple[int, str]:
-        """What the image's health check says: exit status and text."""
+        """The exit status and output of the image's health check."""
         check = ("python", "-P", "-m", "server.cli.alive_command")
         text = run("podman", "exec", self.name, *check, check=False).stdout.strip()
         return run("podman", "healthcheck", "run", self.name, check=False).returncode, text

@@ -1,6 +1,6 @@
-"""The cluster of docker-compose.yml: no acknowledged message is lost while its leader, or any node, is taken away.
+"""The cluster of docker-compose.yml loses no acknowledged message when its leader or any other node fails.
 
-Then its Prometheus, which reads the nodes.
+The file also tests the Prometheus service that scrapes the nodes.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from tests.support.pages import fetch, page
 from tests.support.raw_client import RawClient
 
 DEADLINE_S = 60.0
-"""Of an election, and of a node's way back into the cluster, on a loaded machine."""
+"""The deadline for an election, or for a node to rejoin the cluster, on a loaded machine."""
 
 PROJECT = "streaming-check"
 CLUSTER_ID = "test-cluster"
@@ -36,7 +36,7 @@ PAGES = {node: f"http://127.0.0.1:{8222 + number}" for number, node in enumerate
 
 
 def compose(*words: str) -> str:
-    """One command of podman-compose; the image is there."""
+    """Run one podman-compose command. The image already exists."""
     return run("podman-compose", "--project-name", PROJECT, *words).stdout
 
 
@@ -58,7 +58,7 @@ def cluster() -> Iterator[None]:
 
 
 async def until(condition: Callable[[], bool], what: str) -> None:
-    """Returns when it holds, while the publishers go on; what cannot be reached does not hold yet."""
+    """Wait for a condition while the publishers continue. An unreachable node counts as the condition not holding."""
 
     def look() -> None:
         assert condition(), f"not yet: {what}"
@@ -67,12 +67,12 @@ async def until(condition: Callable[[], bool], what: str) -> None:
 
 
 def is_ready(node: str) -> bool:
-    """Whether it takes clients, and knows a leader."""
+    """Whether the node accepts clients and has a leader."""
     return fetch(f"{PAGES[node]}/healthz?kind=ready&leader=1").status == 200
 
 
 def is_leader(node: str) -> bool:
-    """By its own page."""
+    """Whether the node leads, according to its own monitoring endpoint."""
     return page(f"{PAGES[node]}/streaming/serverz").get("role") == "Leader"
 
 
@@ -151,14 +151,14 @@ FAULTS: dict[str, tuple[Callable[[str], object], Callable[[str], object]]] = {
         lambda node: podman("network", "connect", "--alias", node, f"{PROJECT}_default", container(node)),
     ),
 }
-"""How a node is taken away, and how it comes back."""
+"""The ways to take a node down and to bring it back."""
 
 
 @pytest.mark.asyncio
 @pytest.mark.timeout(330)
 @pytest.mark.usefixtures("cluster")
 async def test_nothing_acknowledged_is_lost() -> None:
-    """The leader is killed, paused and disconnected, then a follower; then all are stopped, and started on their volumes."""
+    """The leader and then a follower are killed, paused and disconnected. Then all nodes restart on their volumes."""
     history = History()
     await leader()
     async with publishing(history):
@@ -174,7 +174,8 @@ async def test_nothing_acknowledged_is_lost() -> None:
                 await asyncio.to_thread(bring_back, node)
                 await until(lambda node=node: is_ready(node), f"{node} is back after {name}")
                 print(
-                    f"{name} {role} {node}: served after {served - begun:.1f} s, back {time.monotonic() - served:.1f} s later"
+                    f"{name} {role} {node}: served after {served - begun:.1f} s, "
+                    f"back {time.monotonic() - served:.1f} s later"
                 )
     for number, node in enumerate(NODES):
         assert check(history, await read_at(node, history, f"reader-{number}")) == []
@@ -197,7 +198,7 @@ VOLUME /prometheus
 ENTRYPOINT ["/bin/prometheus"]
 CMD ["--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/prometheus"]
 """
-"""As the image of the same name: paths, user and arguments. The program is Debian's."""
+"""Mimics the paths, user and arguments of the image of the same name, with Debian's build of the program."""
 
 
 @pytest.fixture

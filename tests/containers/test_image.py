@@ -1,4 +1,4 @@
-"""The image: the commands of the original's documentation, the rights it needs, and how it behaves as process 1."""
+"""Tests the image: the commands in the original's documentation, the privileges it needs, and running as PID 1."""
 
 import json
 from pathlib import Path
@@ -15,7 +15,7 @@ from tests.support.server_process import SIGTERM_STATUS
 ROOT = Path(__file__).parents[2]
 
 IMAGE_MAX_BYTES = 400 * 1000 * 1000
-"""Of which the base image has 270 million."""
+"""The size limit of the image. The base image accounts for 270 MB."""
 
 
 async def publish_and_read(url: str, client_id: str, payload: bytes) -> list[bytes]:
@@ -32,7 +32,7 @@ async def publish_and_read(url: str, client_id: str, payload: bytes) -> list[byt
 
 @pytest.mark.asyncio
 async def test_without_arguments() -> None:
-    """O203, O260, O270: its commit, memory store, clients on 4222, monitoring on 8222; stops in order at SIGTERM."""
+    """O203, O260, O270: the commit, a memory store, clients on 4222, monitoring on 8222, and shutdown on SIGTERM."""
     with Container() as server:
         log = server.wait_log(READY)
         assert "Message store is MEMORY" in log
@@ -86,7 +86,7 @@ async def test_with_an_external_nats_server() -> None:
 
 
 def test_with_a_volume_of_the_original_s_image() -> None:
-    """It belongs to root: the server says so and ends, and works once the volume was given to its user."""
+    """The volume belongs to root, so the server reports that and exits. It works once its user owns the volume."""
     volume = ("--volume", "old:/data")
     podman("run", "--rm", "--user", "0", "--entrypoint", "chown", *volume, IMAGE, "-R", "0:0", "/data")
     refused = run("podman", "run", "--rm", *volume, IMAGE, "-store", "file", "-dir", "datastore", check=False)
@@ -99,7 +99,7 @@ def test_with_a_volume_of_the_original_s_image() -> None:
 
 
 def test_with_the_original_s_entry_point_and_no_rights() -> None:
-    """Runs with a root file system that nobody can write to, without capabilities, under the original's path."""
+    """The server runs under the original's path, with a read-only root file system and no capabilities."""
     bare = ("--read-only", "--read-only-tmpfs=false", "--tmpfs", "/tmp", "--cap-drop", "all")
     with Container("-m", "8222", options=(*bare, "--entrypoint", "/nats-streaming-server")) as server:
         server.wait_log(READY)
@@ -121,11 +121,11 @@ def test_what_the_image_says_of_itself() -> None:
 
 
 DEAD = "grep -l '^State:.Z' /proc/[0-9]*/status 2>/dev/null"
-"""Lists processes that have ended and that nobody waited for."""
+"""Lists zombie processes."""
 
 
 def test_a_nats_server_that_dies_leaves_nothing_behind() -> None:
-    """As process 1 the server gets the process that watched over it, and collects that as well."""
+    """As PID 1, the server inherits the process that supervised the NATS server, and reaps that too."""
     with Container() as server:
         server.wait_log(READY)
         kill = "for p in /proc/[0-9]*; do grep -qs '^Name:.nats-server$' $p/status && kill -9 ${p#/proc/}; done; true"

@@ -1,4 +1,7 @@
-"""Manifests and chart on a real Kubernetes, by the commands of docs/operate/kubernetes.md: nothing acknowledged is lost."""
+"""Deploys the manifests and the chart on real Kubernetes, and checks that no acknowledged message is lost.
+
+The commands are those of docs/operate/kubernetes.md.
+"""
 
 import json
 from collections.abc import Iterator
@@ -47,7 +50,7 @@ class Installation:
         self.kubectl("rollout", "status", "statefulset/stan", "--timeout=110s")
 
     def page(self, node: str, path: str) -> str:
-        """A page of its monitoring port. Raises AssertionError when it is not answered with success."""
+        """Query an endpoint of the node's monitoring port. Raises AssertionError unless the request succeeds."""
         return self.kubectl("get", f"--raw=/api/v1/namespaces/{NAMESPACE}/pods/{node}:8222/proxy{path}")
 
     def leader(self) -> str:
@@ -61,7 +64,7 @@ class Installation:
         return retry(look)
 
     def publish(self) -> None:
-        """Start the application; it goes on until `check_messages`."""
+        """Start the application, which publishes until `check_messages`."""
         host = self.kubectl("get", "service", "stan-client", "--output=jsonpath={.spec.clusterIP}")
         self._load = SteadyLoad([f"nats://{host}:4222"], CLUSTER_ID)
         self._clients.call(self._load.start(), timeout_s=TIMEOUT_S)
@@ -109,7 +112,7 @@ def installation(cluster: Kubernetes) -> Iterator[Installation]:
 
 
 def test_three_nodes_are_operated(installation: Installation) -> None:
-    """They begin as one; then a rolling restart, a leader killed, its machine drained, a volume lost."""
+    """Three nodes form one cluster and survive a rolling restart, a leader kill, a drain and a lost volume."""
     kubectl = installation.kubectl
     kubectl("apply", "-k", "deploy/k8s/overlays/single-node")
     installation.wait_rollout()
@@ -141,7 +144,7 @@ def test_three_nodes_are_operated(installation: Installation) -> None:
 
 
 def test_release_grows(installation: Installation) -> None:
-    """One node of the chart becomes three; the others get the messages, and go on without the first one."""
+    """The chart scales from one node to three. The new nodes get the messages and continue without the first."""
     place = ("stan", "deploy/helm/stan", "--namespace", NAMESPACE)
     installation.cluster.helm("install", *place, "--set", "image.repository=nats-streaming-server,image.tag=latest")
     installation.wait_rollout()
@@ -155,7 +158,7 @@ def test_release_grows(installation: Installation) -> None:
 
 
 def test_nodes_find_one_another_with_tls(installation: Installation, tmp_path: Path) -> None:
-    """The secret is made as documented, and the server may read what Kubernetes mounts."""
+    """The secret is created as documented, and the server can read the files that Kubernetes mounts."""
     authority = trustme.CA()
     names = ("stan-client.nats-streaming", "*.stan.nats-streaming.svc", "*.stan")
     files = (write_authority(authority, tmp_path / "ca.crt"), *write_certificate(authority, tmp_path, "tls", *names))

@@ -1,4 +1,4 @@
-"""Leaves these tests to tools/check_deploy: what they need is in its environment, not in that of tools/check."""
+"""Leaves these tests to tools/check_deploy, whose environment has dependencies that tools/check lacks."""
 
 from importlib.util import find_spec
 

@@ -1,4 +1,4 @@
-"""Judges objects by the schemas of Kubernetes, which are bundled with kubernetes-validate."""
+"""Validates objects against the Kubernetes schemas that are bundled with kubernetes-validate."""
 
 from collections.abc import Sequence
 from typing import Any, Final
@@ -6,14 +6,14 @@ from typing import Any, Final
 import kubernetes_validate
 
 VERSION: Final = "1.30"
-"""The Kubernetes whose schemas count."""
+"""The Kubernetes version whose schemas are used."""
 
 FOREIGN: Final = ("ServiceMonitor",)
 """Kinds of operators, for which there is no schema here."""
 
 
 def complaints(objects: Sequence[dict[str, Any]]) -> list[str]:
-    """What Kubernetes would not take, unknown fields included; at most one for each object."""
+    """The errors that Kubernetes would report, including unknown fields. There is at most one per object."""
     found = []
     for one in objects:
         if one["kind"] in FOREIGN:

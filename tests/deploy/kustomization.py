@@ -1,7 +1,8 @@
-"""Builds kustomizations without kubectl, as far as deploy/k8s uses them; anything else raises KustomizationError.
+"""Builds kustomizations without kubectl. Features that deploy/k8s does not use raise KustomizationError.
 
-Understood: resources, components, configMapGenerator with files, namespace, replicas, images, patches that delete; nameSuffix and
-labels with selectors, for the nodes of a cluster. Names of config maps get no hash.
+The supported features are resources, components, configMapGenerator with files, namespace, replicas, images and patches
+that delete, and, for the nodes of a cluster, nameSuffix and labels with selectors. The names of config maps get no hash
+suffix.
 """
 
 from pathlib import Path
@@ -18,7 +19,7 @@ _UNDERSTOOD: Final = {
 
 
 class KustomizationError(Exception):
-    """A kustomization has what this builder does not understand."""
+    """A kustomization uses a feature that this builder does not support."""
 
 
 def build(folder: Path) -> list[Manifest]:
@@ -77,7 +78,7 @@ def _transform(one: Manifest, kustomization: Manifest) -> None:
 
 
 def _label(objects: list[Manifest], labels: Manifest) -> None:
-    """Add labels to objects, pods and volumes, and to what selects pods."""
+    """Add labels to objects, pods, volumes and pod selectors."""
     if labels.keys() != {"pairs", "includeSelectors"}:
         raise KustomizationError("of labels only those with selectors are understood")
     for one in objects:

@@ -1,7 +1,7 @@
-"""Reads the pods of a StatefulSet out of manifests, and makes of each a command line, an environment and files for a process.
+"""Converts each pod of a StatefulSet manifest into a command line, an environment and files for a process.
 
-All that is the manifest's. Only what a kubelet and a name server would provide is replaced: mounted paths by directories,
-names of pods by addresses.
+Everything comes from the manifest, except what a kubelet and DNS would provide: mounted paths are replaced by
+directories, and pod names by addresses.
 """
 
 import os
@@ -67,7 +67,7 @@ def prepare(
 
 
 def certificate(*names: str) -> dict[str, bytes]:
-    """The files of a secret as cert-manager makes it; names may be addresses."""
+    """The files of a secret as cert-manager creates it. Names may be IP addresses."""
     authority = trustme.CA()
     issued = authority.issue_cert(*names)
     return {
@@ -78,7 +78,7 @@ def certificate(*names: str) -> dict[str, bytes]:
 
 
 def check_configuration(pod: Pod) -> tuple[int, str]:
-    """What the real server says of the pod's command line and configuration: exit status and text (option `-t`)."""
+    """Check the pod's command line and configuration with the server's `-t`. Return the exit status and output."""
     done = subprocess.run(
         [*pod.command, "-t"],
         env=pod.environment,
@@ -145,7 +145,7 @@ def _content(volume: Manifest, objects: Sequence[Manifest], secrets: Secrets) ->
 
 
 def _own_secrets(objects: Sequence[Manifest]) -> dict[str, Mapping[str, bytes]]:
-    """Those that are among the objects."""
+    """The secrets that are among the objects."""
     return {
         one["metadata"]["name"]: {key: text.encode() for key, text in one["stringData"].items()}
         for one in objects
@@ -154,7 +154,7 @@ def _own_secrets(objects: Sequence[Manifest]) -> dict[str, Mapping[str, bytes]]:
 
 
 def _environment(entries: Sequence[Manifest], fields: Mapping[str, str], secrets: Secrets) -> dict[str, str]:
-    """The variables of a container; `$(NAME)` in a plain one stands for one before it."""
+    """The environment of a container. `$(NAME)` in a plain value expands to an earlier variable."""
     known: dict[str, str] = {}
     for entry in entries:
         match entry:
@@ -170,6 +170,6 @@ def _environment(entries: Sequence[Manifest], fields: Mapping[str, str], secrets
 
 
 def _replace(text: str, replaced: Mapping[str, str]) -> str:
-    """All at once, the longest first: what was put in is not looked at again."""
+    """Apply all replacements in one pass, longest first, so that inserted text is not replaced again."""
     words = "|".join(re.escape(word) for word in sorted(replaced, key=len, reverse=True))
     return re.sub(rf"(?<![\w.-])(?:{words})(?![\w.-])", lambda match: replaced[match[0]], text)

@@ -1,4 +1,4 @@
-"""Runs pods as processes in network namespaces, and does with them what Kubernetes does when manifests are applied."""
+"""Runs pods as processes in network namespaces, and manages them as Kubernetes does when manifests are applied."""
 
 import asyncio
 import shutil
@@ -21,7 +21,7 @@ PROBE_PAUSE_S: Final = 0.1
 
 
 class NotReadyError(Exception):
-    """A probe did not succeed in time; the text has its last answer and the pod's log."""
+    """A probe did not succeed in time. The message contains its last response and the pod's log."""
 
 
 class RunningPods:
@@ -48,7 +48,7 @@ class RunningPods:
 
     @property
     def urls(self) -> list[str]:
-        """Where clients find the pods' NATS servers."""
+        """The client URLs of the pods' NATS servers."""
         return [place.url for place in self.network.places.values()]
 
     def apply(self, objects: Sequence[Manifest], secrets: Secrets | None = None) -> list[int | None]:
@@ -82,7 +82,7 @@ class RunningPods:
         raise NotReadyError(f"no line {wanted!r}\n" + "\n".join(self.processes[min(self.processes)].texts()[-40:]))
 
     def lose_volume(self, name: str) -> None:
-        """The machine of a pod is gone, and its disk: the next start is with an empty one."""
+        """Simulate the loss of a pod's machine and disk. The pod next starts with an empty volume."""
         self.processes[name].kill()
         shutil.rmtree(self._directory / name / "data")
 
@@ -109,7 +109,7 @@ class RunningPods:
         return status
 
     def close(self) -> None:
-        """End everything."""
+        """Stop all pods."""
         self.clients.close()
         for process in self.processes.values():
             process.kill()
@@ -117,7 +117,10 @@ class RunningPods:
 
 
 async def _wait_served(url: str, answers: list[str], process: LoggedProcess) -> None:
-    """Return when a request is answered with 200; `answers` gets what came before. TimeoutError when the process has ended."""
+    """Wait until a request returns 200, recording earlier responses in `answers`.
+
+    Raises TimeoutError if the process has exited.
+    """
     async with aiohttp.ClientSession() as session:
         while process.is_running:
             try:

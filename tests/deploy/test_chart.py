@@ -1,4 +1,4 @@
-"""The Helm chart: its objects are valid, its configuration passes the server's own check, wrong values get a clear answer."""
+"""The Helm chart renders valid objects and a configuration that the server accepts, and rejects bad values clearly."""
 
 from pathlib import Path
 from typing import Any, Final
@@ -11,6 +11,7 @@ from helm_python.errors import HelmError
 from tests.deploy.chart import CHART, notes, render
 from tests.deploy.kubernetes import complaints
 from tests.deploy.pods import certificate, check_configuration, prepare, the
+from tests.support.nats_jwt import Operator
 
 VALUES: Final = {path.stem: path for path in sorted((Path(__file__).parent / "values").glob("*.yaml"))}
 
@@ -24,7 +25,7 @@ def sql(**values: object) -> dict[str, Any]:
 
 @pytest.fixture(params=["defaults", *VALUES])
 def values(request: pytest.FixtureRequest) -> dict[str, Any]:
-    """None, then those of each file in the folder `values`."""
+    """The default values, and then those of each file in the directory `values`."""
     return dict(yaml.safe_load(VALUES[request.param].read_text())) if request.param in VALUES else {}
 
 
@@ -35,12 +36,16 @@ def test_objects_are_what_kubernetes_takes(values: dict[str, Any]) -> None:
 
 def test_server_takes_the_configuration(values: dict[str, Any], tmp_path: Path) -> None:
     """A pod's command line, environment and files pass `-t`; warnings are about what has no effect, or another one."""
-    login = {"stan.creds": b"", "password": b"secret", "source": b"nss:it's\\\"$x)@tcp(db)/nss\n"}
+    login = {
+        "stan.creds": Operator().credentials("stan").encode(),
+        "password": b"secret",
+        "source": b"nss:it's\\\"$x)@tcp(db)/nss\n",
+    }
     secrets = {"certificate": certificate("*.stan"), "login": login}
     *_, last = prepare(render(values), tmp_path / "pods", hosts={}, secrets=secrets)
     status, text = check_configuration(last)
     assert (status, text.endswith(VALID)) == (0, True), text
-    expected = ("no effect", 'write_deadline "5s" becomes "60s"')
+    expected = ("no effect", 'write_deadline "5s" is raised to "60s"')
     assert [line for line in text.splitlines()[:-1] if not any(one in line for one in expected)] == []
 
 
@@ -54,43 +59,49 @@ def test_chart_is_in_order(values: dict[str, Any]) -> None:
     ("values", "expected"),
     [
         ({"stan": {"replica": 3}}, "additional properties 'replica' not allowed"),
-        ({"stan": {"replicas": 2}}, "a cluster has 3, 5 or 7 nodes; 2 are for store.ft.group"),
+        ({"stan": {"replicas": 2}}, "a cluster has 3, 5 or 7 nodes; 2 replicas require store.ft.group"),
         ({"store": {"type": "files"}}, "value must be one of 'file', 'memory', 'sql'"),
         ({"store": {"volume": {"storageSize": "much"}}}, "at '/store/volume/storageSize': 'much' does not match"),
         ({"stan": {"credentials": {"secret": {"name": "x"}}}}, "missing property 'key'"),
         ({"stan": {"replicas": 4}}, "value must be one of 1, 2, 3, 5, 7"),
-        ({"store": {"ft": {"group": "a"}}}, "store.ft.group: the servers need one volume"),
+        ({"store": {"ft": {"group": "a"}}}, "store.ft.group: an FT group requires a shared volume"),
         ({"store": {"ft": {"group": "a"}, "type": "memory"}}, "set store.type to file or sql"),
-        ({"store": {"type": "sql"}}, "store.sql: name the secret with the data source in store.sql.secret"),
-        ({"store": sql(source="a", secret={"name": "a", "key": "b"})}, "in source or in secret, not in both"),
+        ({"store": {"type": "sql"}}, "store.sql: a data source is required: set store.sql.secret"),
+        ({"store": sql(source="a", secret={"name": "a", "key": "b"})}, "set either source or secret, not both"),
         ({"store": sql(secret={"name": "a"})}, "at '/store/sql/secret'"),
         ({"store": sql(driver="oracle")}, "value must be one of 'postgres', 'mysql'"),
         (
             {"store": sql(source="dbname=a"), "stan": {"replicas": 3}},
-            "each node of a cluster needs a database of its own",
+            "each node of a cluster needs its own database",
         ),
-        ({"store": sql(secret={"name": "a", "key": "b"}), "stan": {"replicas": 3}}, "write $(POD_NAME) in the"),
-        ({"store": sql(source="dbname=a", initdb={"enabled": True})}, "make the tables before the installation"),
-        ({"store": {"encryption": {"enabled": True}}}, "name the secret with the key in store.encryption.secret"),
-        ({"store": {"partitioning": {"enabled": True}}}, "name the channels of this server in store.limits.channels"),
+        ({"store": sql(secret={"name": "a", "key": "b"}), "stan": {"replicas": 3}}, "use $(POD_NAME) in the"),
+        ({"store": sql(source="dbname=a", initdb={"enabled": True})}, "create the tables before installing"),
+        ({"store": {"encryption": {"enabled": True}}}, "set store.encryption.secret to the secret that holds the key"),
+        ({"store": {"partitioning": {"enabled": True}}}, "list this server's channels in store.limits.channels"),
         ({"store": {"partitioning": {"enabled": True}}, "stan": {"replicas": 3}}, "install a release with"),
-        ({"store": {"cluster": {"group": "eu"}}}, "store.cluster.group: it names one of several clusters"),
+        (
+            {"store": {"cluster": {"group": "eu"}}},
+            "store.cluster.group: a cluster group requires partitioning and clustering",
+        ),
         ({"store": {"backup": {"enabled": True}}}, "write a script that begins with #!"),
         (
             {"store": {"backup": {"enabled": True, "s3Path": "s3://x"}}},
-            "store.backup.s3Path: there is no second container",
+            "store.backup.s3Path: this chart has no backup sidecar",
         ),
-        ({"store": {"backup": {"enabled": True}, "type": "memory"}}, "with store.type=file only, not with memory"),
+        ({"store": {"backup": {"enabled": True}, "type": "memory"}}, "archiving requires store.type=file, not memory"),
         (
             {"store": {"volume": {"persistentVolumeClaim": {"claimName": "x"}}}},
-            "only a group with files shares a volume",
+            "only an FT group with a file store shares a volume",
         ),
         ({"store": {"type": "memory"}, "stan": {"replicas": 3}}, "3 nodes need store.type=file"),
         ({"store": {"file": {"path": "/elsewhere"}}}, "/elsewhere must be below store.volume.mount, /data/stan"),
         ({"stan": {"image": "nats-streaming:0.25.6"}}, "nats-streaming:0.25.6 is the original server"),
         ({"stan": {"tls": {"enabled": True}}}, "stan.tls.enabled needs stan.tls.secretName"),
         ({"stan": {"replicas": 3}, "cluster": {"enabled": False}}, "several nodes need routes"),
-        ({"gateway": {"enabled": True}}, "gateway.enabled: give the NATS server's own keys in nats.config"),
+        (
+            {"gateway": {"enabled": True}},
+            "gateway.enabled: not supported: put the NATS configuration keys in nats.config",
+        ),
         ({"nats": {"externalAccess": True}}, "set service.type=LoadBalancer"),
     ],
 )
@@ -102,7 +113,7 @@ def test_wrong_values_are_refused(values: dict[str, Any], expected: str) -> None
 
 
 def test_values_of_the_former_chart_without_effect_are_named() -> None:
-    """They are accepted, and told after the installation."""
+    """The values are accepted, and listed in the notes after the installation."""
     values = yaml.safe_load(VALUES["former-chart"].read_text())
     assert "Values without effect: exporter.enabled, exporter.image, reloader, " in notes(values)
     assert "Values without effect" not in notes({})
@@ -118,7 +129,7 @@ def test_group_shares_a_volume() -> None:
 
 
 def test_password_is_in_a_secret_only() -> None:
-    """O69: where the former chart had it in a ConfigMap, for everybody to read."""
+    """O69: the password is only in a secret. The former chart kept it in a ConfigMap, where anyone could read it."""
     objects = render({"store": sql(source="host=db password=pa55 dbname=$(POD_NAME)")})
     assert [one["kind"] for one in objects if "pa55" in str(one)] == ["Secret"]
 

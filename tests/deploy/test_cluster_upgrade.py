@@ -1,4 +1,4 @@
-"""A cluster changes its release node by node, there and back, while a client library publishes, subscribes and acknowledges."""
+"""A rolling upgrade and downgrade of a cluster, while a client library publishes, subscribes and acknowledges."""
 
 import asyncio
 import io
@@ -33,7 +33,7 @@ ALLOWED = ("no majority confirms this leader", "cannot be reached for", "Options
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """How a node of it is started, and what its log calls it."""
+    """The command that starts a node of one release, and the commit that it logs."""
 
     commit: str
     command: tuple[str, ...] = ()
@@ -43,10 +43,10 @@ class Release:
 OURS = Release(COMMIT)
 
 
-@pytest.fixture(scope="module")
-def former(tmp_path_factory: pytest.TempPathFactory) -> Release:
-    """The last release, from the history of this checkout."""
-    commit = "5f9db2a"
+@pytest.fixture(scope="module", params=["5f9db2a", "1a748bf"])
+def former(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
+    """An earlier release, from the history of this checkout."""
+    commit = request.param
     command = ["git", "archive", commit, "server", "raft", "store"]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)
     if done.returncode:
@@ -59,7 +59,7 @@ def former(tmp_path_factory: pytest.TempPathFactory) -> Release:
 
 
 def is_ready(node: ClusterNode) -> bool:
-    """Whether it takes part, as docs/operate/upgrade.md asks it."""
+    """Whether the node participates in the cluster, by the check that docs/operate/upgrade.md describes."""
     try:
         return fetch(f"{node.monitoring_url}/healthz?kind=ready&leader=1").status == 200
     except OSError:
@@ -67,7 +67,7 @@ def is_ready(node: ClusterNode) -> bool:
 
 
 def start(nodes: ThreeNodes, node: ClusterNode, release: Release) -> None:
-    """Returns when it takes part. One that runs is stopped in order first."""
+    """Start a node and wait until it participates. A node that is running is shut down first."""
     assert node.stop() in (None, SIGTERM_STATUS)
     node.command, node.environment = release.command, release.environment
     node.spawn()
@@ -76,13 +76,13 @@ def start(nodes: ThreeNodes, node: ClusterNode, release: Release) -> None:
 
 
 def await_service(client: ClientWorker) -> None:
-    """Returns when a publish from here on is acked. It is repeated: there may be no leader yet."""
+    """Wait until a new publish is acked. The publish is retried, because there may be no leader yet."""
     while client.publish("beside", "x"):
         pass
 
 
 def let_lead(nodes: ThreeNodes, chosen: ClusterNode, client: ClientWorker) -> ClusterNode:
-    """A follower leads then. The leader before it is stopped, and given."""
+    """Make a follower the leader. The previous leader is stopped and returned."""
     leader = nodes.wait_leader()
     (other,) = (node for node in nodes.nodes.values() if node not in (leader, chosen))
     other.kill()
@@ -95,7 +95,7 @@ def let_lead(nodes: ThreeNodes, chosen: ClusterNode, client: ClientWorker) -> Cl
 
 
 def roll(nodes: ThreeNodes, release: Release, client: ClientWorker) -> None:
-    """All nodes change to `release`. The first one that has it leads the last one that has not."""
+    """Change all nodes to `release`. The first changed node leads the last unchanged one."""
     first, last = nodes.followers()
     start(nodes, first, release)
     start(nodes, let_lead(nodes, first, client), release)
@@ -103,16 +103,21 @@ def roll(nodes: ThreeNodes, release: Release, client: ClientWorker) -> None:
 
 
 def known_to_both(store: Store) -> str:
-    """The digest without what nodes of the former release pass over."""
+    """The store digest without the state that nodes of the former release ignore."""
     for channel in store.state.channels_by_id.values():
         channel.limits = replace(channel.limits, by_leader=None)
     for group in store.state.groups.values():
         group.last_member = FormerMember()
+    for subscription in store.state.subscriptions.values():
+        subscription.offline_since_ns = 0
+    for record in (*store.state.subscriptions.values(), *store.state.groups.values()):
+        record.lost = 0
+        record.tallies.clear()
     return digest(store)
 
 
 def test_node_by_node(former: Release, tmp_path: Path) -> None:
-    """To our release and back: nothing acked is lost, everything comes in order, and doubles are marked."""
+    """Upgrade and downgrade: no acked message is lost, order is preserved, and duplicates are flagged."""
     nodes = ThreeNodes()
     for node in nodes.nodes.values():
         node.command, node.environment, node.monitoring_port = former.command, former.environment, free_port()
@@ -125,14 +130,14 @@ def test_node_by_node(former: Release, tmp_path: Path) -> None:
 
 
 async def bury(nodes: ThreeNodes, *letters: DeadLetter) -> None:
-    """Store them as a leader with `dead_letters` does."""
+    """Store dead letters as a leader with `dead_letters` does."""
     async with await RawClient.connect(nodes.url, "grave", cluster_id=nodes.cluster_id) as grave:
         for letter in letters:
             await grave.publish("dead", b"poison", reply=letter.encode())
 
 
 def test_former_nodes_follow_what_operators_change(former: Release, tmp_path: Path) -> None:
-    """O582 to O585, O591, O592: a node of ours leads two of the former release, and all have the same afterwards."""
+    """O582 to O585, O591, O592: a current node leads two of the former release, and all end with the same state."""
     nodes = ThreeNodes()
     for node in nodes.nodes.values():
         node.command, node.environment, node.monitoring_port = former.command, former.environment, free_port()

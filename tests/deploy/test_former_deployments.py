@@ -1,4 +1,7 @@
-"""What other programs wrote for the original, and our pages for operators, starts: word for word but for addresses and folders."""
+"""Configurations that other programs wrote for the original, and those in the operator's manual, start this server.
+
+They are used verbatim, except for addresses and directories.
+"""
 
 import os
 import re
@@ -17,13 +20,13 @@ from tests.support.raw_client import RawClient
 from tests.support.server_process import READY_TEXT, REPOSITORY, START_TIMEOUT_S, ServerProcess
 
 POLL_S = 0.02
-"""Pause between two questions whether all are ready, seconds."""
+"""The interval in seconds between readiness checks."""
 
 NODES = ("stan-0", "stan-1", "stan-2")
 
 
 class Pod(ServerProcess):
-    """A server with exactly these words, and what a pod has in its environment."""
+    """A server with exactly these arguments, and with the environment of a pod."""
 
     def __init__(self, words: Sequence[str], *, port: int, http: int, **environ: str) -> None:
         super().__init__(store="MEMORY", environment={**os.environ, **environ})
@@ -34,7 +37,7 @@ class Pod(ServerProcess):
 
     @property
     def is_ready(self) -> bool:
-        """Whether it says so, and knows a leader. Raises AssertionError when it has ended."""
+        """Whether the server reports that it is ready and has a leader. Raises AssertionError if it has exited."""
         assert self.is_running, self.log
         try:
             return fetch(f"{self.monitoring_url}/healthz?kind=ready&leader=1").status == 200
@@ -58,7 +61,7 @@ def running(pods: Sequence[Pod]) -> Iterator[None]:
 
 
 def on_loopback(text: str, folder: Path) -> list[Pod]:
-    """The pods with this file, which has the places that it names in `folder`."""
+    """Create the pods for this configuration file, with the paths that it names moved into `folder`."""
     ports = {name: (free_port(), free_port(), free_port()) for name in NODES}
     pods = []
     for name, (port, http, route) in ports.items():
@@ -83,7 +86,8 @@ EVENT_BUS = """http: 8222
 include ./auth.conf
 cluster {
   port: 6222
-  routes: [nats://stan-0.stan-svc.argo.svc:6222,nats://stan-1.stan-svc.argo.svc:6222,nats://stan-2.stan-svc.argo.svc:6222]
+  routes: [nats://stan-0.stan-svc.argo.svc:6222,nats://stan-1.stan-svc.argo.svc:6222,\
+nats://stan-2.stan-svc.argo.svc:6222]
   cluster_advertise: $CLUSTER_ADVERTISE
   connect_retries: 10
 }
@@ -108,7 +112,7 @@ streaming {
 \tmax_subs: 1000
   }
 }"""
-"""As Argo Events makes it, each route among them the node's own."""
+"""The configuration that Argo Events generates. The routes include the node's own."""
 
 
 def manual(name: str) -> str:
@@ -120,7 +124,7 @@ def manual(name: str) -> str:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("source", ["Argo Events", "configure.md"])
 async def test_three_pods_with_one_file(source: str, tmp_path: Path) -> None:
-    """O172, O207: an included file without a login is empty, `$POD_NAME` is the node; every node takes publishes."""
+    """O172, O207: without credentials the included file is empty; `$POD_NAME` names the node; all accept publishes."""
     (tmp_path / "auth.conf").write_text("")
     pods = on_loopback(EVENT_BUS if source == "Argo Events" else manual(source), tmp_path)
     with running(pods):
@@ -131,7 +135,7 @@ async def test_three_pods_with_one_file(source: str, tmp_path: Path) -> None:
 
 
 def test_three_pods_with_a_token(tmp_path: Path) -> None:
-    """O115: the same file of Argo Events, with the login in the included one, which is that of the nodes, too."""
+    """O115: the same Argo Events file, with credentials in the included file, which the nodes also use."""
     (tmp_path / "auth.conf").write_text('authorization {\n  token: "abcd1234"\n}')
     pods = on_loopback(EVENT_BUS, tmp_path)
     with running(pods):
@@ -140,7 +144,10 @@ def test_three_pods_with_a_token(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_pods_of_the_operator(tmp_path: Path) -> None:
-    """O41, O42: the first one founds the cluster, the others join without peers; ids have the quotation marks that no shell took away."""
+    """O41, O42: the first pod bootstraps the cluster, and the others join without a list of peers.
+
+    The IDs keep their quotation marks, because no shell removes them.
+    """
     with NatsProcess() as nats:
         pods = []
         for number in (1, 2, 3):

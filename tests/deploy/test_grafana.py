@@ -1,4 +1,4 @@
-"""What Grafana of docker-compose.yml is given: files where it looks for them, that fit together and with the dashboard."""
+"""The Grafana files of docker-compose.yml are where Grafana expects them, and match each other and the dashboard."""
 
 import json
 import re
@@ -13,14 +13,14 @@ SERVICES: Final = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["ser
 DASHBOARD: Final = json.loads((ROOT / "deploy/monitoring/grafana-dashboard.json").read_text())
 
 PROVISIONING: Final = "/etc/grafana/provisioning"
-"""Grafana's default, with a folder for each kind of file."""
+"""Grafana's default provisioning directory, which has a subdirectory for each kind of file."""
 
 BUILT_IN: Final = "-- Grafana --"
 GRID_COLUMNS: Final = 24
 
 
 def mounted(folder: str) -> tuple[str, Path]:
-    """The one file that is mounted into a folder of the container: its name there, and here."""
+    """The only file that is mounted into a directory of the container: its path there and in the checkout."""
     mounts = [mount.split(":") for mount in SERVICES["grafana"]["volumes"]]
     ((name, source),) = [
         (Path(place).name, source) for source, place, *_ in mounts if str(Path(place).parent) == folder
@@ -29,7 +29,7 @@ def mounted(folder: str) -> tuple[str, Path]:
 
 
 def provisioned(kind: str) -> dict[str, Any]:
-    """The entry of the one provisioning file of a kind, which only counts with a YAML ending and the known version."""
+    """The entry in a kind's only provisioning file. Grafana requires a YAML suffix and a known version."""
     name, path = mounted(f"{PROVISIONING}/{kind}")
     assert name.endswith((".yml", ".yaml"))
     content = yaml.safe_load(path.read_text())
@@ -50,7 +50,7 @@ def values(node: Any, key: str) -> Iterator[Any]:
 
 
 def test_data_source_is_the_prometheus_beside_it() -> None:
-    """By the name of the service, and the port that it publishes."""
+    """The data source uses the name of the service and the port that it publishes."""
     source = provisioned("datasources")
     (port,) = SERVICES["prometheus"]["ports"]
     assert source == {
@@ -72,7 +72,7 @@ def test_dashboard_is_where_the_provider_looks() -> None:
 
 
 def test_dashboard_uses_what_it_defines() -> None:
-    """Nobody is asked for inputs: data sources are chosen by a variable, and every variable in a query exists."""
+    """The dashboard needs no inputs: a variable selects the data source, and every variable in a query exists."""
     assert DASHBOARD["__inputs"] == []
     assert DASHBOARD["id"] is None
     variables = {one["name"]: one for one in DASHBOARD["templating"]["list"]}

@@ -1,4 +1,4 @@
-"""The manifests of deploy/k8s: valid for Kubernetes, and their configuration for the server."""
+"""The manifests of deploy/k8s are valid for Kubernetes, and their configuration is valid for the server."""
 
 import re
 import shutil
@@ -25,12 +25,12 @@ def names(paths: list[Path]) -> list[str]:
 
 @pytest.fixture(params=OVERLAYS, ids=names(OVERLAYS))
 def overlay(request: pytest.FixtureRequest) -> Path:
-    """The folder of each overlay in turn."""
+    """The directory of each overlay."""
     return Path(request.param)
 
 
 def without_hashes(objects: list[Manifest]) -> list[Manifest]:
-    """The same objects in the order of their names, with names of generated config maps as they are in their files."""
+    """Sort the objects by kind and name, and strip the hash suffix from the names of generated config maps."""
     text = yaml.safe_dump(sorted(objects, key=lambda one: (one["kind"], one["metadata"]["name"])))
     return list(yaml.safe_load(re.sub(r"\b(stan-config(?:-[a-z]+)?)-[a-z0-9]{10}\b", r"\1", text)))
 
@@ -43,7 +43,7 @@ def test_objects_are_what_kubernetes_takes(overlay: Path) -> None:
 @pytest.mark.skipif(shutil.which("kubectl") is None, reason="no kubectl on this machine")
 @pytest.mark.parametrize("component", [None, *COMPONENTS], ids=["alone", *names(COMPONENTS)])
 def test_kubectl_builds_the_same(overlay: Path, component: Path | None, tmp_path: Path) -> None:
-    """What the other tests look at is what `kubectl apply -k` sends, apart from the hash in the config map's name."""
+    """The objects that the other tests check match those of `kubectl apply -k`, except for the config map's hash."""
     folder = overlay
     if component is not None:
         shutil.copytree(K8S, tmp_path / "k8s")
@@ -67,7 +67,7 @@ def test_server_takes_the_configuration(overlay: Path, tmp_path: Path) -> None:
 
 
 def test_readiness_does_not_wait_for_a_leader(overlay: Path) -> None:
-    """Nodes find one another before they are ready, and a rolling restart can mend what keeps them from electing one."""
+    """Nodes must find each other before they are ready, and a rolling restart must be able to fix a failed election."""
     for objects in clusters(kustomization.build(overlay)):
         spec = the("StatefulSet", objects)["spec"]
         (container,) = spec["template"]["spec"]["containers"]

@@ -1,4 +1,4 @@
-"""Pods as processes, with exactly the configuration and arguments of the manifests: they serve, and go on serving."""
+"""Pods that run as processes, with exactly the manifests' configuration and arguments, start and keep serving."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -44,7 +44,7 @@ def chart(replicas: int) -> list[Manifest]:
 
 
 def with_databases(*names: str) -> str:
-    """Make them; the data source without a name. It is a socket's, since a pod's network has no way to this host."""
+    """Create the databases. Return a data source without a name, by socket because pods cannot reach the host."""
     server = databases.shared_server("postgres")
     with psycopg.connect(server.created(), autocommit=True) as connection:
         for name in names:
@@ -60,7 +60,7 @@ def group_with_a_database() -> list[Manifest]:
 
 
 def cluster_with_databases() -> list[Manifest]:
-    """Each node has its own."""
+    """Each node has its own database."""
     sql = {"source": with_databases(*NAMES) + " dbname=$(POD_NAME)"}
     return render({"stan": {"replicas": 3}, "store": {"type": "sql", "sql": sql}})
 
@@ -71,7 +71,7 @@ def cluster_with_databases() -> list[Manifest]:
     ids=["files", "group", "sql"],
 )
 def test_rolling_restart_loses_nothing(make: Callable[[], list[Manifest]], tmp_path: Path) -> None:
-    """Each pod is stopped as Kubernetes does it, the next one as soon as it is ready: what was acked is there, in order."""
+    """Each pod is stopped as Kubernetes would, once the previous one is ready. Acked messages survive, in order."""
     objects = make()
     names = pod_names(objects)
     with RunningPods(names, tmp_path) as pods:
@@ -87,7 +87,7 @@ def test_rolling_restart_loses_nothing(make: Callable[[], list[Manifest]], tmp_p
 
 
 def test_nodes_find_one_another_with_tls(tmp_path: Path) -> None:
-    """Their routes prove who they are, and each server is let in by its own NATS server."""
+    """The routes authenticate each other, and each server's own NATS server accepts it."""
     with RunningPods(NAMES, tmp_path) as pods:
         secret = certificate(*(place.host for place in pods.network.places.values()))
         pods.apply(overlay("tls"), {"stan-tls": secret})
@@ -95,7 +95,7 @@ def test_nodes_find_one_another_with_tls(tmp_path: Path) -> None:
 
 
 def test_one_node_becomes_three_and_outlives_its_volume(tmp_path: Path) -> None:
-    """The others join the one that has the messages; then that one may lose them."""
+    """The new nodes join the one that has the messages, which can then lose its copy."""
     with RunningPods(NAMES, tmp_path) as pods:
         pods.apply(chart(1))
         call = pods.clients.call

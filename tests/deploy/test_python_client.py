@@ -1,4 +1,4 @@
-"""The Python client of clients/python, installed as users do it, on this Python and on the newest one that is here."""
+"""Tests the client in clients/python, installed as users install it, on this Python and the newest one available."""
 
 import os
 import re
@@ -9,8 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.certificates import write_openssl_certificate
 from tests.support.client_builds import STAN_CLIENT, installed_stan_client
 from tests.support.nats_process import NatsProcess
+from tests.support.ports import HOST
 from tests.support.server_process import ServerProcess
 
 TIMEOUT_S = 120
@@ -35,7 +37,7 @@ def newest_python() -> str:
 
 @pytest.mark.parametrize("python", sorted({sys.executable, newest_python()}))
 def test_its_own_tests(python: str, server: ServerProcess) -> None:
-    """Among them the examples that asyncio-nats-streaming documents, written anew."""
+    """The client's own tests pass, including the reimplemented examples of asyncio-nats-streaming."""
     done = subprocess.run(
         [
             installed_stan_client(python),
@@ -58,15 +60,46 @@ def test_its_own_tests(python: str, server: ServerProcess) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+PUBLISH = """
+import asyncio, sys, stan
+
+async def main():
+    async with stan.connect("test-cluster", "app", sys.argv[1]) as client:
+        assert not (await client.publish("orders", b"tea")).error
+
+asyncio.run(main())
+"""
+
+
+def test_private_ca(tmp_path: Path) -> None:
+    """O631: SSL_CERT_FILE names a CA that Python refuses by default from 3.13 on."""
+    ca, files = write_openssl_certificate(tmp_path, HOST)
+    with ServerProcess(options=("--tls", "--tlscert", files.cert, "--tlskey", files.key)) as server:
+        done = subprocess.run(
+            [installed_stan_client(newest_python()), "-c", PUBLISH, server.url],
+            env={**os.environ, "SSL_CERT_FILE": ca},
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
+        )
+    assert done.returncode == 0, done.stderr
+
+
 def test_first_program(server: ServerProcess) -> None:
-    """The one of its README, which goes on until it is ended."""
+    """The first program in the client's README works, and runs until it is stopped."""
     text = (STAN_CLIENT / "README.md").read_text()
     (program,) = re.findall(r"```python\n(import asyncio.*?)```", text, re.DOTALL)
     process = subprocess.Popen(
-        [installed_stan_client(sys.executable), "-u", "-c", program.replace("nats://127.0.0.1:4222", server.url).replace('"my-client"', f'"my-client", "{server.url}"')],
+        [
+            installed_stan_client(sys.executable),
+            "-u",
+            "-c",
+            program.replace("nats://127.0.0.1:4222", server.url).replace('"my-client"', f'"my-client", "{server.url}"'),
+        ],
         stdout=subprocess.PIPE,
         text=True,
-    )  # fmt: skip
+    )
     try:
         assert process.stdout is not None
         assert process.stdout.readline() == "1 b'hello'\n"
@@ -82,7 +115,8 @@ async def main():
     async def lost(error):
         print(error)
 
-    async with stan.connect("test-cluster", "app", sys.argv[1], ping_interval=1, ping_max_out=3, conn_lost_cb=lost) as client:
+    async with stan.connect("test-cluster", "app", sys.argv[1], \
+ping_interval=1, ping_max_out=3, conn_lost_cb=lost) as client:
         subscription = await client.subscribe("orders")
         print("subscribed")
         async for _ in subscription:
@@ -96,7 +130,7 @@ except stan.StanError as error:
 
 
 def test_server_dies_and_nats_does_not() -> None:
-    """The program is told, though NATS answers each ping by saying that nobody listens."""
+    """The program is notified, although NATS answers each ping with a no-responders status."""
     with NatsProcess() as nats, ServerProcess(nats_url=nats.url) as server:
         process = subprocess.Popen(
             [installed_stan_client(sys.executable), "-u", "-c", LOST, nats.url], stdout=subprocess.PIPE, text=True

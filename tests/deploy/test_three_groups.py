@@ -1,4 +1,4 @@
-"""Three clusters that divide the channels (O474), by compose file, kustomize and chart: they form one NATS network."""
+"""Three cluster groups (O474) form one NATS network when deployed by compose file, kustomize or Helm chart."""
 
 import os
 import re
@@ -33,7 +33,7 @@ TIMEOUT_S: Final = 90.0
 runs_pods: Final = pytest.mark.skipif(
     Capability.NAMESPACES in capabilities.missing(), reason=capabilities.missing().get(Capability.NAMESPACES, "")
 )
-"""Two groups are enough to find each other, and as much as a small machine bears."""
+"""Two cluster groups are enough to test discovery, and are as many as a small machine can run."""
 
 
 def test_compose_file_fits_together() -> None:
@@ -133,7 +133,7 @@ def test_releases_have_routes_to_each_other(tmp_path: Path) -> None:
 
 
 def test_groups_are_spread_by_themselves() -> None:
-    """Each machine has room for a node of each group, and can be drained of all three."""
+    """Each machine can hold one node of each cluster group, and can be drained of all three."""
     overlay = kustomization.build(ROOT / "deploy/k8s/overlays/three-groups")
     budgets = [one["spec"]["selector"] for one in overlay if one["kind"] == "PodDisruptionBudget"]
     selectors = []

@@ -1,7 +1,8 @@
-"""What clients sent and were sent, in order, and the rules that every such history keeps. Pure.
+"""An ordered history of the messages that clients sent and received, and the rules that it must obey. Pure.
 
-Requests count in the order they arrive (B126, B127), so who is registered, online or a member follows from the requests that
-were accepted. The only freedom of the server is a client between its connect and the answer: it may count as registered.
+Requests take effect in arrival order (B126, B127), so the accepted requests determine which clients are registered,
+online or queue members. The server has one choice: a client may count as registered between its connect request and the
+response.
 """
 
 from collections import Counter, defaultdict
@@ -22,18 +23,18 @@ WAIT_MAX_S: Final = 2.0
 
 @dataclass(frozen=True, kw_only=True)
 class Sent:
-    """A request, or one ack. `reply` is of no other request, but for publishes."""
+    """A request or a single ack. Except for publishes, `reply` is unique to the request."""
 
     verb: str
     client: str
     reply: str
     channel: str = ""
     inbox: str = ""
-    """Of the subscription that is made, ended or acked."""
+    """The inbox of the subscription that is created, ended or acked."""
     guid: str = ""
     data: bytes = b""
     seq: int = 0
-    """That is acked."""
+    """The sequence that is acked."""
     durable: str = ""
     group: str = ""
     start: int = 0
@@ -43,22 +44,22 @@ class Sent:
 
 @dataclass
 class _Source:
-    """What has one progress: a plain subscription, a durable over all its lives, or a queue group."""
+    """The owner of one delivery position: a plain subscription, a durable across resumes, or a queue group."""
 
     key: tuple[str, ...]
     start: int
     is_durable: bool
     is_group: bool
     members: "dict[str, _Life]" = field(default_factory=dict)
-    """Online ones by inbox."""
+    """The online subscriptions, by inbox."""
     next_new: int = 0
     acked: set[int] = field(default_factory=set)
     holder: dict[int, str] = field(default_factory=dict)
-    """By sequence that came: the inbox it came to last."""
+    """For each delivered sequence, the inbox that received it last."""
     counts: Counter[int] = field(default_factory=Counter)
 
     def pending(self) -> set[int]:
-        """What came and was not acked."""
+        """The sequences that were delivered and not acked."""
         return self.holder.keys() - self.acked
 
 
@@ -69,18 +70,18 @@ class _Life:
     sent: Sent
     source: _Source
     owed: set[int]
-    """Pending when it was made: comes before anything new (B284)."""
+    """Sequences that were pending at subscribe time. They are delivered before new ones (B284)."""
     is_answered: bool = False
     is_online: bool = True
-    """No end has arrived."""
+    """No unsubscribe or close request has arrived."""
     is_over: bool = False
-    """Its end was answered."""
+    """Its unsubscribe or close request was answered."""
     last_seq: int = 0
-    """Of the channel, when the end arrived."""
+    """The channel's last sequence when the unsubscribe or close request arrived."""
 
 
 class History:
-    """Collects events with their times in seconds; `check` raises AssertionError for the first one that breaks a rule."""
+    """Collects events with their times in seconds. `check` raises AssertionError at the first violation."""
 
     def __init__(self) -> None:
         self._events: list[Sent | Frame] = []
@@ -88,36 +89,36 @@ class History:
         self._late: set[str] = set()
         """Replies of requests that waited long enough to be dropped (B81)."""
         self._dropped: dict[str, tuple[str, ...]] = {}
-        """By inbox: what such requests asked for."""
+        """The subscriptions that those requests asked for, by inbox."""
         self._dropping: set[str] = set()
-        """Those of them that are not answered yet: until then it looks as if they were there."""
+        """The subset that is still unanswered. Until the response, these subscriptions appear to exist."""
         self._errors: dict[int, str] = {}
-        """By place of the request in the events: the error it was answered with."""
+        """The error in the response to each request, by the request's position in the events."""
         self._registered: dict[str, set[bool]] = defaultdict(lambda: {False})
         self._stored: dict[str, list[bytes]] = defaultdict(list)
         self._sources: dict[tuple[str, ...], _Source] = {}
         self._lives: dict[str, _Life] = {}
-        """By inbox."""
+        """The accepted subscribe requests, keyed by inbox."""
         self._channels: set[str] = set()
         self._closing: dict[str, list[_Life]] = {}
-        """By reply of a close request: what it ends."""
+        """The subscriptions that each close request ends, by its reply subject."""
 
     def arrived(self, sent: Sent, now_s: float) -> None:
-        """The server has all bytes of this request."""
+        """Record that the server has received all bytes of this request."""
         self._events.append(sent)
         self._times_s.append(now_s)
 
     def received(self, frame: Frame, now_s: float) -> None:
-        """The server has sent this."""
+        """Record a message that the server sent."""
         self._events.append(frame)
         self._times_s.append(now_s)
 
     def stored(self, channel: str) -> list[bytes]:
-        """Data of what was accepted, in order. After `check`."""
+        """The data of the accepted publishes, in order. Valid after `check`."""
         return self._stored[channel]
 
     def online(self) -> set[str]:
-        """Inboxes of subscriptions that were not ended. After `check`."""
+        """The inboxes of the subscriptions that are still online. Valid after `check`."""
         return {inbox for inbox, life in self._lives.items() if life.is_online}
 
     def transcript(self) -> str:
@@ -147,7 +148,7 @@ class History:
             assert not source.pending(), source
 
     def _match_answers(self) -> None:
-        """Each request has one answer, behind it; successes come in the order of the requests (B32, B98, B127)."""
+        """Check that one response follows each request, and successes are in request order (B32, B98, B127)."""
         waiting: dict[str, int] = {}
         order: list[int] = []
         publish_order: list[int] = []
@@ -210,7 +211,7 @@ class History:
                     life.source.acked.update(life.source.holder.keys() & {sent.seq})
 
     def _allowed(self, sent: Sent) -> set[str]:
-        """The answers that are right, given what arrived before."""
+        """Return the responses that are valid after the earlier requests."""
         registered = self._registered[sent.client]
         if sent.verb in ("unsub", "subclose"):
             life = self._lives.get(sent.inbox)
@@ -251,7 +252,7 @@ class History:
         source.members[sent.inbox] = self._lives[sent.inbox] = life
 
     def _end(self, life: _Life, *, is_unsubscribe: bool) -> None:
-        """What becomes of a durable or group: B282, B288, B314, B315."""
+        """Apply the end of a subscription to its durable or queue group (B282, B288, B314, B315)."""
         if not life.is_online:
             return
         life.is_online = False
@@ -309,7 +310,7 @@ class History:
 
 
 def _key(sent: Sent) -> tuple[str, ...]:
-    """Identity: B280, B300, B301; the second part is the channel."""
+    """Return the identity of a subscription (B280, B300, B301). Its second element is the channel."""
     if sent.group:
         return "group", sent.channel, sent.durable, sent.group
     if sent.durable:

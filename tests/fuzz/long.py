@@ -1,6 +1,6 @@
 """Fuzzes the server with random seeds for a given time: `python -m tests.fuzz.long --minutes 10`.
 
-A failure prints its smallest input and how to repeat it: with the seed, the target and `--rounds 1`.
+A failure prints its minimal input. To reproduce it, pass the seed, the target and `--rounds 1`.
 """
 
 import argparse
@@ -14,7 +14,7 @@ from tests.fuzz.targets import TARGETS, run
 
 
 def main() -> int:
-    """Exit status 1 when a round failed."""
+    """Run the rounds. The exit status is 1 if one failed."""
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz.long", description=__doc__)
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--rounds", type=int, default=0, help="stop after so many; 0 = when the time is up")

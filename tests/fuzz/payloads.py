@@ -1,6 +1,6 @@
-"""Makes the payloads of requests: honest ones, extreme ones, spoilt ones, and bytes that are no protobuf at all. Pure.
+"""Generates request payloads: valid, extreme and corrupt ones, and bytes that are not protobuf. Pure.
 
-Names are drawn from those that exist in `tests.fuzz.world`, so that most requests get beyond the first check.
+Names are drawn from those in `tests.fuzz.world`, so that most requests pass the first check.
 """
 
 from collections.abc import Callable
@@ -14,22 +14,23 @@ from server.protocol import stan_pb2 as pb
 from tests.conformance.hostile import ILL_FORMED, ILL_TYPED
 
 CLIENT_IDS: Final = ("me", "me", "me", "you", "you", "old", "new", "ME")
-"""`old` has no connection id, `new` and `ME` do not exist."""
+"""`old` has no connection ID. `new` and `ME` do not exist."""
 
 CHANNELS: Final = ("foo", "foo", "foo", "bar", "foo.bar", "FOO", "other", "more", "x" * 255, "x" * 256)
-"""`FOO` is refused for its case, those behind it do not exist, the last one is too long."""
+"""`FOO` is refused because of its case. The names after it do not exist, and the last one is too long."""
 
 INBOXES: Final = ("in.me", "in.me", "in.you", "in.old", "in.group", "in.new", "in.newer")
-"""Those of subscriptions that exist, then new ones."""
+"""The inboxes of existing subscriptions, followed by new ones."""
 
 DURABLES: Final = ("", "", "", "d", "d", "offline", "x:y", "x" * 255, "x" * 256)
 GROUPS: Final = ("", "", "", "", "g", "g", "offline", "x:y", "x" * 255, "x" * 256)
 
 BAD_NAMES: Final = (
-    "", " ", ".", "..", "*", ">", "a..b", ".a", "a.", "a b", "a\tb", "a\r\nb", "abc\n", "a/b", "a*b", "a>b", "foo.*", "foo.>",
-    "\x00", "\x7f", "é", "\u00a0", "\u2028", "\U0001f600", "x" * 256, "x" * 2000, "%s", "PUB a 0\r\n\r\n", "İ", "ß", "\ufeff",
+    "", " ", ".", "..", "*", ">", "a..b", ".a", "a.", "a b", "a\tb", "a\r\nb", "abc\n", "a/b", "a*b", "a>b",
+    "foo.*", "foo.>", "\x00", "\x7f", "é", "\u00a0", "\u2028", "\U0001f600", "x" * 256, "x" * 2000,
+    "%s", "PUB a 0\r\n\r\n", "İ", "ß", "\ufeff",
 )  # fmt: skip
-"""Each breaks a rule of some name, or looks as if it did."""
+"""Names that break a naming rule, or appear to."""
 
 INT32: Final = (0, -1, -(2**31), 2**31 - 1)
 INT64: Final = (0, 1, 10**9, -1, -(2**63), 2**63 - 1)
@@ -37,7 +38,7 @@ UINT64: Final = (0, 1, 2, 3, 4, 5, 2**31, 2**63, 2**64 - 1)
 CONNECTION_IDS: Final = (b"", b"", b"", b"conn-me", b"conn-me", b"conn-you", b"conn-new")
 
 SPOILT_MAX_BYTES: Final = 200
-"""Random payloads are at most so long, bytes."""
+"""The maximum length of a random payload, in bytes."""
 
 _M = TypeVar("_M", bound=Message)
 
@@ -99,7 +100,7 @@ def encoded(messages: st.SearchStrategy[_M]) -> st.SearchStrategy[bytes]:
 
 
 def payloads(messages: st.SearchStrategy[_M]) -> st.SearchStrategy[bytes]:
-    """Bytes for a request: one of `messages`, the same with one extreme field, the same spoilt, or any bytes at all."""
+    """Generate a request: one of `messages`, either intact, with an extreme field or corrupt, or random bytes."""
     honest = encoded(messages)
     extreme = encoded(st.builds(_with_extreme, messages, st.integers(0, 15), texts, blobs, st.integers(0, 15)))
     spoilt = st.builds(_spoil, honest, st.sampled_from(_SPOILERS), st.integers(0, 2**32), st.binary(max_size=8))
@@ -112,7 +113,7 @@ def payloads(messages: st.SearchStrategy[_M]) -> st.SearchStrategy[bytes]:
 
 
 def _with_extreme(message: _M, number: int, text: str, blob: bytes, choice: int) -> _M:
-    """One field, by its number, holds something else."""
+    """Replace the value of one field, identified by its number."""
     changed = type(message)()
     changed.CopyFrom(message)
     fields = message.DESCRIPTOR.fields
@@ -150,4 +151,4 @@ _SPOILERS: Final[tuple[Callable[[bytes, int, bytes], bytes], ...]] = (
     lambda payload, at, extra: payload + ILL_FORMED[at % len(ILL_FORMED)],
     lambda payload, at, extra: payload + ILL_TYPED[at % len(ILL_TYPED)],
 )
-"""How to spoil a payload: given the payload, a place in it, and some bytes."""
+"""Functions that corrupt a payload. Each takes the payload, a position in it, and some bytes."""

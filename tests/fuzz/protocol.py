@@ -1,7 +1,7 @@
-"""Bytes of the NATS protocol, cut anywhere and damaged anywhere, into the parser of a server that serves.
+"""Feeds NATS protocol bytes, split or corrupted at any position, to the parser of a running server.
 
-Target `splits`: legal bytes mean the same whole, byte by byte and in any pieces. Target `damage`: damaged bytes raise
-ProtocolError or nothing, and after the new connection that follows the server serves as before.
+Target `splits`: legal input has the same meaning whether it arrives whole, byte by byte or in arbitrary chunks. Target
+`damage`: corrupt input raises ProtocolError or nothing, and the server serves as before once it has reconnected.
 """
 
 from collections import defaultdict
@@ -35,7 +35,7 @@ CONTROL_LINES: Final = (
     b"",
     b"MSGX a 1 0",
 )
-"""What else a NATS server sends, and what it does not."""
+"""Control lines other than messages, both valid and invalid."""
 
 UNKNOWN_SID: Final = 999
 DATA: Final = (b"", b"x", b"\r\n", b"MSG a 1 0\r\n\r\n", b"x" * 127, b"x" * 128, b"x" * 16384)
@@ -44,7 +44,7 @@ GUIDS: Final = ("g", "h", "longer", "\r\n")
 
 @dataclass(frozen=True)
 class Publishes:
-    """A run of publishes of one client to one channel, whose lines are equal when their sizes are."""
+    """Consecutive publishes of one client to one channel. Equal sizes give equal control lines."""
 
     channel: str
     guids: tuple[str, ...]
@@ -66,7 +66,7 @@ class Acks:
 
 @dataclass(frozen=True)
 class Request:
-    """A request with any payload, or a message for nobody."""
+    """A request with an arbitrary payload, or a message without a subscriber."""
 
     kind: str
     payload: bytes
@@ -74,7 +74,7 @@ class Request:
 
 
 Item = Publishes | Acks | Request | bytes
-"""Bytes: a control line."""
+"""An item of input. Plain bytes are a control line."""
 
 headers = st.sampled_from(HEADERS)
 items: st.SearchStrategy[Item] = st.one_of(
@@ -108,13 +108,13 @@ items: st.SearchStrategy[Item] = st.one_of(
     st.sampled_from(CONTROL_LINES[:5]),
 )
 cuts = st.lists(st.floats(0, 1), max_size=8)
-"""Where to cut, in parts of the length."""
+"""The positions at which to split the input, as fractions of its length."""
 
 split_inputs = st.tuples(st.lists(items, min_size=1, max_size=8), cuts)
 
 
 def check_splits(drawn: tuple[list[Item], list[float]]) -> None:
-    """The same bytes in three ways, to three servers that are alike: whole, in pieces, byte by byte."""
+    """Feed the same bytes to three identical servers: whole, in chunks, and byte by byte."""
     sent, places = drawn
     seen = []
     for cut in (lambda data: [data], lambda data: _pieces(data, places), _bytes):
@@ -132,11 +132,11 @@ def check_splits(drawn: tuple[list[Item], list[float]]) -> None:
 
 
 def _feed_one_turn(served: World, pieces: Iterable[bytes]) -> list[bytes]:
-    """All pieces, then what follows from them; returns the control lines."""
+    """Feed all chunks, run the resulting callbacks, and return the control lines."""
     leader = served.leader
     for piece in pieces:
         leader.core.feed(piece, leader.wall_ns())
-    leader.leadership.take_turn()
+    leader.leadership.finish_iteration()
     leader.loop.run()
     assert (leader.core.rest, leader.core.chunks, leader.core.missing_bytes) == (b"", [], 0)
     lines, leader.core.control = leader.core.control, []
@@ -144,7 +144,7 @@ def _feed_one_turn(served: World, pieces: Iterable[bytes]) -> list[bytes]:
 
 
 def _comparable(frames: list[Frame]) -> dict[str, list[bytes]]:
-    """By subject; ack inboxes are chance."""
+    """Group the output by subject for comparison, ignoring the random ack inboxes."""
     found: dict[str, list[bytes]] = defaultdict(list)
     for frame in frames:
         payload = frame.payload
@@ -157,7 +157,7 @@ def _comparable(frames: list[Frame]) -> dict[str, list[bytes]]:
 
 
 def _check_publish_acks(frames: list[Frame], contents: dict[str, list[tuple[bytes, str]]]) -> None:
-    """B211: what was acked is stored. Answers name the channel."""
+    """B211: every acknowledged publish is stored. The responses identify the channel."""
     for channel, stored in contents.items():
         answers = [pb.PubAck.FromString(one.payload) for one in frames if one.subject == f"acks.{channel}"]
         assert sum(not one.error for one in answers) <= len(stored)
@@ -169,7 +169,7 @@ def _check_publish_acks(frames: list[Frame], contents: dict[str, list[tuple[byte
 
 @dataclass(frozen=True)
 class Damage:
-    """`how` at a place, in parts of the length."""
+    """A corruption of kind `how`, at a position given as a fraction of the length."""
 
     place: float
     how: str
@@ -191,7 +191,7 @@ damage_inputs = st.tuples(
 
 
 def check_damage(drawn: tuple[list[Item], list[Damage], list[float], bytes]) -> None:
-    """Damaged bytes in pieces, as the application feeds them: at a ProtocolError the connection is made anew."""
+    """Feed corrupt bytes in chunks and, as the application does, reconnect after a ProtocolError."""
     sent, harm, places, line = drawn
     with world(StoreLimits()) as served:
         leader = served.leader
@@ -202,14 +202,14 @@ def check_damage(drawn: tuple[list[Item], list[Damage], list[float], bytes]) -> 
             for piece in _pieces(data, places):
                 leader.core.feed(piece, leader.wall_ns())
                 _take_control(served)
-                leader.leadership.take_turn()
+                leader.leadership.finish_iteration()
                 leader.loop.run()
         except ProtocolError:
             pass
         leader.core.reset_connection()
         leader.core.forget_lines()
         leader.leadership.on_connected()
-        leader.leadership.take_turn()
+        leader.leadership.finish_iteration()
         leader.loop.run()
         leader.nats.writes.clear()  # a NATS server never sends such subjects, so answers to them may be as bad
         for channel in list(leader.store.state.channels):
@@ -219,7 +219,7 @@ def check_damage(drawn: tuple[list[Item], list[Damage], list[float], bytes]) -> 
 
 
 def _take_control(served: World) -> None:
-    """Control lines, to what reads them."""
+    """Pass control lines to their parser."""
     lines, served.leader.core.control = served.leader.core.control, []
     for line in lines:
         match control.verb(line):

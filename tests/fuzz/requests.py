@@ -1,8 +1,9 @@
-"""One request after another, honest or not: each gets the answer the specification wants, and leaves what it may leave.
+"""Fuzz target `requests`: each request, valid or not, must have the specified response and effect.
 
-Target `requests`. Properties, after every request: exactly one answer where there is a reply subject and an answer is due,
-of the right type, with the right text (B120); a refused request changes nothing but that a subscribe may have made its
-channel (B84); an accepted one is in the store. At the end a client that behaves is served, and what was acked is kept.
+These properties are checked after every request. If it has a reply subject and a response is due, exactly one response
+arrives, with the right type and text (B120). A refused request changes nothing, except that a subscribe may create its
+channel (B84). An accepted request is in the store. At the end, a well-behaved client is still served and every
+acknowledged message is stored.
 """
 
 from collections.abc import Callable
@@ -29,7 +30,7 @@ KINDS: Final[dict[str, st.SearchStrategy[bytes]]] = {
     "ack": payloads.payloads(payloads.acks),
     "answer": st.binary(max_size=20),
 }
-"""What clients send; an answer is one to a request of the server, open or not."""
+"""The kinds of client message. An answer replies to a request of the server, which may not be outstanding."""
 
 ANSWERS: Final[dict[str, type[Message]]] = {
     "connect": pb.ConnectResponse,
@@ -45,7 +46,7 @@ ENDS: Final = ("unsubscribe", "close subscription")
 
 HEADERS: Final = (b"", b"", b"", b"NATS/1.0\r\n\r\n", b"NATS/1.0\r\nA: b\r\nA: \r\n\r\n", b"NATS/1.0 503\r\n\r\n")
 REPLIES: Final = ("", ".", ".", ".", ".é", "." + "x" * 1000)
-"""What follows the name of the reply subject; nothing: the request has none."""
+"""The suffix of the reply subject, if the request has one."""
 
 REPEATS: Final = (1, 1, 1, 2, 5)
 PAUSES_S: Final = (0.0, 0.0, 0.0, 0.02, 1.2, 4.0)
@@ -63,12 +64,15 @@ class Case:
     headers: bytes
     repeats: int
     place: str
-    """Of a publish: the channel in the NATS subject, if not the payload's. Of an ack: the inbox of the subscription to ack.
-    Of an end: `ack` if it names the subscription by its ack inbox."""
+    """For a publish, the channel in the NATS subject if it differs from the payload's.
+
+    For an ack, the inbox of the subscription. For an unsubscribe or close, `ack` if the request identifies the
+    subscription by its ack inbox.
+    """
     number: int
-    """Of an answer: to which of the latest requests."""
+    """For an answer, which of the server's recent requests it replies to."""
     how: str
-    """Clients' answers to what the server asks meanwhile: answered, 503, silent."""
+    """How clients reply to the server's requests in the meantime: answered, 503 or silent."""
     pause_s: float
 
 
@@ -102,13 +106,13 @@ cases = st.lists(st.sampled_from(sorted(KINDS)).flatmap(_cases), min_size=1, max
 
 @dataclass(frozen=True)
 class Setting:
-    """The server that the requests meet."""
+    """The configuration of the server that receives the requests."""
 
     limits: StoreLimits
     max_payload: int
     replaces_durables: bool
     is_on_disk: bool
-    """At the end the next leadership reads it from files."""
+    """Whether the next leadership reloads the store from files at the end."""
 
 
 settings = st.builds(
@@ -147,7 +151,7 @@ class _Run:
         """The subscription that this request ends."""
 
     def send(self, case: Case) -> None:
-        """Send one case and check what follows from it."""
+        """Send one case and check its effects."""
         self.count += 1
         case = self._by_ack_inbox(case)
         subject = self._subject(case)
@@ -167,17 +171,17 @@ class _Run:
             self.leader.loop.move(0.5)
         frames += self.world.take()
         answers = [frame for frame in frames if frame.subject == reply]
-        is_asked = any(frame.reply for frame in frames)
+        is_enabled = any(frame.reply for frame in frames)
         self._check_answers(case, answers, allowed, has_reply=bool(reply))
         self._check_deliveries(frames, reply)
-        if not is_asked:
+        if not is_enabled:
             self._check_effect(case, before, after, self._is_accepted(case, answers, allowed, before, after))
         elif case.kind == "connect" and allowed == verdict.SUCCESS:
             self._note_connection(case.payload)
         self._pause(case)
 
     def _by_ack_inbox(self, case: Case) -> Case:
-        """The same end, naming the ack inbox of the subscription (B100)."""
+        """Rewrite an unsubscribe or close request to use the subscription's ack inbox (B100)."""
         request = verdict.decoded(pb.UnsubscribeRequest, case.payload)
         if case.kind not in ENDS or not case.place or request is None:
             return case
@@ -192,7 +196,7 @@ class _Run:
         return found.subscription_id
 
     def _subject(self, case: Case) -> str | None:
-        """Where the request arrives; None when NATS would not carry it."""
+        """Return the subject of the request, or None if NATS would not deliver it."""
         if case.kind in SUBJECTS:
             return SUBJECTS[case.kind]
         if case.kind == "publish":
@@ -203,8 +207,8 @@ class _Run:
         if case.kind == "ack":
             found = [one.ack_inbox for one in self.world.online() if one.inbox == case.place]
             return (found or [f"_INBOX.{self.state.ack_inbox_token}.nobody"])[0]
-        prefix = self.leader.leadership.roles.requests.inbox_prefix
-        latest = self.leader.leadership.roles.requests._count
+        prefix = self.leader.leadership.components.requests.inbox_prefix
+        latest = self.leader.leadership.components.requests._count
         return f"{prefix}.{latest - case.number}"
 
     def _verdict(self, case: Case, subject: str) -> verdict.Verdict:
@@ -245,7 +249,7 @@ class _Run:
             self._check_content(case, answer)
 
     def _check_content(self, case: Case, answer: Message) -> None:
-        """Fields of the answer besides its error (B21, B42, B86, B90)."""
+        """Check the response's fields other than the error (B21, B42, B86, B90)."""
         match answer:
             case pb.ConnectResponse(error=""):
                 request = pb.ConnectRequest.FromString(case.payload)
@@ -301,7 +305,7 @@ class _Run:
     def _is_accepted(
         self, case: Case, answers: list[Frame], allowed: verdict.Verdict, before: "_Snapshot", after: "_Snapshot"
     ) -> bool:
-        """By its answer; a request without reply by its verdict, or by its effect where that is open."""
+        """Whether the request succeeded, judged by its response, else by its verdict, else by its effect."""
         if answers:
             return not ANSWERS[case.kind].FromString(answers[0].payload).error  # type: ignore[attr-defined]
         if len(allowed) > 1:
@@ -370,12 +374,12 @@ class _Run:
     # ---- acks, deliveries, time
 
     def _pending(self, subject: str) -> list[int]:
-        """Of the plain subscription with this ack inbox."""
+        """Return the pending sequences of the plain subscription with this ack inbox."""
         plain = [one for one in self.world.online() if one.ack_inbox == subject and not one.queue_group]
         return self.world.pending(subject) if plain else []
 
     def _check_ack(self, case: Case, subject: str, pending: list[int]) -> None:
-        """B110, B111, B245, B246: exactly the acked sequence leaves; new ones may follow into its room."""
+        """B110, B111, B245, B246: only the acked sequence stops being pending. New messages may take its slot."""
         found = [one for one in self.world.online() if one.ack_inbox == subject and not one.queue_group]
         if not found:
             return
@@ -386,7 +390,7 @@ class _Run:
         assert left == [seq for seq in pending if seq not in acked]
 
     def _check_deliveries(self, frames: list[Frame], reply: str) -> None:
-        """All else that was sent are messages, as they are stored, to inboxes of subscriptions."""
+        """Check that all other output consists of stored messages sent to subscription inboxes."""
         for frame in frames:
             if frame.reply or frame.subject == reply:
                 continue
@@ -396,7 +400,7 @@ class _Run:
             assert message.redelivered == (message.redeliveryCount > 0)
 
     def _pause(self, case: Case) -> None:
-        """Time passes; clients answer heartbeats as in the case."""
+        """Advance the time while clients reply to heartbeats as the case specifies."""
         if not case.pause_s:
             return
         self.leader.loop.move(case.pause_s)
@@ -408,7 +412,7 @@ class _Run:
 
 @dataclass
 class _Snapshot:
-    """What is registered and stored."""
+    """The registered and stored state at one moment."""
 
     clients: dict[str, bytes]
     subscriptions: dict[int, tuple[str, str, bool]]
@@ -416,6 +420,6 @@ class _Snapshot:
     channels: dict[str, int]
 
     def allow_channel(self, request: pb.SubscriptionRequest | None, after: "_Snapshot") -> None:
-        """A refused subscribe may have made its channel (B64, B84)."""
+        """Allow for the channel that a refused subscribe may have created (B64, B84)."""
         if request is not None and after.channels.get(request.subject) == 0:
             self.channels.setdefault(request.subject, 0)

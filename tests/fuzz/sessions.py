@@ -1,6 +1,7 @@
-"""Two clients that send nothing wrong, in any order, several requests in one read or cut anywhere, while time passes.
+"""Fuzz target `sessions`: two clients send valid requests in any order while time passes.
 
-Target `sessions`. What they sent and what they were sent is one history (`tests.fuzz.history`), which is checked at the end.
+Several requests may arrive in one read, and a read may end at any byte. The messages in both directions form one
+history (`tests.fuzz.history`), which is checked at the end.
 """
 
 from dataclasses import dataclass, field, replace
@@ -10,9 +11,10 @@ from typing import Final
 import pytest
 from hypothesis import strategies as st
 
+from server.broker.delivery import context as context_module
+from server.broker.delivery import dispatcher as dispatcher_module
 from server.config.model import StoreLimits
-from server.delivery import stream as stream_module
-from server.leader import preamble
+from server.node.leader import preamble
 from server.protocol import stan_pb2 as pb
 from tests.fuzz.history import History, Sent
 from tests.fuzz.world import without_tracebacks
@@ -22,13 +24,13 @@ CHANNELS: Final = ("foo", "bar")
 NAMES: Final = ("a", "b")
 STARTS: Final = (pb.NewOnly, pb.First, pb.LastReceived, pb.SequenceStart)
 HOLD_MAX_S: Final = 4.0
-"""The log is held for so long at most, seconds: longer than requests wait (B81)."""
+"""The maximum time for which commits are blocked, in seconds. It exceeds the wait of requests (B81)."""
 
 BOUND: Final = 4
-"""Instead of SEND_AHEAD_MAX, and of TURN_MAX_BYTES in messages: small, so that a few messages reach them."""
+"""Small replacements for SEND_AHEAD_MAX and STEP_MAX_BYTES (in messages), so that a few messages reach them."""
 
 MESSAGE_BYTES: Final = 30
-"""About what a message takes."""
+"""The approximate size of a message."""
 
 SETTLE_ROUNDS: Final = 40
 SETTLE_S: Final = 0.5
@@ -39,7 +41,7 @@ Part = tuple[Sent, bytes]
 
 @dataclass(frozen=True)
 class Op:
-    """Something to send; `number` chooses among what exists, `options` are for a new subscription."""
+    """An operation to send. `number` selects an existing object, and `options` apply to a new subscription."""
 
     verb: str
     client: int
@@ -54,13 +56,13 @@ class Op:
 
 @dataclass(frozen=True)
 class Read:
-    """Requests that arrive together, cut at these parts of their length; then time passes."""
+    """Requests that arrive together, split at these fractions of their length and followed by a pause."""
 
     ops: list[Op]
     cuts: list[float]
     pause_s: float
     log: str
-    """Before: `hold` what is proposed from now on, `one`: let one entry through, `release` all, `` as it is."""
+    """Applied before the read: `hold` blocks commits, `one` commits one entry, `release` all, empty does nothing."""
 
 
 VERBS: Final = (
@@ -98,9 +100,9 @@ def check(drawn: tuple[bool, list[Read]]) -> None:
     with without_tracebacks(), pytest.MonkeyPatch.context() as patches:
         if is_bounded:
             patches.setattr(preamble, "SEND_AHEAD_MAX", BOUND)
-            patches.setattr(stream_module, "SEND_AHEAD_MAX", BOUND)
-            patches.setattr(stream_module, "TURN_MAX_BYTES", BOUND * MESSAGE_BYTES)
-            patches.setattr(stream_module, "FLUSH_BYTES", 2 * BOUND * MESSAGE_BYTES)
+            patches.setattr(dispatcher_module, "SEND_AHEAD_MAX", BOUND)
+            patches.setattr(dispatcher_module, "STEP_MAX_BYTES", BOUND * MESSAGE_BYTES)
+            patches.setattr(context_module, "FLUSH_BYTES", 2 * BOUND * MESSAGE_BYTES)
         session = Session()
         try:
             for read in sequence:
@@ -117,7 +119,7 @@ def check(drawn: tuple[bool, list[Read]]) -> None:
 
 @dataclass
 class _Life:
-    """A subscription that was asked for, as its client knows it."""
+    """A requested subscription, from its client's point of view."""
 
     sent: Sent
     ack_inbox: str = ""
@@ -126,7 +128,7 @@ class _Life:
 
 
 class Session:
-    """One server and what two clients do with it."""
+    """One server and the activity of two clients."""
 
     def __init__(self) -> None:
         self.leader = Leader(limits=StoreLimits(max_msgs=0, max_bytes=0, max_subs=0))
@@ -147,7 +149,7 @@ class Session:
     # ---- playing
 
     def play(self, read: Read) -> None:
-        """One read, and the pause behind it."""
+        """Feed one read, then pause."""
         self._control_log(read.log)
         self._send([part for op in read.ops for part in self._build(op)], read.cuts)
         self._pass(read.pause_s)
@@ -181,7 +183,7 @@ class Session:
             self._collect()
 
     def _send(self, parts: list[Part], cuts: list[float]) -> None:
-        """Feed the bytes piece by piece. A request arrives with the piece that holds its last byte."""
+        """Feed the bytes in chunks. A request arrives with the chunk that holds its last byte."""
         data = b"".join(encoded for _, encoded in parts)
         ends = list(accumulate(len(encoded) for _, encoded in parts))
         for start, edge in pairwise(sorted({0, len(data), *(int(place * len(data)) for place in cuts)})):
@@ -193,7 +195,7 @@ class Session:
         self._collect()
 
     def _collect(self) -> None:
-        """What was sent to the clients, who answer heartbeats; not within a message."""
+        """Collect the server's output. Clients reply to heartbeats, but not in the middle of a message."""
         self._note_frames()
         while self.asked:
             self.leader.answer_request(self.asked.pop(0))
@@ -216,7 +218,7 @@ class Session:
     # ---- requests
 
     def _build(self, op: Op) -> list[Part]:
-        """The request of `op`, or acks; nothing when there is nothing to do it with."""
+        """Build the request or acks for `op`, or nothing if it has no object to act on."""
         self.count += 1
         match op.verb:
             case "publish":
@@ -295,7 +297,7 @@ class Session:
         return made
 
     def _end(self, op: Op) -> list[Part]:
-        """One that the client thinks it has; now and then one that it has not any more."""
+        """End a subscription that the client believes to be open, or occasionally one that is already ended."""
         own = [one for one in self.lives if one.sent.client == NAMES[op.client]]
         alive = [one for one in own if not one.is_ended]
         choice = own if op.number == 7 else alive
@@ -318,7 +320,7 @@ class Session:
         return [ended, self._subscribe(wish)]
 
     def _end_of(self, life: _Life, verb: str) -> Part:
-        """`verb`: unsub or subclose."""
+        """Build the request that ends a subscription. `verb` is unsub or subclose."""
         life.is_ended = True
         sent = life.sent
         inbox = life.ack_inbox or sent.inbox
@@ -327,7 +329,7 @@ class Session:
         return self._request(verb, client, encoded, f"r.{verb}.{inbox}", channel=sent.channel, inbox=sent.inbox)
 
     def _ack(self, op: Op) -> list[Part]:
-        """All or a part of what a subscription has received."""
+        """Ack some or all of the messages that a subscription has received."""
         own = [one for one in self.lives if one.sent.client == NAMES[op.client] and one.ack_inbox and one.received]
         if not own:
             return []
@@ -337,7 +339,7 @@ class Session:
         return self._acked(life, [*wanted, *range(max(wanted, default=0) + 1, op.number - 2)])
 
     def _acked(self, life: _Life, seqs: list[int]) -> list[Part]:
-        """One message for each."""
+        """Build one ack for each message."""
         name, channel, inbox = life.sent.client, life.sent.channel, life.sent.inbox
         return [
             (
@@ -350,7 +352,7 @@ class Session:
     # ---- the end
 
     def settle(self) -> None:
-        """Everything is applied; for longer than any ack wait all that comes is acked."""
+        """Apply all entries, then ack every delivery for longer than any ack wait."""
         self._release()
         for _ in range(SETTLE_ROUNDS):
             for life in self.lives:
@@ -366,11 +368,11 @@ class Session:
         raise AssertionError("messages come again although they were acked")
 
     def check_state(self) -> None:
-        """The server has what the history says, and nothing failed."""
+        """Check that the server's state matches the history and that nothing failed."""
         leader = self.leader
         assert leader.loop.errors == []
         assert leader.fatal == []
-        assert leader.leadership.roles.watchdog.found == 0
+        assert leader.leadership.components.watchdog.found == 0
         online = {one.inbox for one in leader.store.state.subscriptions.values() if one.is_online}
         assert online == self.history.online()
         for channel in leader.store.state.channels.values():

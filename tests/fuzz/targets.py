@@ -1,4 +1,4 @@
-"""The targets: what is drawn, and the check it goes through."""
+"""The fuzz targets. Each pairs an input generator with a check."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -7,7 +7,7 @@ from typing import Any, Final
 from hypothesis import HealthCheck, Phase, given, seed, settings
 from hypothesis import strategies as st
 
-from tests.fuzz import operators, protocol, requests, sessions
+from tests.fuzz import configurations, operators, protocol, requests, sessions
 
 
 @dataclass(frozen=True)
@@ -17,7 +17,7 @@ class Target:
     inputs: st.SearchStrategy[Any]
     check: Callable[[Any], None]
     examples: int
-    """Inputs of one round of the long run, some ten seconds."""
+    """The number of inputs in one round of the long run, which takes about ten seconds."""
 
 
 TARGETS: Final = {
@@ -26,11 +26,13 @@ TARGETS: Final = {
     "damage": Target(protocol.damage_inputs, protocol.check_damage, 500),
     "sessions": Target(sessions.inputs, sessions.check, 300),
     "operators": Target(operators.inputs, operators.check, 150),
+    "config-errors": Target(configurations.inputs, configurations.check_errors, 2000),
+    "config-verdicts": Target(configurations.inputs, configurations.check_verdict, 500),
 }
 
 
 def run(name: str, *, examples: int, seed_number: int | None = None, shrinks: bool = True) -> None:
-    """Check so many inputs of a target; without a seed always the same ones. Raises what the first bad one raises."""
+    """Check a number of inputs of a target and raise the first failure. Without a seed, the inputs are fixed."""
     target = TARGETS[name]
     profile = settings(
         max_examples=examples,

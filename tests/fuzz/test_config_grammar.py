@@ -1,4 +1,4 @@
-"""Whatever a configuration file holds, it is read as nats-server reads it or refused (O130-O146)."""
+"""Any configuration file is either parsed as nats-server parses it or refused (O130-O146)."""
 
 import tempfile
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Random command lines and `streaming` sections: whatever they are, the answer is options or one clear line."""
+"""Random command lines and `streaming` sections produce either options or a clear one-line error."""
 
 from pathlib import Path
 

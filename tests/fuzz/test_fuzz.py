@@ -1,10 +1,16 @@
-"""Whatever clients and the network send, the server answers as specified and goes on serving (B25, B84, B120). More inputs: tools/check_random."""
+"""The server responds as specified to any input and keeps serving (B25, B84, B120).
+
+Run tools/check_random for more inputs.
+"""
 
 from tests.fuzz.targets import run
 
 
 def test_every_request_is_answered_as_specified() -> None:
-    """B25 to B32, B40 to B75, B80 to B105, B110, B111, B120: right answer, right effect, nothing left behind by what was refused."""
+    """B25 to B32, B40 to B75, B80 to B105, B110, B111, B120: the response and the effect are right.
+
+    A refused request leaves no state behind.
+    """
     run("requests", examples=50)
 
 
@@ -26,3 +32,13 @@ def test_sequences_of_valid_requests_keep_the_promises() -> None:
 def test_requests_of_operators_are_answered() -> None:
     """O581: once each, whatever they hold and in whatever order they come; the server serves on."""
     run("operators", examples=40)
+
+
+def test_no_configuration_ends_in_a_traceback() -> None:
+    """O621: whatever a variable is called and whatever type a value has, reading fails only with a ConfigError."""
+    run("config-errors", examples=250)
+
+
+def test_configurations_get_the_verdict_of_nats_server() -> None:
+    """O621: `nats-server -t` accepts the generated file exactly if it accepts the operator's."""
+    run("config-verdicts", examples=80)

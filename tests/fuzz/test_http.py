@@ -1,4 +1,4 @@
-"""Whatever clients send to the monitoring port, it answers or closes, and serves on (O303, O305, O311)."""
+"""On any input, the monitoring port responds or closes the connection, and keeps serving (O303, O305, O311)."""
 
 import asyncio
 import logging
@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from server.monitoring.bounds import Bounds
+from server.monitoring.http.limits import HttpLimits
 from tests.support.ports import HOST
 from tests.unit.server.monitoring.http_harness import DEADLINE_S, Client, Pages, fetch, serving, text_page, until
 
@@ -139,7 +139,7 @@ async def converse(port: int, writes: list[bytes]) -> bytes:
 
 @pytest.mark.asyncio
 async def test_any_bytes_are_answered_or_refused(caplog: pytest.LogCaptureFixture) -> None:
-    """Nothing of them reaches the child but a path and a query; no error is logged; a good request is served after all."""
+    """Only a path and a query reach the child process, no error is logged, and a valid request is still served."""
     choice = random.Random(SEED)
     inputs = [pieces(choice) for _ in range(INPUTS)]
     pages = Pages()
@@ -147,8 +147,8 @@ async def test_any_bytes_are_answered_or_refused(caplog: pytest.LogCaptureFixtur
     child = FakeChild()
     upstream = await asyncio.start_server(child.serve, HOST, 0)
     child_port = upstream.sockets[0].getsockname()[1]
-    bounds = Bounds(head_s=0.2, idle_s=0.2, write_s=5)
-    async with serving(pages, has_child=True, child_port=lambda: child_port, bounds=bounds) as server:
+    limits = HttpLimits(head_s=0.2, idle_s=0.2, write_s=5)
+    async with serving(pages, has_child=True, child_port=lambda: child_port, limits=limits) as server:
         for first in range(0, INPUTS, AT_ONCE):
             batch = inputs[first : first + AT_ONCE]
             async with asyncio.timeout(DEADLINE_S):

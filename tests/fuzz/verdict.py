@@ -1,6 +1,7 @@
-"""What the specification says about one request, given what is registered: the answers that are allowed. Pure.
+"""The responses that the specification allows for one request, given the registered state. Pure.
 
-Written from protocol.md sections 4 to 12, not from the server. `""` stands for success, an empty set for no answer.
+The rules are written from the protocol specification, not from the server. `""` means success, and an empty set means
+no response.
 """
 
 import re
@@ -17,7 +18,7 @@ from store.machine.state import State, Subscription
 Verdict = frozenset[str]
 
 Owners = Mapping[bytes, str]
-"""By connection id: the client that sent it last."""
+"""The client that last sent each connection ID."""
 
 SUCCESS: Final = frozenset({""})
 SILENCE: Final[Verdict] = frozenset()
@@ -48,10 +49,10 @@ NAME_MAX_BYTES: Final = 255
 INBOX_MAX_BYTES: Final = 1024
 
 REDELIVERY_FIELDS_BYTES: Final = 8
-"""What a redelivery adds to a MsgProto at most: a flag and a uint32 (B97)."""
+"""The maximum size that a redelivery adds to a MsgProto: a flag and a uint32 (B97)."""
 
 SEQUENCE_SPREAD_BYTES: Final = 9
-"""Encodings of two sequences differ by at most so much."""
+"""The maximum difference in size between the encodings of two sequences."""
 
 _M = TypeVar("_M", bound=Message)
 
@@ -65,7 +66,7 @@ def decoded(kind: type[_M], payload: bytes) -> _M | None:
 
 
 def connect(payload: bytes, state: State, *, is_old_answering: bool) -> Verdict:
-    """B40, B50."""
+    """Return the allowed responses to a connect request (B40, B50)."""
     request = decoded(pb.ConnectRequest, payload)
     if request is None or inbox_faults(request.heartbeatInbox) == {True}:
         return frozenset({INVALID_CONNECT})
@@ -79,7 +80,7 @@ def connect(payload: bytes, state: State, *, is_old_answering: bool) -> Verdict:
 
 
 def ping(payload: bytes, state: State, *, owners: Owners) -> Verdict:
-    """B70 to B72."""
+    """Return the allowed responses to a ping (B70 to B72)."""
     request = decoded(pb.Ping, payload)
     if request is None or not request.connID:
         return SILENCE
@@ -89,7 +90,7 @@ def ping(payload: bytes, state: State, *, owners: Owners) -> Verdict:
 def publish(
     payload: bytes, state: State, limits: StoreLimits, *, nats_channel: str, max_payload: int, owners: Owners
 ) -> Verdict:
-    """B90 to B97; `nats_channel`: what the NATS subject says."""
+    """Return the allowed responses to a publish (B90 to B97). `nats_channel` is from the NATS subject."""
     request = decoded(pb.PubMsg, payload)
     if request is None or not request.guid:
         return frozenset({INVALID_PUBLISH})
@@ -112,7 +113,7 @@ def publish(
 
 
 def subscribe(payload: bytes, state: State, limits: StoreLimits, *, replaces_durables: bool) -> Verdict:
-    """B82, B83, B85, B66; nothing else is under way."""
+    """Return the allowed responses to a subscribe when no other request is in flight (B82, B83, B85, B66)."""
     request = decoded(pb.SubscriptionRequest, payload)
     faults = _subscribe_faults(request)
     if faults or request is None:
@@ -129,7 +130,7 @@ def subscribe(payload: bytes, state: State, limits: StoreLimits, *, replaces_dur
 
 
 def end(payload: bytes, state: State) -> Verdict:
-    """B101, for both subjects."""
+    """Return the allowed responses to an unsubscribe or a subscription close (B101)."""
     request = decoded(pb.UnsubscribeRequest, payload)
     if request is None:
         return frozenset({INVALID_UNSUBSCRIBE})
@@ -154,7 +155,7 @@ def ended(request: pb.UnsubscribeRequest, state: State) -> Subscription | None:
 
 
 def close(payload: bytes, state: State) -> Verdict:
-    """B105."""
+    """Return the allowed responses to a connection close (B105)."""
     request = decoded(pb.CloseRequest, payload)
     if request is None:
         return frozenset({INVALID_CLOSE})
@@ -162,14 +163,14 @@ def close(payload: bytes, state: State) -> Verdict:
 
 
 def is_channel(name: str) -> bool:
-    """B61, B62."""
+    """Whether the name is a valid channel name (B61, B62)."""
     if not name or any(one in "/*>" or one.isspace() or unicodedata.category(one) == "Cc" for one in name):
         return False
     return "" not in name.split(".") and len(name.encode()) <= NAME_MAX_BYTES
 
 
 def inbox_faults(subject: str) -> set[bool]:
-    """{False}: a subject that can be published to; {True}: none (B41, B85); both: the specification leaves it open."""
+    """Return {False} for a publishable subject, {True} for an invalid one (B41, B85), and both if unspecified."""
     tokens = subject.split(".")
     if "" in tokens or "*" in tokens or ">" in tokens:
         return {True}
@@ -180,7 +181,7 @@ def inbox_faults(subject: str) -> set[bool]:
 
 
 def _subscribe_faults(request: pb.SubscriptionRequest | None) -> Verdict:
-    """Checks 1 to 6 of B82, then B85 and B66; none: nothing is wrong so far."""
+    """Return the errors of checks 1 to 6 of B82, then of B85 and B66. The result is empty if all pass."""
     if request is None:
         return frozenset({INVALID_SUBSCRIBE})
     checks = (
@@ -197,7 +198,7 @@ def _subscribe_faults(request: pb.SubscriptionRequest | None) -> Verdict:
 
 
 def _known(conn_id: bytes, state: State, owners: Owners) -> set[bool]:
-    """Whether a client has this connection id; it is the latest one's that sent it (B46)."""
+    """Whether a client has this connection ID. It belongs to the client that sent it last (B46)."""
     owner = state.clients.get(owners.get(conn_id, ""))
     if owner is not None and owner.conn_id == conn_id:
         return {True}
@@ -206,7 +207,7 @@ def _known(conn_id: bytes, state: State, owners: Owners) -> set[bool]:
 
 
 def _channel(name: str, state: State, limits: StoreLimits) -> Verdict:
-    """Found or created (B63, B331)."""
+    """Return the allowed results of finding or creating the channel (B63, B331)."""
     if name in state.channels:
         return SUCCESS
     for existing in state.channels:
@@ -219,7 +220,7 @@ def _channel(name: str, state: State, limits: StoreLimits) -> Verdict:
 
 
 def _place(request: pb.SubscriptionRequest, state: State, limits: StoreLimits, *, replaces_durables: bool) -> Verdict:
-    """Duplicates (B83.3, B292), then room (B83.6, B330)."""
+    """Check for duplicates (B83.3, B292), then for the subscription limit (B83.6, B330)."""
     channel = state.channels.get(request.subject)
     if channel is None:
         return SUCCESS

@@ -1,7 +1,7 @@
-"""A server with clients, channels and subscriptions, to which anything may be sent; watches what it says and keeps.
+"""A server with clients, channels and subscriptions that receives arbitrary input while its output is checked.
 
-Whatever was sent, afterwards: no callback failed, nothing logged a traceback, frames are legal, and a client that behaves is
-served. What was acked is in its channel, in order.
+After any input, no callback has failed, no traceback was logged, all frames are legal, and a well-behaved client is
+served. Acknowledged messages are in their channels, in order.
 """
 
 import logging
@@ -46,7 +46,7 @@ class World:
         leader.begin().take()
         self.limits = limits
         self.stored: dict[str, list[tuple[bytes, str]]] = {}
-        """By channel: data and reply of what was accepted, in order."""
+        """The data and reply subjects of the accepted publishes, in order, by channel."""
         self.probes = 0
         me, you = leader.client("me"), leader.client("you")
         leader.feed(Client(leader, "old").connect_bytes(connID=b"", protocol=0))
@@ -77,16 +77,16 @@ class World:
     # ---- looking
 
     def online(self) -> list[Subscription]:
-        """Subscriptions in the order they were made."""
+        """The online subscriptions, in order of creation."""
         return [one for one in self.leader.store.state.subscriptions.values() if one.is_online]
 
     def pending(self, ack_inbox: str) -> list[int]:
-        """What a plain subscription is to ack."""
+        """The sequences that a plain subscription has yet to ack."""
         subscription = self.leader.core.ack_subjects[ack_inbox.encode()]
         return subscription.pending(1, subscription.next_seq)
 
     def contents(self, channel: str) -> list[tuple[bytes, str]]:
-        """Data and reply of what is stored; sequences must have no gap."""
+        """The data and reply subjects of the stored messages. Their sequences must have no gap."""
         record = self.leader.store.state.channels[channel]
         first, messages = self.leader.store.read_messages(record, 1, 10**6, 10**9)
         found = [pb.MsgProto.FromString(one) for one in messages]
@@ -95,7 +95,7 @@ class World:
         return [(one.data, one.reply) for one in found]
 
     def message(self, subject: str, payload: bytes, reply: str, headers: bytes, *, sid: int = 0) -> bytes:
-        """What NATS sends for a message, to the subscription `sid` or the one that `subject` belongs to."""
+        """Build the NATS frame of a message for the subscription `sid`, or for the one that matches `subject`."""
         number = sid or self.leader.nats.sid_of(subject)
         sizes = [len(headers), len(headers) + len(payload)] if headers else [len(payload)]
         tokens = ["HMSG" if headers else "MSG", subject, number, *filter(None, [reply]), *sizes]
@@ -104,7 +104,7 @@ class World:
     # ---- checks that always hold
 
     def take(self) -> list[Frame]:
-        """What the server wrote since the last call: legal for NATS, whatever it was made of."""
+        """Return the server's output since the last call, and check that it is legal NATS protocol."""
         frames = self.leader.take()
         for frame in frames:
             for subject in filter(None, (frame.subject, frame.reply)):
@@ -116,7 +116,10 @@ class World:
         return frames
 
     def answer_requests(self, frames: list[Frame], how: str) -> bool:
-        """Clients answer what the server asked in `frames`. `how`: answered, 503, or silent; whether it asked anything."""
+        """Reply to the server's requests in `frames`, and return whether there were any.
+
+        `how` is answered, 503 or silent.
+        """
         requests = [frame for frame in frames if frame.reply]
         for frame in requests:
             if how == "answered":
@@ -126,7 +129,7 @@ class World:
         return bool(requests)
 
     def check_serving(self) -> None:
-        """A client that behaves connects, publishes, receives, acks and closes; nothing failed on the way here."""
+        """Check that nothing has failed and that a well-behaved client can connect, publish, receive, ack and close."""
         leader = self.leader
         self.probes += 1
         inbox = f"probe.{self.probes}"
@@ -148,7 +151,10 @@ class World:
         assert leader.fatal == []
 
     def check_kept(self, *, is_on_disk: bool) -> None:
-        """Every channel holds exactly what was accepted, also for the next leadership, which may read it from files."""
+        """Check that each channel holds exactly the accepted messages, including in the next leadership.
+
+        That leadership may reload the store from files.
+        """
         self._check_contents()
         self.leader.stop()
         self.leader.take()
@@ -171,7 +177,7 @@ class World:
             assert self.contents(channel) == expected, channel
 
     def _reopen(self, directory: Path) -> None:
-        """All entries go into a store on disk, which is then opened again."""
+        """Apply all entries to a store on disk, then reopen it."""
         leader = self.leader
         content = digest(leader.store)
         leader.store.close()
@@ -193,7 +199,7 @@ class World:
 
 
 class _Tracebacks(logging.Handler):
-    """Keeps what only a bug logs."""
+    """Collects the log records that indicate a bug."""
 
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
@@ -206,7 +212,7 @@ class _Tracebacks(logging.Handler):
 
 @contextmanager
 def without_tracebacks() -> Iterator[None]:
-    """At the end nothing has logged a traceback: a request whose handler failed would have."""
+    """Fail on exit if a traceback was logged, which happens when a request handler raises."""
     handler = _Tracebacks()
     root = logging.getLogger()
     root.addHandler(handler)
@@ -229,7 +235,7 @@ def world(limits: StoreLimits, *, max_payload: int = 1024 * 1024, replaces_durab
         try:
             yield made
             assert made.leader.loop.errors == []
-            assert made.leader.leadership.roles.watchdog.found == 0, "a subscription was silent"
+            assert made.leader.leadership.components.watchdog.found == 0, "a subscription was silent"
         finally:
             made.leader.store.close()
 
@@ -242,6 +248,6 @@ SUBJECTS: Final = {
     "close subscription": f"_STAN.subclose.{CLUSTER_ID}",
     "close": f"_STAN.close.{CLUSTER_ID}",
 }
-"""Of the requests with a fixed subject (section 1 of the protocol)."""
+"""The subjects of the protocol requests that have a fixed subject."""
 
 PUBLISH_PREFIX: Final = f"_STAN.pub.{CLUSTER_ID}."

@@ -1,4 +1,4 @@
-"""Gives tests of the client libraries a server, each library in turn, and a connected client."""
+"""Fixtures for the client library tests: a server, each library, and a connected client."""
 
 from collections.abc import Iterator
 
@@ -11,7 +11,7 @@ from tests.support.server_process import ServerProcess
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[ServerProcess]:
-    """One server for all tests that leave it alone."""
+    """One server for all tests that do not stop or reconfigure it."""
     with ServerProcess(store="FILE") as process:
         yield process
 
@@ -27,7 +27,7 @@ def program(request: pytest.FixtureRequest) -> ClientProgram:
 
 @pytest.fixture
 def names(request: pytest.FixtureRequest) -> str:
-    """A word for channels and client ids that no other test of this module uses."""
+    """A name for channels and client IDs that no other test of this module uses."""
     return "".join(character if character.isalnum() else "-" for character in request.node.name)
 
 

@@ -11,6 +11,7 @@ from tests.support.admin_process import Terminal, in_process, stan_admin
 from tests.support.pages import wait_page
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
+from tests.support.raw_nats import RawNats
 from tests.support.server_process import ServerProcess
 
 CHANNELS = 1100
@@ -21,7 +22,7 @@ EVIL = "evil\x1b[2J[red]"
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    """One node, which leads a cluster of its own and takes no requests of operators."""
+    """A single-node cluster that accepts no operator requests."""
     log_path = tmp_path_factory.mktemp("log") / "raft"
     cluster = ("-clustered", "-cluster_bootstrap", "-cluster_node_id", "solo", "-cluster_log_path", str(log_path))
     with ServerProcess(monitoring=True, options=("-mc", "0", *cluster)) as running:
@@ -30,7 +31,10 @@ def server(tmp_path_factory):
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def client(server):
-    """A client with a stalled durable of a bad name, a queue group, and many channels; another one has left a durable."""
+    """A client with a stalled, badly named durable, a queue group and many channels.
+
+    Another client has left an offline durable.
+    """
     async with await RawClient.connect(server.url, "me") as connected:
         stalled = await connected.subscribe("orders", durable_name=EVIL, max_in_flight=2, auto_ack=False)
         await connected.subscribe("orders", queue_group="workers", durable_name="d")
@@ -53,12 +57,12 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
 async def run(server, *arguments, how=stan_admin):
-    """A command that asks this server; the client's heartbeats are answered meanwhile."""
+    """Run a command against this server, while the client keeps answering heartbeats."""
     return await asyncio.to_thread(how, *arguments, STAN_MONITOR=server.monitoring_url)
 
 
 async def test_channels(server, client):
-    """All pages are read; a part is shown on request; one has its subscriptions."""
+    """The command reads all pages of the list, can show a subset, and shows one channel with its subscriptions."""
     every = (await run(server, "channels", "ls", "--json")).document
     assert len(every) == CHANNELS
     assert every[0] | {"bytes": 0} == {
@@ -71,7 +75,7 @@ async def test_channels(server, client):
 
 
 async def test_unknown_channel(server, client):
-    """The server says so; it has replaced what a terminal would obey."""
+    """The server reports the unknown channel, with terminal control characters replaced."""
     done = await run(server, "channels", "info", "no\x1b[0m", how=in_process)
     assert done == (1, "", "stan-admin: Channel no\ufffd[0m not found\n")
 
@@ -104,7 +108,7 @@ async def test_status(server, client):
 
 
 async def test_node_that_cannot_be_reached(server, client):
-    """It is shown, and makes the status 1; what all nodes know is asked of one that answers."""
+    """The node is listed and the exit status is 1. Replicated state is read from a node that responds."""
     nobody = f"http://{HOST}:{free_port()}"
     both = ("--monitor", nobody, "--monitor", server.monitoring_url)
     listed = await run(server, "status", "--json", "--monitor", f"{nobody},{server.monitoring_url}", how=in_process)
@@ -118,7 +122,7 @@ async def test_node_that_cannot_be_reached(server, client):
 
 
 async def test_port_of_the_nats_server(server, client):
-    """Whoever mistakes it for that of monitoring is told so."""
+    """The error explains that the port is the NATS port and not the monitoring port."""
     url = server.url.replace("nats://", "http://")
     done = await asyncio.to_thread(in_process, "pending", "--monitor", url)
     assert done == (1, "", f"stan-admin: {url}: this is a NATS server's client port, monitoring is usually 8222\n")
@@ -127,8 +131,31 @@ async def test_port_of_the_nats_server(server, client):
 async def test_leader_that_takes_no_requests(server, client):
     """The option that is missing is named."""
     done = await asyncio.to_thread(in_process, "cluster", "add", "x", "--server", server.url)
-    reason = 'node "solo", which leads, takes no such requests: start the nodes with -cluster_allow_add_remove_node'
+    reason = (
+        'the leader, node "solo", does not accept this request: start the nodes with -cluster_allow_add_remove_node'
+    )
     assert done == (1, "", f"stan-admin: {reason}\n")
+
+
+async def test_leader_that_takes_no_requests_under_a_wildcard_subscriber(server):
+    """O624: the missing option is named although NATS returns no 503."""
+    async with await RawNats.connect(server.url) as watcher:
+        watcher.subscribe("_STAN.raft.>", lambda _message: None)
+        await watcher.flush()
+        done = await asyncio.to_thread(in_process, "cluster", "add", "x", "--server", server.url)
+    assert done.status == 1
+    assert done.err.endswith("start the nodes with -cluster_allow_add_remove_node\n")
+
+
+async def test_older_leader_that_takes_no_requests(server):
+    """O624: a leader of release 0.2.0 does not report that it refuses changes, so the 503 has to show it."""
+    async with await RawNats.connect(server.url) as older:
+        members = b'{"leader": "old", "term": 1, "members": []}'
+        older.subscribe("_STAN.raft.older.node.peers", lambda message: older.publish(message.reply, members))
+        await older.flush()
+        done = await asyncio.to_thread(in_process, "cluster", "add", "x", "--server", server.url, "--cluster", "older")
+    assert done.status == 1
+    assert done.err.startswith('stan-admin: the leader, node "old", does not accept this request')
 
 
 async def test_top_without_terminal(server, client):

@@ -1,4 +1,4 @@
-"""`stan-admin` changes what real servers store, while real clients use it."""
+"""`stan-admin` modifies the data of real servers while real clients use it."""
 
 import asyncio
 
@@ -14,18 +14,18 @@ from tests.support.server_process import ServerProcess
 
 @pytest.fixture(scope="module")
 def server():
-    """One that takes requests of operators."""
+    """A server that accepts operator requests."""
     with ServerProcess(options=("-allow_data_requests",)) as running:
         yield running
 
 
 def run(server, *arguments, how=in_process):
-    """A command for this server."""
+    """Run a command against this server."""
     return how(*arguments, "--server", server.url)
 
 
 def test_clients_notice_nothing_but_their_messages(server, program, names):
-    """O582, O583: a subscriber of a purged channel goes on; of a deleted one its client can subscribe again."""
+    """O582, O583: a subscriber of a purged channel continues. After a delete, its client can subscribe again."""
     with ClientWorker(program, names) as client:
         client.connect(server.url, names)
         client.subscribe("auto", names, "first")
@@ -59,7 +59,7 @@ async def test_what_would_go_is_shown_first(server):
             "CHANNEL  MSGS  SUBS  ONLINE\n"
             "tmp.0      15     1       1\n"
             "tmp.1      15     0       0\n"
-            "stan-admin: this changes what is stored and nobody can be asked: say --yes\n"
+            "stan-admin: stdin is not a terminal: pass --yes to change stored data\n"
         )
         await asyncio.to_thread(answer, server, "n\n", 1)
         await asyncio.to_thread(answer, server, "y\n", 0)
@@ -68,9 +68,11 @@ async def test_what_would_go_is_shown_first(server):
 
 
 def answer(server, keys, status):
-    """Somebody is asked, and answers."""
+    """Simulate an operator who answers the confirmation prompt."""
     with Terminal("channels", "delete", "tmp.*", "--server", server.url) as terminal:
-        assert "Delete these 2 channels?" in terminal.wait_for(r"\[y/N\]: ")
+        assert "Deleting 2 channels removes 30 messages, and 1 subscription (1 online). Continue?" in terminal.wait_for(
+            r"\[y/N\]: "
+        )
         terminal.press(keys)
         assert terminal.wait_end() == status
 
@@ -79,8 +81,10 @@ def test_bad_values(server):
     """The error names the option, its value, and what is allowed; nothing changes."""
     for arguments, error in (
         (("--before", "yesterday"), "--before cannot be 'yesterday', allowed: a time such as "),
+        (("--before", ""), "--before cannot be '', allowed: a time such as "),
+        (("--before", "0"), "--before cannot be '0', allowed: a time such as "),
         (("--before", "2999-01-01"), "--before cannot be '2999-01-01', allowed: "),
-        (("--keep", "1", "--to-seq", "5"), "--keep, --before and --to-seq exclude one another"),
+        (("--keep", "1", "--to-seq", "5"), "--keep, --before and --to-seq are mutually exclusive"),
     ):
         refused = run(server, "channels", "purge", "orders", *arguments, "--yes")
         assert refused.status == 1
@@ -91,14 +95,17 @@ def test_bad_values(server):
 
 
 def test_server_that_takes_no_requests():
-    """What may be the reason is told."""
+    """The error lists the possible causes."""
     with ServerProcess() as other:
         refused = run(other, "channels", "delete", "orders", "--yes")
         assert refused.err.endswith("started without -allow_data_requests\n")
 
 
 def test_forgotten_durables(server):
-    """O584, O585: an online one is refused with its client's name; after a reset its client goes on elsewhere."""
+    """O584, O585: the request for an online durable is refused with its client ID.
+
+    After a reset, the client resumes at the new position.
+    """
     with ClientWorker(python_client(), "app") as client:
         client.connect(server.url, "app")
         publish_all(client, "bills", "1", "2", "3", "4")
@@ -107,12 +114,12 @@ def test_forgotten_durables(server):
         client.wait_messages("in", 4)
         client.wait_messages("member", 4)
         several = run(server, "durables", "rm", "bills", "d", "--yes")
-        assert several.err == 'stan-admin: 2 durables are called "d": say --client app or --group g\n'
+        assert several.err == 'stan-admin: 2 durables are named "d": pass --client app or --group g\n'
         online = run(server, "durables", "reset", "bills", "d", "--client", "app", "--to", "first", "--yes")
         assert online.err == 'stan-admin: durable "d" is online: used by "app"\n'
         client.call("closed", "close")
     reset = run(server, "durables", "reset", "bills", "d", "--client", "app", "--to", "3", "--yes")
-    assert reset.out == 'reset: durable "d" of client "app" on channel "bills" goes on with message 3\n'
+    assert reset.out == 'reset: durable "d" of client "app" on channel "bills" resumes at message 3\n'
     removed = run(server, "durables", "rm", "bills", "d:g", "--yes", "--json").document
     assert (removed["group"], removed["unacked"], removed["unsent"]) == ("g", 0, 0)
     gone = run(server, "durables", "rm", "bills", "d", "--group", "g", "--yes")
@@ -134,7 +141,7 @@ def test_closed_client(server):
     """O586: as after missed heartbeats; its ID is free."""
     with ClientWorker(python_client(), "first") as client:
         client.connect(server.url, "billing")
-        assert run(server, "clients", "close", "billing", "--yes").out == 'closed: client "billing"\n'
+        assert run(server, "clients", "close", "billing", "--yes").out == 'client "billing" closed\n'
         again = run(server, "clients", "close", "billing", "--yes")
         assert again.err == 'stan-admin: client "billing" is not connected\n'
         with ClientWorker(python_client(), "second") as successor:
@@ -144,7 +151,7 @@ def test_closed_client(server):
 
 @pytest.mark.asyncio
 async def test_permissions():
-    """O581: NATS can let a user look and not change; that is told at once."""
+    """O581: NATS permissions can make a user read-only, and a denied change is reported at once."""
     viewer = (
         '{user: viewer, password: p, permissions: {publish: "_STAN.data.test-cluster.read.>", subscribe: "_INBOX.>"}}'
     )

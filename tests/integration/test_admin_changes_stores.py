@@ -1,4 +1,4 @@
-"""`stan-admin` changes what a cluster stores, while its leader dies, and what a database has."""
+"""`stan-admin` modifies the data of a cluster whose leader dies, and the data in an SQL database."""
 
 import asyncio
 
@@ -24,7 +24,7 @@ COUNT = 80
 
 @pytest.mark.asyncio
 async def test_leader_dies_during_a_purge():
-    """O583, O585: the command goes on with the next leader, which has what the last one has changed."""
+    """O583, O585: the command continues with the next leader, which has the previous leader's changes."""
     with ThreeNodes(options=("-allow_data_requests",)) as nodes:
 
         def run(*arguments):
@@ -36,11 +36,11 @@ async def test_leader_dies_during_a_purge():
             for _ in range(COUNT):
                 assert (await client.publish("orders", LARGE)).error == ""
             reset = await asyncio.to_thread(run, "durables", "reset", "orders", "d", "--to", "last")
-            assert reset.out.endswith(f"goes on with message {COUNT}\n"), reset
+            assert reset.out.endswith(f"resumes at message {COUNT}\n"), reset
             purging = asyncio.create_task(asyncio.to_thread(run, "channels", "purge", "orders", "--keep", "3"))
             async with connected((nodes.url,), Security()) as link:
                 data = DataLink(link, nodes.cluster_id)
-                while (await data.ask("read.channels", channel="orders"))["channels"][0]["first"] == 1:
+                while (await data.request("read.channels", channel="orders"))["channels"][0]["first"] == 1:
                     pass
             await asyncio.to_thread(nodes.wait_leader().kill)
             assert await purging == (0, f"purged: 1 channel, {COUNT - 3} messages\n", "")
@@ -55,7 +55,7 @@ async def test_leader_dies_during_a_purge():
 
 
 def test_what_a_database_has_afterwards(names):
-    """O582 to O585: a killed server goes on with what was changed."""
+    """O582 to O585: the changes survive a kill of the server."""
     options = ("-allow_data_requests", "--sql_driver", "postgres", "--sql_source", created("postgres"))
     with ServerProcess(store="SQL", options=options) as server:
 

@@ -3,9 +3,13 @@
 import asyncio
 import json
 import time
+import urllib.request
 
 import pytest
 
+from server.admin.monitoring_client import Monitor
+from server.monitoring.endpoints.health import NOT_A_MEMBER
+from server.version import UNKNOWN_COMMIT, VERSION
 from tests.conformance.cluster_steps import publish_again, read_all
 from tests.support.admin_process import TIMEOUT_S, Terminal, in_process, stan_admin
 from tests.support.nats_process import NatsProcess
@@ -16,25 +20,28 @@ from tests.support.three_nodes import ThreeNodes, bad_lines
 
 @pytest.fixture(scope="module")
 def nodes():
-    """Three nodes that take requests of operators."""
-    with ThreeNodes(options=("-cluster_allow_add_remove_node",)) as running:
+    """Three nodes that accept operator requests."""
+    with ThreeNodes(options=("-cluster_allow_add_remove_node", "-m", "-1")) as running:
         yield running
 
 
 def cluster(nodes, *arguments, how=stan_admin):
-    """A command for these nodes."""
+    """Run a `cluster` command against these nodes."""
     return how("cluster", *arguments, "--server", nodes.url, "--cluster", nodes.cluster_id)
 
 
 def members(nodes):
-    """States by node id."""
+    """Return the state of each cluster member, by node ID."""
     found = cluster(nodes, "peers", "--json", how=in_process).document
     return {one["node_id"]: one["state"] for one in found["members"]}
 
 
 @pytest.mark.asyncio
 async def test_leadership_is_transferred(nodes):
-    """To the named node, as often as is asked for. What was acknowledged meanwhile is there, and nobody complains."""
+    """Leadership moves to the named node on every request.
+
+    Messages acknowledged meanwhile are stored, and no error is reported.
+    """
     published = {}
     async with await RawClient.connect(nodes.url, "me", cluster_id=nodes.cluster_id) as client:
         for _ in range(2):
@@ -49,13 +56,15 @@ async def test_leadership_is_transferred(nodes):
         acked = {data for data, answer in published.items() if answer.done() and not answer.result().error}
         assert acked
         assert acked <= {one.data for one in await read_all(client, "orders", b"last")}
-    assert (
-        bad_lines(nodes.nodes.values(), allowed=("no majority confirms this leader", "transferring leadership")) == []
-    )
+    allowed = ("no majority confirms this leader", "transferring leadership", "together with --nats_server: -p")
+    assert bad_lines(nodes.nodes.values(), allowed=allowed) == []
 
 
 async def until_leads(nodes, wanted):
-    """What the command says when it has succeeded: on a busy machine nodes may seem away, and leaders lose their role."""
+    """Retry the command until it succeeds, and return its output.
+
+    On a busy machine, nodes can appear unreachable and a leader can lose its leadership.
+    """
     deadline = time.monotonic() + TIMEOUT_S
     while True:
         done = await asyncio.to_thread(cluster, nodes, "transfer", wanted, "--yes", "--json")
@@ -68,7 +77,7 @@ def test_members_are_removed_and_added(nodes):
     """After a question, which only a terminal can be asked."""
     gone = nodes.followers()[0].node_id
     refused = cluster(nodes, "remove", gone, how=in_process)
-    assert refused == (1, "", "stan-admin: this changes the cluster and nobody can be asked: say --yes\n")
+    assert refused == (1, "", "stan-admin: stdin is not a terminal: pass --yes to change the cluster\n")
     place = ("--server", nodes.url, "--cluster", nodes.cluster_id)
     for answer, status in (("n\n", 1), ("y\n", 0)):
         with Terminal("cluster", "remove", gone, *place) as terminal:
@@ -80,8 +89,70 @@ def test_members_are_removed_and_added(nodes):
     assert set(members(nodes)) == {"a", "b", "c"}
 
 
+def test_dry_runs_change_no_member(nodes):
+    """O660: the effect includes the quorum, and a node that is not a member is refused."""
+    follower, name = nodes.followers()[0].node_id, f'cluster "{nodes.cluster_id}"'
+    for words, effect in (
+        (("remove", follower), f"leaves {name} with 2 members"),
+        (("add", "d"), f'Adding node "d" gives {name} 4 members'),
+        (("add", "d"), "and a quorum of 3. Dry run"),
+        (("add", "a"), 'Node "a" is already a member'),
+    ):
+        done = cluster(nodes, *words, "--dry-run", how=in_process)
+        assert (done.status, effect in done.out) == (0, True), done
+    for command in ("remove", "transfer"):
+        refused = cluster(nodes, command, "typo", "--dry-run", how=in_process)
+        assert refused == (1, "", f'stan-admin: {name} has no member "typo"; its members are a, b, c\n')
+    assert cluster(nodes, "transfer", "--dry-run", "--json", how=in_process).document["from"] in "abc"
+    assert set(members(nodes)) == {"a", "b", "c"}
+
+
+def test_removed_node_is_not_shown_as_healthy(nodes):
+    """O640, O647: health, metrics, the console's events and `status` agree, until the node is added again."""
+    gone = nodes.followers()[0]
+    url = f"http://{gone.wait_for('Starting http monitor on ').rpartition(' ')[2]}"
+    mark = gone.mark()
+    removed = cluster(nodes, "remove", gone.node_id, "--yes", "--json", how=in_process)
+    assert removed.document == {"removed": gone.node_id, "changed": True}
+    gone.wait_for("this node was removed from its cluster", since=mark)
+    monitor = Monitor(url)
+    assert monitor.health() == ("not ready", NOT_A_MEMBER)
+    assert monitor.fetch("/healthz", kind="live")[0] == 200
+    names = ("stan_ready", "stan_leader_known", "stan_raft_is_member")
+    assert {name: one.value for name, one in monitor.samples(names).items()} == dict.fromkeys(names, 0)
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"{url}/streaming/events") as events:
+        event = json.loads(next(line for line in events if line.startswith(b"data:")).removeprefix(b"data:"))
+    assert (event["role"], event["problem"]) == ("Non-member", NOT_A_MEMBER)
+    assert {one["role"] for one in event["nodes"]} == {"Non-member", ""}
+    status = in_process("status", "--monitor", url)
+    assert (status.status, "non-member, not ready" in status.out) == (1, True)
+    added = cluster(nodes, "add", gone.node_id, "--json", how=in_process)
+    assert added.document == {"added": gone.node_id, "changed": True, "state": "follower"}
+    nodes.wait_until(lambda: in_process("status", "--monitor", url).status == 0, "the node is ready again")
+    (node,) = in_process("status", "--json", "--monitor", url).document
+    assert (node["role"], node["version"]) == ("follower", VERSION)
+    assert f"Git commit: [{node['commit'] or UNKNOWN_COMMIT}]" in gone.log
+
+
+def test_misspelt_names(nodes):
+    """O642: text, JSON and exit status all differ from those of success."""
+    error = f'cluster "{nodes.cluster_id}" has no member "typo"; its members are a, b, c'
+    assert cluster(nodes, "remove", "typo", "--yes", how=in_process) == (1, "", f"stan-admin: {error}\n")
+    done = cluster(nodes, "remove", "typo", "--yes", "--json", how=in_process)
+    assert (done.status, json.loads(done.out)) == (1, {"removed": None, "changed": False, "error": error})
+    assert cluster(nodes, "add", "a", how=in_process) == (0, 'node "a" was already a member\n', "")
+    done = cluster(nodes, "add", "typo", "--json", how=in_process)
+    assert (done.status, json.loads(done.out)) == (3, {"added": "typo", "changed": True, "state": "unreachable"})
+    done = cluster(nodes, "add", "typo", how=in_process)
+    assert (done.status, done.out.endswith("run stan-admin cluster remove typo\n")) == (3, True)
+    assert cluster(nodes, "remove", "typo", "--yes", how=in_process) == (0, 'node "typo" was removed\n', "")
+
+
 def test_refusal(nodes):
-    """The leader's reason is told, also of an ID that is no UTF-8; a cluster ID that cannot be one is asked for nowhere."""
+    """The leader's reason is printed, even for an ID that is not UTF-8.
+
+    No request is sent for an invalid cluster ID.
+    """
     for node_id, shown in (("x", "x"), ("\udcff", "\ufffd")):
         assert cluster(nodes, "transfer", node_id, "--yes", how=in_process).err == (
             f'stan-admin: transferring leadership to node "{shown}": it is no member of the cluster\n'
@@ -91,19 +162,19 @@ def test_refusal(nodes):
 
 
 def test_nobody_is_there():
-    """The address that was tried is named, without the login that was in it."""
+    """The error names the address, without its credentials."""
     address = f"{HOST}:{free_port()}"
     done = in_process("cluster", "peers", "--server", f"nats://me:secret@{address}")
     assert done == (1, "", f"stan-admin: nats://{address}: nats: no servers available for connection\n")
 
 
 def test_logins():
-    """Users and tokens as the server has them, by option or variable; what NATS does not permit is told."""
+    """Users and tokens can be given by option or environment variable. NATS permission errors are reported."""
     users = "{user: a, password: secret}, {user: b, password: secret, permissions: {publish: none}}"
     with NatsProcess(configuration=f"authorization {{ users: [{users}] }}") as nats:
         peers = ("cluster", "peers", "--server", nats.url)
         assert in_process(*peers).err == f"stan-admin: {nats.url}: nats: Authorization Violation\n"
         found = in_process(*peers, "--user", "a", STAN_PASSWORD="secret")
-        assert f'no leader of a cluster "test-cluster" answers at {nats.url}: ' in found.err
+        assert f'no leader of cluster "test-cluster" responds at {nats.url}: ' in found.err
         refused = in_process(*peers, "--user", "b", "--pass", "secret")
         assert refused.err.startswith("stan-admin: NATS server: Permissions Violation for Publish")

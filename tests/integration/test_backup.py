@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from raft.journal.tail import read_last_index
-from server.backup.restoring import restore
-from server.data.new_folder import Clustered
 from server.protocol import stan_pb2 as pb
+from server.storage.backup.restore import restore
+from server.storage.new_directory import Clustered
 from store.lmdb.check import check_file
 from tests.support.history import History, Outcome
 from tests.support.load import Worker, id_of
@@ -19,20 +19,20 @@ from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import CLUSTER_ID, ThreeNodes, bad_lines
 from tests.support.warm_python import run
-from tests.unit.server.backup.backups import make_backup
+from tests.unit.server.storage.backup.backups import make_backup
 
 DEADLINE_S = 90.0
 
 
 async def admin(*arguments: object, status: int = 0) -> tuple[str, str]:
-    """Run `stan-admin`; what it says on its two outputs."""
+    """Run `stan-admin` and return its stdout and stderr."""
     done = await asyncio.to_thread(run, "server.admin", list(map(str, arguments)), timeout_s=DEADLINE_S)
     assert done.returncode == status, done.stderr
     return done.stdout, done.stderr
 
 
 async def read(url: str, cluster_id: str, last: int, **options: str) -> dict[int, str]:
-    """Ids of all messages of the channel up to sequence `last`, by sequence."""
+    """Return the IDs of the channel's messages up to sequence `last`, by sequence."""
     async with await RawClient.connect(url, "reader", cluster_id=cluster_id) as client:
         subscription = await client.subscribe("orders", start=pb.First, **options)
         await subscription.wait_until(lambda: last in subscription.sequences, timeout_s=DEADLINE_S)
@@ -182,7 +182,7 @@ async def test_last_node_that_is_left_gives_everything_that_it_has(tmp_path: Pat
                 node.wipe()
         places = ("--dir", survivor.directory, "--log-path", survivor.log_path)
         _, refusal = await admin("backup", "--dir", survivor.directory, file, status=1)
-        assert "if no other is left, take what this one has with --survivor" in refusal
+        assert "if no other node is left, use --survivor" in refusal
         output, warning = await admin("backup", "--survivor", *places, file, "--json")
         made = json.loads(output)
         assert made["uncertain_entries"] > 0

@@ -1,4 +1,4 @@
-"""The benchmark's programs over a real NATS server: every answer counted, every error told, nobody left out."""
+"""The benchmark programs over a real NATS server count every response, report every error and omit no client."""
 
 import asyncio
 import os
@@ -41,14 +41,14 @@ def nats() -> Iterator[NatsProcess]:
 
 @pytest.fixture(scope="module")
 def server(nats: NatsProcess) -> Iterator[ServerProcess]:
-    """Our server on the same NATS server."""
+    """A streaming server on the same NATS server."""
     with ServerProcess(store="MEMORY", nats_url=nats.url) as process:
         yield process
 
 
 @pytest.mark.parametrize(("size", "window"), [(0, 1), (1, 7), (128, 16384), (70_000, 64)])
 def test_every_publish_is_acked_once(nats: NatsProcess, size: int, window: int) -> None:
-    """The generator ends when each of its publishes has its own PubAck."""
+    """The generator exits when each of its publishes has its own PubAck."""
     generator = Generator("pub", port=nats.port, cluster=CLUSTER, count=500, size=size, window=window)
     generator.go()
     result = generator.result()
@@ -57,7 +57,10 @@ def test_every_publish_is_acked_once(nats: NatsProcess, size: int, window: int) 
 
 @pytest.mark.parametrize("publishers", [1, 20])
 def test_sync_reports_percentiles(nats: NatsProcess, publishers: int) -> None:
-    """With one outstanding each, latencies are ordered by percentile, and half of them fit into the publishers' time."""
+    """With one outstanding publish per publisher, the latency percentiles are ordered.
+
+    Half of the latencies fit into the publishers' total time.
+    """
     generator = Generator("sync", port=nats.port, cluster=CLUSTER, count=210, size=70_000, publishers=publishers)
     generator.go()
     result = generator.result()
@@ -68,7 +71,7 @@ def test_sync_reports_percentiles(nats: NatsProcess, publishers: int) -> None:
 
 
 def test_missing_server_is_an_error(nats: NatsProcess) -> None:
-    """Without a server the generator says which request got no answer."""
+    """Without a server, the generator reports which request got no response."""
     with pytest.raises(GeneratorError, match=r"_STAN\.discover\.nobody: no answer"):
         Generator("pub", port=nats.port, cluster="nobody", count=1, timeout=1)
 
@@ -106,7 +109,10 @@ def test_channels_are_taken_in_turn(nats: NatsProcess, server: ServerProcess) ->
 
 
 def test_every_subscription_gets_all(nats: NatsProcess, server: ServerProcess) -> None:
-    """Fan-out: deliveries are messages times subscriptions, each is acked, and its cost is that of the messages split up."""
+    """With fan-out, every subscription receives and acks every message.
+
+    The cost per delivery is the cost per message divided by the number of subscriptions.
+    """
     row = run_load(Target(nats, server.pid, server.cluster_id), Load(16, subscribers=2, subscriptions=3), "fan", 50)
     assert (row["failed"], row["received"], row["received_least"], row["received_most"]) == (0, 300, 50, 50)
     assert row["our_us_per_delivery"] == pytest.approx(row["our_us_per_message"] / 6)
@@ -143,14 +149,14 @@ def test_jetstream_takes_the_same_loads(tmp_path: Path, replicas: int) -> None:
 
 
 def test_missing_library_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Without the client library of NATS, the run ends before it starts anything, and says which package is needed."""
+    """Without the NATS client library, the run exits before it starts anything and names the required package."""
     monkeypatch.setattr(processes, "NATS_HEADERS", tmp_path)
     with pytest.raises(SystemExit, match=r"Debian's package libnats-dev"):
         main(["--only", "jetstream"])
 
 
 def test_members_share_the_messages(nats: NatsProcess, server: ServerProcess) -> None:
-    """A group gets each message once, whoever has it."""
+    """A queue group receives each message once, through any of its members."""
     load = Load(16, subscribers=1, subscriptions=4, group="workers")
     row = run_load(Target(nats, server.pid, server.cluster_id), load, "shared", 400)
     assert (row["failed"], row["received"], row["redelivered"]) == (0, 400, 0)
@@ -175,7 +181,7 @@ def test_replay_reads_what_was_stored(nats: NatsProcess, server: ServerProcess) 
 
 
 def test_message_received_twice_counts_once(nats: NatsProcess) -> None:
-    """A subscriber ends after so many different messages; what comes again is counted by itself."""
+    """A subscriber exits after the given number of distinct messages, and counts duplicates separately."""
 
     async def run() -> Row:
         async with await RawNats.connect(nats.url) as fake:
@@ -249,7 +255,10 @@ def test_durables_of_a_crowd_stay(nats: NatsProcess, server: ServerProcess) -> N
 
 
 def test_groups_share_the_load(nats: NatsProcess, tmp_path: Path) -> None:
-    """Each publisher and its subscriber have a group of their own. All groups know every client, and answer its pings."""
+    """Each publisher and its subscriber use a separate cluster group.
+
+    Every cluster group registers every client and answers its pings.
+    """
     with running(nats, tmp_path, "divided", [[channels_of(0)], [channels_of(1)]]) as groups:
         load = Load(16, publishers=2, subscribers=2, apart=True)
         row = run_load(target_of(groups), load, "to.both.groups", 100)
@@ -345,14 +354,14 @@ def test_memory_store_leaves_restarts_out() -> None:
 
 
 def test_other_checkout_needs_a_server(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A folder from which another server than its own would be run is refused."""
+    """A directory is refused if running from it would start another checkout's server."""
     with pytest.raises(SystemExit):
         parse(["--against", str(tmp_path)])
     assert "has no server package" in capsys.readouterr().err
 
 
 def test_other_checkout_is_run(nats: NatsProcess, tmp_path: Path) -> None:
-    """The server of the other checkout is started from its own code, whatever the current folder has."""
+    """The other checkout's server runs its own code, whatever the current directory contains."""
     for package in ("server", "raft", "store"):
         shutil.copytree(REPOSITORY / package, tmp_path / package, ignore=shutil.ignore_patterns("__pycache__"))
     version = tmp_path / "server" / "version.py"

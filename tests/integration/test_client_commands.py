@@ -1,6 +1,6 @@
-"""`stan-pub`, `stan-sub` and `stan-bench` against a real server, beside real client libraries.
+"""`stan-pub`, `stan-sub` and `stan-bench` against a real server, together with real client libraries.
 
-What is told at once is looked at within this process, what runs until a signal as a process of its own.
+Commands that return at once run in the test process. Commands that run until a signal run as subprocesses.
 """
 
 import os
@@ -59,7 +59,7 @@ class StanSub:
         self._process.stdout.close()
 
     def end(self, number: signal.Signals = signal.SIGINT) -> tuple[int, str]:
-        """Exit status and what is on stdout, after a signal."""
+        """Send a signal, and return the exit status and stdout."""
         self._process.send_signal(number)
         assert self._process.stdout is not None
         return self._process.wait(TIMEOUT_S), self._process.stdout.read()
@@ -105,7 +105,7 @@ def test_sub_prints_what_a_library_publishes(client: ClientWorker, server: Serve
 
 
 def test_durable_continues_until_it_is_given_up(server: ServerProcess, names: str) -> None:
-    """Without -unsub the subscription waits for its client; with it the next one begins anew."""
+    """Without -unsub, the durable waits for its client. With -unsub, the next subscription starts from scratch."""
     words = ("-id", names, "-durable", "d", "-all", names)
 
     def publish(text: str) -> None:
@@ -126,7 +126,10 @@ def test_durable_continues_until_it_is_given_up(server: ServerProcess, names: st
 
 
 def test_lost_connection_is_told(server: ServerProcess, names: str) -> None:
-    """A client that takes over the ID ends the old one, with status 1. The old one must not answer heartbeats then."""
+    """When another client takes over the ID, the old one exits with status 1.
+
+    The old client must not answer heartbeats meanwhile.
+    """
     with StanSub(server, "-id", names, names) as subscriber:
         subscriber._process.send_signal(signal.SIGSTOP)
         assert pub.main(["-s", server.url, "-id", names, names, "hello"]) == 0
@@ -142,18 +145,63 @@ def test_what_cannot_be_done(server: ServerProcess, names: str, capfd: pytest.Ca
     port = free_port()
     at = f"Make sure a NATS Streaming Server is running at: {server.url}, clusterID: "
     rows = [
-        (["-s", f"nats://u:secret@{HOST}:{port}"], names, f"Can't connect: nats: no servers available for connection. Make sure a NATS Streaming Server is running at: nats://[REDACTED]@{HOST}:{port}, clusterID: [test-cluster]"),
-        (["-c", "wrong"], names, f"Can't connect: stan: connect request timeout (possibly wrong cluster ID?). {at}[wrong]"),
-        (["-c", "a b"], names, 'Can\'t connect: invalid cluster ID "a b": no blanks, wildcards and empty parts between dots.'),
-        (["-s", "http://x"], names, "Can't connect: invalid URL \"http://x\", allowed: nats://host:port or tls://host:port."),
+        (
+            ["-s", f"nats://u:secret@{HOST}:{port}"],
+            names,
+            (
+                f"Can't connect: nats: no servers available for connection. "
+                f"Make sure a NATS Streaming Server is running at: nats://[REDACTED]@{HOST}:{port}, "
+                "clusterID: [test-cluster]"
+            ),
+        ),
+        (
+            ["-c", "wrong"],
+            names,
+            f"Can't connect: stan: connect request timeout (possibly wrong cluster ID?). {at}[wrong]",
+        ),
+        (
+            ["-c", "a b"],
+            names,
+            'Can\'t connect: invalid cluster ID "a b": it must not contain spaces, wildcards or empty tokens.',
+        ),
+        (
+            ["-s", "http://x"],
+            names,
+            'Can\'t connect: invalid URL "http://x", allowed: nats://host:port or tls://host:port.',
+        ),
         (["-s", f"tls://{HOST}:{server.port}"], names, "Can't connect: nats: secure connection not available."),
-        (["-id", "a.b"], names, "Can't connect: stan: invalid clientID: only alphanumeric and `-` or `_` characters allowed."),
+        (
+            ["-id", "a.b"],
+            names,
+            "Can't connect: stan: invalid clientID: only alphanumeric and `-` or `_` characters allowed.",
+        ),
         (["-creds", "/nowhere"], names, 'NATS credentials file "/nowhere" cannot be read: no such file or directory'),
-        (["-cd", "/nowhere"], names, 'no *.pem files in the folder "/nowhere" (-cd)'),
-        ([], "foo.*", 'Error during publish: stan: invalid subject "foo.*": it must be a name without wildcards, slashes, blanks and empty parts between dots'),
-        ([], "a\udcff", 'Error during publish: stan: invalid subject "a\\xff": it must be a name without wildcards, slashes, blanks and empty parts between dots'),
-        ([], names.upper(), f'Error during publish: rejecting channel "{names.upper()}" because channel "{names}" alreay exists (different cases not allowed)'),
-    ]  # fmt: skip
+        (["-cd", "/nowhere"], names, 'no *.pem files in the directory "/nowhere" (-cd)'),
+        (
+            [],
+            "foo.*",
+            (
+                'Error during publish: stan: invalid subject "foo.*": '
+                "it must not contain wildcards, slashes, spaces or empty tokens"
+            ),
+        ),
+        (
+            [],
+            "a\udcff",
+            (
+                'Error during publish: stan: invalid subject "a\\xff": '
+                "it must not contain wildcards, slashes, spaces or empty tokens"
+            ),
+        ),
+        (
+            [],
+            names.upper(),
+            (
+                f'Error during publish: rejecting channel "{names.upper()}" '
+                f'because channel "{names}" alreay exists (different cases not allowed)'
+            ),
+        ),
+    ]
     assert pub.main(["-s", server.url, names, "first"]) == 0
     capfd.readouterr()
     for options, channel, line in rows:
@@ -172,7 +220,7 @@ def test_client_id_in_use(
 
 
 def test_wrong_login(capfd: pytest.CaptureFixture[str]) -> None:
-    """What the NATS server says; with the right login it is the streaming server that is missing."""
+    """Wrong credentials print the NATS error. With the right ones, the error is the missing streaming server."""
     with NatsProcess(configuration="authorization { user: me, password: secret }") as nats:
         assert pub.main(["-s", nats.url, "-u", "me", "-pw", "wrong", "foo", "x"]) == 1
         assert capfd.readouterr().err == "Can't connect: nats: Authorization Violation.\n"
@@ -188,7 +236,7 @@ def test_certificates(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None
     write_authority(other, trusted / "a.pem")
     ca = write_authority(authority, trusted / "b.pem")
     server, me = (write_certificate(authority, tmp_path, stem, HOST) for stem in ("server", "me"))
-    tls = f'tls {{ cert_file: "{server.cert}", key_file: "{server.key}", ca_file: "{ca}", verify: true }}'
+    tls = f'tls {{ timeout: 60, cert_file: "{server.cert}", key_file: "{server.key}", ca_file: "{ca}", verify: true }}'
     with NatsProcess(configuration=tls) as nats:
         words = ["-s", nats.url.replace("nats:", "tls:"), "-cf", me.cert, "-ck", me.key]
         assert pub.main([*words, "foo", "x"]) == 1
@@ -232,7 +280,7 @@ def test_bench_shares_messages_in_a_group(server: ServerProcess, names: str, cap
 
 
 def test_bench_shows_a_bar_on_a_terminal(server: ServerProcess, names: str) -> None:
-    """Only there; it is gone at the end. Ctrl-C ends a benchmark that gets no messages."""
+    """The bar appears only on a terminal and is erased at the end. Ctrl-C stops a benchmark that gets no messages."""
     main, terminal = pty.openpty()
     command = [sys.executable, "-m", "server.commands.bench", "-s", server.url, "-id", names, "-np", "0", "-ns", "1"]
     process = subprocess.Popen(

@@ -1,4 +1,4 @@
-"""Unchanged STAN client libraries meet a message that nobody acknowledges, also when the leader dies meanwhile."""
+"""Unmodified STAN client libraries receive a message that is never acknowledged, with and without a leader kill."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,7 +19,7 @@ streaming {{
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThreeNodes]:
-    """A cluster for all libraries that gives messages up."""
+    """A cluster with a delivery limit, shared by all libraries."""
     path: Path = tmp_path_factory.mktemp("dead") / "stan.conf"
     path.write_text(CONFIGURATION)
     with ThreeNodes(options=("-sc", str(path))) as running:
@@ -27,7 +27,10 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ThreeNodes]:
 
 
 def test_message_that_is_never_acked(program: ClientProgram, nodes: ThreeNodes, names: str) -> None:
-    """B276, B277, B279: it comes as often as allowed, then is in the other channel, once, whether the leader is killed or not."""
+    """B276, B277, B279: an unacked message is delivered up to the limit, then copied once to the dead-letter channel.
+
+    This holds whether or not the leader is killed.
+    """
     with ClientWorker(program, names) as client:
         client.connect(nodes.url, names, CLUSTER_ID)
         client.subscribe("in", names, "first", durable="d", ack_wait_s=1, manual=True)

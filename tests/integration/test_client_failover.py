@@ -1,6 +1,6 @@
-"""Three unchanged STAN client libraries ride through the end of the leader: Python, Node.js and C.
+"""Three unmodified STAN client libraries (Python, Node.js and C) survive the loss of the leader.
 
-Environment variable STREAMING_TEST_LEADER_KILLS: how often the leader is killed under load, 2 by default.
+The environment variable STREAMING_TEST_LEADER_KILLS sets how often the leader is killed under load (default 2).
 """
 
 import os
@@ -32,7 +32,7 @@ def nodes() -> Iterator[ThreeNodes]:
 
 
 def kill_leader(nodes: ThreeNodes) -> None:
-    """Kill -9; returns when another node leads, and the killed one is started again."""
+    """Kill the leader with SIGKILL, wait for a new leader, and restart the killed node."""
     old = nodes.wait_leader()
     old.kill()
     nodes.wait_leader(other_than=old)
@@ -40,7 +40,7 @@ def kill_leader(nodes: ThreeNodes) -> None:
 
 
 def unflagged_twice(events: list[Event]) -> list[object]:
-    """Sequences that came before, and again without the flag."""
+    """Return the sequences that were delivered again without the redelivered flag."""
     seen: set[object] = set()
     wrong = []
     for event in events:
@@ -52,7 +52,10 @@ def unflagged_twice(events: list[Event]) -> list[object]:
 
 @contextmanager
 def loaded(program: ClientProgram, nodes: ThreeNodes, name: str) -> Iterator[ClientWorker]:
-    """Inside, a client publishes and subscribes without a pause. In the end all that was acked has come, in order, doubles are marked."""
+    """Keep a client publishing and subscribing for the duration of the block.
+
+    On exit, check that every acked message was delivered in order and that duplicates were flagged.
+    """
     with ClientWorker(program, name) as client:
         client.connect(nodes.url, name, CLUSTER_ID)
         client.subscribe("plain", name, "first")
@@ -83,7 +86,10 @@ def loaded(program: ClientProgram, nodes: ThreeNodes, name: str) -> Iterator[Cli
 
 
 def test_leader_is_killed_under_load(program: ClientProgram, nodes: ThreeNodes, names: str) -> None:
-    """B390, B394, B403: the client does nothing; its load goes on, all acked messages come, doubles are marked."""
+    """B390, B394, B403: the load continues without any action by the client.
+
+    All acked messages arrive, and duplicates are flagged.
+    """
     with loaded(program, nodes, names) as client:
         for _ in range(KILLS):
             kill_leader(nodes)
@@ -91,7 +97,10 @@ def test_leader_is_killed_under_load(program: ClientProgram, nodes: ThreeNodes, 
 
 
 def test_durable_and_group_go_on(program: ClientProgram, nodes: ThreeNodes, names: str) -> None:
-    """B390, B392, B394: what two members of a group and a durable hold comes again, flagged; acks reach the new leader."""
+    """B390, B392, B394: the pending messages of two queue members and a durable are redelivered and flagged.
+
+    Their acks reach the new leader.
+    """
     with ClientWorker(program, f"{names}-0") as one, ClientWorker(program, f"{names}-1") as other:
         for number, worker in enumerate((one, other)):
             worker.connect(nodes.url, f"{names}-{number}", CLUSTER_ID)
@@ -123,7 +132,7 @@ def test_durable_and_group_go_on(program: ClientProgram, nodes: ThreeNodes, name
 
 
 def flagged(worker: ClientWorker, name: str) -> set[object]:
-    """Payloads that came as redelivered."""
+    """Return the payloads that were flagged as redelivered."""
     return {event["data"] for event in worker.messages(name) if event["redelivered"]}
 
 

@@ -1,4 +1,4 @@
-"""Queue groups, durables and redelivery over a restart, with three unchanged STAN client libraries."""
+"""Queue groups, durables and redelivery across a restart, with three unmodified STAN client libraries."""
 
 import itertools
 from collections.abc import Iterator
@@ -83,7 +83,10 @@ def test_unacked_message_of_a_group_comes_again(client: ClientWorker, others: li
 def test_durable_group_rests_and_is_resumed_by_another_client(
     client: ClientWorker, others: list[ClientWorker], names: str
 ) -> None:
-    """B301, B315, B316: pending first and flagged, then what was stored meanwhile; the start position does not count."""
+    """B301, B315, B316: a resumed queue group receives its pending messages, flagged, before those stored meanwhile.
+
+    The requested start position is ignored.
+    """
     first, second = others
     first.subscribe("member", names, "first", durable="d", group=GROUP, manual=True)
     publish_all(client, names, "m1", "m2", "m3")
@@ -100,9 +103,10 @@ def test_durable_group_rests_and_is_resumed_by_another_client(
 
 @pytest.mark.parametrize("end", ["killed", "stopped"])
 def test_restart_with_unacked_messages(program: ClientProgram, names: str, end: str) -> None:
-    """B360, B361, B363, B366, B368: groups, durables and plain subscriptions go on after a restart, without a word of the client.
+    """B360, B361, B363, B366, B368: queue groups, durables and plain subscriptions resume after a restart.
 
-    What was pending comes again flagged, what was acked does not, and then what is new.
+    The client sends no request. Pending messages are redelivered and flagged, acked messages are not redelivered, and
+    new messages follow.
     """
     with ServerProcess(store="FILE") as server, ClientWorker(program, names) as client:
         client.connect(server.url, names)

@@ -1,4 +1,4 @@
-"""Durables and queue groups over the end of the server and of clients, with three unchanged STAN client libraries."""
+"""Durables and queue groups across server and client restarts, with three unmodified STAN client libraries."""
 
 import itertools
 import time
@@ -30,7 +30,7 @@ def processes(program: ClientProgram, url: str, names: str, count: int) -> Itera
 
 
 def restart(server: ServerProcess, end: str, workers: list[ClientWorker]) -> None:
-    """The server, and its NATS server with it, goes and comes back; every client has reconnected by itself."""
+    """Restart the server and its NATS server, and wait until every client has reconnected by itself."""
     if end == "killed":
         server.restart()
     else:
@@ -41,7 +41,7 @@ def restart(server: ServerProcess, end: str, workers: list[ClientWorker]) -> Non
 
 
 def publish_new(client: ClientWorker, channel: str) -> str:
-    """Publishes until one is acked, since a library may lose publishes around its reconnect; the payload of that one."""
+    """Publish until a message is acked, and return its payload. A library may lose publishes while it reconnects."""
     for number in itertools.count():
         assert number < 10, "no publish was acked after the restart"
         if client.publish(channel, f"new{number}") == "":
@@ -55,7 +55,7 @@ def marks(events: list[Event]) -> list[tuple[object, object]]:
 
 
 def of_all(workers: list[ClientWorker], name: str) -> list[Event]:
-    """What the subscriptions of that name got in all processes."""
+    """Return the messages that the subscriptions of that name received in all processes."""
     return [event for worker in workers for event in worker.messages(name)]
 
 
@@ -74,7 +74,7 @@ def wait_any(workers: list[ClientWorker], condition: Callable[[], bool], what: s
 
 @BOTH_ENDS
 def test_durables_with_pending_messages(program: ClientProgram, names: str, end: str) -> None:
-    """B291, B360, B363, B368, B284: an open durable goes on by itself, a closed one rests until it is resumed.
+    """B291, B360, B363, B368, B284: an open durable continues by itself, and a closed one waits to be resumed.
 
     Each has m2 and m4 unacked or unsent: these come, flagged if they had been sent; what was acked before never comes.
     """
@@ -141,14 +141,16 @@ def test_group_of_three_processes(program: ClientProgram, names: str, end: str) 
         fresh = [f"n{number}" for number in range(9)]
         publish_all(workers[0], names, *fresh)
         wait_any(workers, lambda: {last, *fresh} <= set(data_of(after())), "new messages")
-        first_sent = Counter(data for data, is_again in marks(of_all(workers, "member")) if not is_again)
+        first_sent = Counter(data for data, is_redelivery in marks(of_all(workers, "member")) if not is_redelivery)
         assert all(first_sent[data] == 1 for data in (*old, last, *fresh))
         for worker in workers:
             worker.call("closed", "close")
 
 
 def test_crashed_member_is_replaced_by_the_others(program: ClientProgram, names: str) -> None:
-    """B312, B341, B345: its process ends without a word; once it is timed out the others get what it held, flagged.
+    """B312, B341, B345: a queue member's process dies without closing.
+
+    After it times out, the others receive its pending messages, flagged.
 
     The ack wait is so long that nothing comes for another reason.
     """

@@ -27,7 +27,7 @@ def test_what_is_published_is_received_in_order(client: ClientWorker, names: str
 
 
 def test_unsubscribed_gets_nothing_more(client: ClientWorker, names: str) -> None:
-    """After the answer to unsubscribe nothing is sent; another subscription goes on (B239, R15)."""
+    """Nothing is sent after the unsubscribe response, and another subscription continues (B239, R15)."""
     client.subscribe("ends", names, "first")
     client.subscribe("stays", names, "first")
     publish_all(client, names, "before")
@@ -81,7 +81,10 @@ def test_unacked_message_comes_again_flagged(client: ClientWorker, names: str) -
 
 
 def test_durable_resumes_where_it_was(client: ClientWorker, names: str) -> None:
-    """A resumed durable gets its unacked messages flagged, then what was stored meanwhile; acked ones never (B283, B284)."""
+    """A resumed durable receives its unacked messages, flagged, before those stored meanwhile (B283, B284).
+
+    Acked messages are never redelivered.
+    """
     client.subscribe("first", names, "first", durable="work", manual=True)
     publish_all(client, names, "m1", "m2", "m3")
     client.wait_messages("first", 3)
@@ -102,7 +105,7 @@ def test_durable_resumes_where_it_was(client: ClientWorker, names: str) -> None:
 
 
 def test_kill_and_restart_under_load(program: ClientProgram, names: str) -> None:
-    """No acked message is lost by kill -9, and a client that stays up goes on without doing anything (B211, B360, R1)."""
+    """No acked message is lost by kill -9, and a running client continues without any action (B211, B360, R1)."""
     with ServerProcess(store="FILE") as server, ClientWorker(program, names) as client:
         client.connect(server.url, names)
         client.subscribe("survivor", names, "first")

@@ -1,6 +1,6 @@
-"""Rounds of three nodes as real processes under faults keep every promise.
+"""A cluster of three real processes keeps its guarantees under injected faults.
 
-More of the same, with other seeds and all fault classes: tools/cluster_campaign.py.
+tools/cluster_campaign.py runs more rounds, with other seeds and all fault classes.
 """
 
 from pathlib import Path

@@ -1,4 +1,7 @@
-"""Clusters that share a cluster id and divide the channels: clients see one cluster, each group has its own leader (O474)."""
+"""Cluster groups share a cluster ID and divide the channels (O474).
+
+Clients see one cluster, and each cluster group has its own leader.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
@@ -15,11 +18,11 @@ from tests.support.three_nodes import ThreeNodes, bad_lines
 
 CLUSTER_ID = "shared"
 GROUPS = {"eu": ("orders.eu", "bills.*"), "us": ("orders.us", "stock")}
-ALLOWED = ("no majority confirms this leader", "cannot be reached for 10 seconds", "was told to end: its channel")
+ALLOWED = ("no majority confirms this leader", "cannot be reached for 10 seconds", "must exit: its channel")
 
 
 def configuration(folder: Path, *channels: str) -> tuple[str, str]:
-    """The options that name a file with this list."""
+    """Write a configuration file with this channel list, and return the options that name it."""
     folder.mkdir(exist_ok=True)
     entries = ", ".join(f'"{channel}": {{}}' for channel in channels)
     file = folder / f"{channels[0]}.conf"
@@ -28,14 +31,14 @@ def configuration(folder: Path, *channels: str) -> tuple[str, str]:
 
 
 def group_of(nats: NatsProcess, folder: Path, name: str, channels: Sequence[str]) -> ThreeNodes:
-    """Three nodes with the same ids as those of the other groups."""
+    """Create a cluster group of three nodes. Every cluster group uses the same node IDs."""
     options = (*configuration(folder, *channels), "-cluster_group", name, "-allow_data_requests")
     return ThreeNodes(nats=nats, cluster_id=CLUSTER_ID, options=options)
 
 
 @pytest.fixture(scope="module")
 def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, ThreeNodes]]:
-    """Two of them on one NATS server."""
+    """Two cluster groups on one NATS server."""
     folder = tmp_path_factory.mktemp("groups")
     with ExitStack() as running:
         nats = running.enter_context(NatsProcess())
@@ -48,7 +51,10 @@ def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Three
 
 
 def test_clients_see_one_cluster(groups: dict[str, ThreeNodes], program: ClientProgram, names: str) -> None:
-    """O474: each channel is served by its group. A group that changes its leader keeps its channels, and the other one notices nothing."""
+    """O474: each channel is served by its cluster group.
+
+    A cluster group keeps its channels across a leader change, and the other cluster group is unaffected.
+    """
     eu, us = groups.values()
     with ClientWorker(program, names) as client:
         client.connect(eu.url, names, CLUSTER_ID)
@@ -104,7 +110,7 @@ def test_single_server_beside_groups(groups: dict[str, ThreeNodes], tmp_path: Pa
 
 
 def test_operators_see_groups(tmp_path: Path) -> None:
-    """O474: what is stored in one group is no lag of the other, and both may have a leader."""
+    """O474: the data of one cluster group does not count as lag of the other, and each may have a leader."""
     with ExitStack() as running:
         nats = running.enter_context(NatsProcess())
         nodes = {}

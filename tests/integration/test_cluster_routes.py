@@ -1,4 +1,7 @@
-"""Three nodes and three NATS servers routed to one another: each node's own (`--cluster`, `--routes`, docker-compose.yml), or external ones."""
+"""Three nodes on three NATS servers that are connected by routes.
+
+The NATS servers are embedded (`--cluster`, `--routes`, docker-compose.yml) or external.
+"""
 
 import asyncio
 import os
@@ -14,6 +17,7 @@ from server.admin.cluster_requests import connected
 from server.admin.data_requests import DataLink
 from server.nats.dial import Security
 from server.protocol import stan_pb2 as pb
+from tests.conformance.steps import until
 from tests.support.admin_process import in_process
 from tests.support.compose_file import read_nodes
 from tests.support.nats_process import NatsProcess
@@ -43,7 +47,7 @@ def compose_commands() -> dict[str, list[str]]:
 
 @pytest.fixture
 def nodes(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RoutedNodes]:
-    """Three nodes that demand a login of routes; the parameter, if there is one, is another option."""
+    """Three nodes whose routes require credentials. The fixture's parameter, if any, is an additional option."""
     more = [request.param] if hasattr(request, "param") else []
     commands = {node: [*COMMAND.format(node=node, login=LOGIN).split(), *more] for node in NODES}
     with RoutedNodes(commands, tmp_path, data="/data") as running:
@@ -51,7 +55,7 @@ def nodes(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RoutedNode
 
 
 async def connect(server: ServerProcess | NatsProcess, client_id: str) -> RawClient:
-    """A client at a node's NATS server, or an external one, as soon as that has heard from the others that somebody leads."""
+    """Connect a client to an embedded or external NATS server, as soon as that server has a route to the leader."""
     async with asyncio.timeout(DEADLINE_S):
         while True:
             try:
@@ -61,7 +65,7 @@ async def connect(server: ServerProcess | NatsProcess, client_id: str) -> RawCli
 
 
 async def publish(client: RawClient, data: list[bytes]) -> None:
-    """Publish each until it is acknowledged, however often the leader changes meanwhile."""
+    """Retry each publish until it is acknowledged, however often the leader changes."""
     for payload in data:
         async with asyncio.timeout(DEADLINE_S):
             while True:
@@ -74,7 +78,7 @@ async def publish(client: RawClient, data: list[bytes]) -> None:
 
 
 async def received(subscription: RawSubscription, data: list[bytes]) -> None:
-    """Wait until all of it has come."""
+    """Wait until all the messages have arrived."""
     await subscription.wait_until(
         lambda: {message.data for message in subscription.received} >= set(data), timeout_s=DEADLINE_S
     )
@@ -88,7 +92,10 @@ def child_command_lines(server: ServerProcess) -> list[str]:
 
 @pytest.mark.asyncio
 async def test_nodes_with_their_own_nats_servers_outlive_the_leader(nodes: RoutedNodes) -> None:
-    """O102, O103, O414: what is published at one NATS server comes at another, also after the leader dies with its own."""
+    """O102, O103, O414: messages published at one NATS server are delivered at another.
+
+    This still holds after the leader dies together with its embedded NATS server.
+    """
     leader, term = await asyncio.to_thread(nodes.wait_leader)
     here, there = (server for name, server in nodes.servers.items() if name != leader)
     before, after = ([b"%b %d" % (word, number) for number in range(20)] for word in (b"before", b"after"))
@@ -116,7 +123,7 @@ async def test_nodes_with_their_own_nats_servers_outlive_the_leader(nodes: Route
 
 @pytest.mark.asyncio
 async def test_nodes_at_external_nats_servers_outlive_one_of_these_and_the_leader() -> None:
-    """O274, O414: each node is given all NATS servers: it goes on at another one, and nothing acked is lost."""
+    """O274, O414: each node is given all NATS servers and fails over to another. No acked message is lost."""
     ports = [free_port() for _ in NODES]
     routes = ",".join(f"nats://{HOST}:{port}" for port in ports)
     with ExitStack() as stack:
@@ -154,7 +161,7 @@ def test_login_of_routes_is_in_no_command_line_and_no_log(nodes: RoutedNodes) ->
 
 
 def test_route_without_the_login_is_refused(nodes: RoutedNodes) -> None:
-    """O103: who does not know the login does not get in, whatever its cluster id."""
+    """O103: a route without the credentials is refused, whatever its cluster ID."""
     nodes.wait_leader()
     options = ("-cluster", "nats://127.0.0.1:-1", "-routes", f"nats://{HOST}:{nodes.route_ports['node-1']}")
     stranger = ServerProcess(store="MEMORY", cluster_id="other", options=options)
@@ -168,7 +175,10 @@ def test_route_without_the_login_is_refused(nodes: RoutedNodes) -> None:
 
 @pytest.mark.asyncio
 async def test_compose_file_makes_a_cluster(tmp_path: Path) -> None:
-    """The commands of docker-compose.yml, on other ports and directories, start, form a cluster, serve and stop in order."""
+    """The commands of docker-compose.yml start, form a cluster, serve clients and stop gracefully.
+
+    Only the ports and directories differ.
+    """
     with RoutedNodes(compose_commands(), tmp_path, data="/data") as nodes:
         await asyncio.to_thread(nodes.wait_leader)
         data = [b"%d" % number for number in range(5)]
@@ -189,20 +199,27 @@ async def test_compose_file_makes_a_cluster(tmp_path: Path) -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("nodes", ["-allow_data_requests"], indirect=True)
 async def test_operators_go_on_at_the_next_leader(nodes: RoutedNodes) -> None:
-    """O583: a change outlives the leader and the NATS server that dies with it; whoever names several needs one of them."""
+    """O583: a change survives the loss of the leader and its NATS server.
+
+    A command that is given several URLs needs only one to be reachable.
+    """
     leader, _ = await asyncio.to_thread(nodes.wait_leader)
     dying, (other, third) = nodes.servers[leader], (one for name, one in nodes.servers.items() if name != leader)
     async with await connect(other, "me") as client:
         await publish(client, [b"x"])
     async with connected((dying.url,), Security()) as link:
         data = DataLink(link, "test-cluster")
-        (channel,) = (await data.ask("read.channels", channel="orders"))["channels"]
+        (channel,) = (await data.request("read.channels", channel="orders"))["channels"]
         os.kill(dying.pid, signal.SIGSTOP)  # so that the request dies with it
-        changing = asyncio.create_task(data.settle("change.channels.delete", channel="orders", id=channel["id"]))
+        changing = asyncio.create_task(data.request("change.channels.delete", channel="orders", id=channel["id"]))
         await asyncio.sleep(0)  # the task writes
         await link.connection.barrier()
         await asyncio.to_thread(dying.kill)
         assert await changing == {"messages": 1, "subscriptions": 0}
-        assert f'{link.connection.client}" request=' in other.log + third.log
+
+        async def is_logged() -> bool:  # the answer may overtake the line on its way through the pipe
+            return f'{link.connection.client}" request=' in other.log + third.log
+
+        await until(is_logged, "the request is in the next leader's log")
     look = ("messages", "ls", "orders", "--server", f"{dying.url},{other.url}")
     assert (await asyncio.to_thread(in_process, *look)).err == 'stan-admin: there is no channel "orders"\n'

@@ -1,4 +1,4 @@
-"""Every error text that the command line and its files can provoke, through the real command."""
+"""Checks every error message for the command line and configuration files by running the real command."""
 
 import os
 import subprocess
@@ -25,24 +25,24 @@ SYNTAX: list[Row] = [
     ("-p", "flag needs an argument: -p"),
     ("---p", "bad flag syntax: ---p"),
     ("-=x", "bad flag syntax: -=x"),
-    ("-p abc", 'invalid value "abc" for flag -p: parse error: an integer is written like 10000'),
+    ("-p abc", 'invalid value "abc" for flag -p: parse error: expected an integer such as 10000'),
     ("-p 99999999999999999999", 'invalid value "99999999999999999999" for flag -p: value out of range'),
-    ("-D=maybe", 'invalid boolean value "maybe" for -D: parse error: write true or false'),
-    ("-hbi 10", 'invalid value "10" for flag -hbi: parse error: a duration is written like 30s, 1h30m or 7d'),
+    ("-D=maybe", 'invalid boolean value "maybe" for -D: parse error: expected true or false'),
+    ("-hbi 10", 'invalid value "10" for flag -hbi: parse error: expected a duration such as 30s, 1h30m or 7d'),
     ("-ns ,", 'invalid value "," for flag -ns: parse error'),
     (
         "-file_auto_sync x",
-        'invalid value "x" for flag -file_auto_sync: parse error: a duration is written like 30s, 1h30m or 7d',
+        'invalid value "x" for flag -file_auto_sync: parse error: expected a duration such as 30s, 1h30m or 7d',
     ),
 ]
 STREAMING: list[Row] = [
     ("start", 'unrecognized command: "start"'),
     ("--clustered true", 'unrecognized command: "true": write --clustered=true'),
     ("-s name", 'unrecognized command: "name"'),
-    ("-mb 12abc", "mb should be a size, got '12abc': a size is written like 500, 10k or 10MB"),
+    ("-mb 12abc", "mb should be a size, got '12abc': expected a size such as 500, 10k or 10MB"),
     (
         "--file_buffer_size 1.5k",
-        "file_buffer_size should be a size, got '1.5k': a size is written like 500, 10k or 10MB",
+        "file_buffer_size should be a size, got '1.5k': expected a size such as 500, 10k or 10MB",
     ),
     ("-st MONGO", "unsupported store type: MONGO"),
     ("-st FILE", "for FILE stores, root directory must be specified"),
@@ -54,7 +54,7 @@ STREAMING: list[Row] = [
     ("-mi -1m", "max inactivity limit cannot be negative (-1m0s)"),
     (
         "-cid a..b",
-        'invalid cluster ID "a..b": it must be a name without blanks, wildcards and empty parts between dots',
+        'invalid cluster ID "a..b": it must be a name without spaces, wildcards or empty tokens between dots',
     ),
     ("-ns localhost:4222", "malformed url: localhost:4222"),
     ("-ns nats://localhost", "address localhost: missing port in address"),
@@ -94,7 +94,10 @@ DATABASES_AND_GROUPS: list[Row] = [
     (CLUSTERED + "--ft_group g", "stan: fault tolerance in clustering mode is not supported"),
     (
         FILE + "--ft_group a..b",
-        'invalid fault tolerance group "a..b": it must be a name without blanks, wildcards and empty parts between dots',
+        (
+            'invalid fault tolerance group "a..b": '
+            "it must be a name without spaces, wildcards or empty tokens between dots"
+        ),
     ),
 ]
 CLUSTER: list[Row] = [
@@ -102,8 +105,8 @@ CLUSTER: list[Row] = [
     (
         CLUSTERED + "--file_truncate_bad_eof",
         (
-            "option --file_truncate_bad_eof cannot be used in a cluster: a node that drops something would still count as one"
-            " that has it; replace a damaged node by an empty one"
+            "option --file_truncate_bad_eof cannot be used in a cluster: the other nodes would assume that this node"
+            " still has the discarded data; replace a damaged node with an empty one"
         ),
     ),
     (CLUSTERED + "--cluster_log_snapshots 0", "option --cluster_log_snapshots must be 1 or more, got 0"),
@@ -128,7 +131,7 @@ NATS: list[Row] = [
     ("--pass p", "option --pass has no effect without --user"),
     (
         "--user u --auth t",
-        "option --auth cannot be combined with --user: a NATS server demands either a token or a user",
+        "option --auth cannot be combined with --user: a NATS server accepts either a token or a user",
     ),
     (
         "--tls_client_cert c",
@@ -147,7 +150,10 @@ NATS: list[Row] = [
 IN_FILE: list[Row] = [
     (
         "foo bar baz",
-        "1:9: Parse error on line 1: 'Expected a top-level value to end with a new line, comment or EOF, but got 'b' instead.'",
+        (
+            "1:9: Parse error on line 1: "
+            "'Expected a top-level value to end with a new line, comment or EOF, but got 'b' instead.'"
+        ),
     ),
     ("streaming {\n id: x\n", "Unexpected EOF processing map."),
     ("port: $NOTHING", "1:7: Parse error on line 1: 'variable reference for 'NOTHING' on line 1 can not be found'"),
@@ -181,7 +187,7 @@ IN_FILE: list[Row] = [
     ),
     (
         "streaming { store: file, dir: d, cluster { group: eu } }",
-        "1:51: option --cluster_group needs partitioning: groups divide the channels",
+        "1:51: option --cluster_group requires partitioning, which assigns channels to cluster groups",
     ),
     (
         'streaming { store: file, dir: d, cluster { raft_lease_timeout: "5s" } }',
@@ -196,19 +202,19 @@ IN_FILE: list[Row] = [
 
 
 def run(words: list[str], **environ: str) -> subprocess.CompletedProcess[str]:
-    """The command, in a folder without anything."""
+    """Run the command in an empty directory."""
     return warm_python.run("server", words, environment={**os.environ, **environ})
 
 
-def all_of(rows: list[Row]) -> list[subprocess.CompletedProcess[str]]:
+def all_records_changed(rows: list[Row]) -> list[subprocess.CompletedProcess[str]]:
     """What became of each row."""
     with ThreadPoolExecutor(4) as pool:
         return list(pool.map(lambda row: run(row[0].split()), rows))
 
 
 def check(rows: list[Row]) -> None:
-    """Exactly this one line on stderr, nothing on stdout, status 1."""
-    for (words, text), done in zip(rows, all_of(rows), strict=True):
+    """Check for exactly this one line on stderr, nothing on stdout, and status 1."""
+    for (words, text), done in zip(rows, all_records_changed(rows), strict=True):
         assert (words, done.stderr, done.stdout, done.returncode) == (words, f"{text}\n", "", 1)
 
 
@@ -218,7 +224,7 @@ def test_syntax() -> None:
         [*INTERPRETER, "-h"], cwd=ROOT, capture_output=True, text=True, check=True, timeout=60
     ).stdout
     assert usage.startswith("\nUsage: nats-streaming-server [options]\n")
-    for (words, text), done in zip(SYNTAX, all_of(SYNTAX), strict=True):
+    for (words, text), done in zip(SYNTAX, all_records_changed(SYNTAX), strict=True):
         assert (words, done.stderr, done.stdout == usage, done.returncode) == (words, f"{text}\n", True, 1)
 
 
@@ -237,7 +243,7 @@ def test_file_store_options_without_a_file_store() -> None:
     words = " ".join(words.removeprefix(FILE) for words, _ in FILE_STORE)
     done = run([*words.split(), "-t"])
     warning, last = done.stderr.splitlines()
-    assert "Options without effect with --store MEMORY, which keeps nothing when it ends: --file_" in warning
+    assert "Options without effect with --store MEMORY, which loses all data on exit: --file_" in warning
     assert (last, done.returncode) == ("nats-streaming-server: configuration is valid", 0)
 
 
@@ -260,11 +266,9 @@ def test_options_of_unused_features_are_harmless() -> None:
     done = run(words.split(), NATS_STREAMING_ENCRYPTION_KEY="k")
     assert done.returncode == 0
     sql, encryption, _ = done.stderr.splitlines()
-    assert (
-        "Options without effect with --store MEMORY, which keeps nothing when it ends: --sql_driver --sql_source" in sql
-    )
+    assert "Options without effect with --store MEMORY, which loses all data on exit: --sql_driver --sql_source" in sql
     assert encryption.endswith(
-        "warning: Encryption is off, as --encrypt=false says: the encryption key only reads what is encrypted already"
+        "warning: Encryption is disabled by --encrypt=false: the key only decrypts existing encrypted data"
     )
     assert run(["-t"], NATS_STREAMING_ENCRYPTION_KEY="k").returncode == 0
     assert run(["--encrypt", "-t"], NATS_STREAMING_ENCRYPTION_KEY="k").returncode == 0
@@ -281,7 +285,10 @@ def test_nats_options() -> None:
 
 
 def test_files(tmp_path: Path) -> None:
-    """O130-O132, O134, O139, O141, O142, O144, O145, O150, O153, O156, O173, O176, O471, O472: with file, line and column."""
+    """Errors in configuration files are reported with file, line and column.
+
+    Covers O130-O132, O134, O139, O141, O142, O144, O145, O150, O153, O156, O173, O176, O471 and O472.
+    """
     paths = [tmp_path / f"{number}.conf" for number in range(len(IN_FILE))]
     for path, (text, _) in zip(paths, IN_FILE, strict=True):
         path.write_text(text)
@@ -331,7 +338,7 @@ def test_no_secret_is_in_any_text(tmp_path: Path) -> None:
     ],
 )
 def test_no_secret_is_in_what_the_nats_server_refuses(tmp_path: Path, text: str) -> None:
-    """O116: it quotes whole URLs; ours leave out who logs in, by -t and at a start."""
+    """O116: the NATS server quotes whole URLs, but this server omits the credentials, with -t and at startup."""
     path = tmp_path / "c"
     path.write_text(f'listen: "{HOST}:-1"\n{text}')
     for words in (["-t"], []):
@@ -342,10 +349,6 @@ def test_no_secret_is_in_what_the_nats_server_refuses(tmp_path: Path, text: str)
 
 
 NO_EFFECT = {
-    "file_compact_enabled": "=false",
-    "file_compact_frag": "=60",
-    "file_compact_interval": "=400",
-    "file_compact_min_size": "=2MB",
     "file_buffer_size": "=1MB",
     "file_crc": "=false",
     "file_crc_poly": "=5",
@@ -358,7 +361,7 @@ NO_EFFECT = {
 
 
 def test_options_without_effect_are_warned_about_once(tmp_path: Path) -> None:
-    """O540-O544, O546, O547, O550, O554, O555: one line each when given, from the command line or a file; else none."""
+    """O544, O546, O547, O550, O554, O555: one line each when given, from the command line or a file; else none."""
     given = [f"--{name}{value}" for name, value in NO_EFFECT.items()]
     done = run([*FILE.split(), *given, "-t"])
     lines = done.stderr.splitlines()
@@ -378,7 +381,7 @@ def test_options_without_effect_are_warned_about_once(tmp_path: Path) -> None:
     ("options", "warnings"),
     [
         ("", []),
-        ("--file_sync=false", ["--file_sync has no effect: in a cluster --cluster_sync decides"]),
+        ("--file_sync=false", ["--file_sync has no effect: a cluster uses --cluster_sync instead"]),
         ("--cluster_sync=false", ["--cluster_sync=false: a power failure may lose acknowledged messages"]),
     ],
 )
@@ -434,7 +437,10 @@ def test_which_file_feeds_what(tmp_path: Path) -> None:
 
 
 def test_texts_of_information() -> None:
-    """O11-O14, O104-O106: on stdout with status 0, before anything else is looked at; a missing NATS server is no obstacle."""
+    """O11-O14, O104-O106: informational options print to stdout and exit with status 0 before any other check.
+
+    They work without a NATS server.
+    """
     for words in (["--version"], ["-v", "-mc", "-1"], ["version"], ["VERSION", "-xxx"]):
         done = run(words)
         assert (done.stdout.startswith("nats-streaming-server version "), done.stderr, done.returncode) == (True, "", 0)
@@ -443,7 +449,10 @@ def test_texts_of_information() -> None:
     assert (done.returncode, done.stderr) == (0, "")
     assert "client_cert" in done.stdout
     assert "TLS_ECDHE_" in done.stdout
-    assert "No nats-server program was found" in run(["--help_tls"], NATS_SERVER_BINARY="/nowhere/nats-server").stdout
+    assert (
+        "no usable nats-server executable was found"
+        in run(["--help_tls"], NATS_SERVER_BINARY="/nowhere/nats-server").stdout
+    )
 
 
 def test_what_the_nats_server_refuses(tmp_path: Path) -> None:
@@ -493,7 +502,8 @@ def test_options_of_the_nats_server_are_named_with_an_external_one(option: str) 
 def test_options_of_the_nats_server_are_valid_there() -> None:
     """O107: the NATS server itself accepts what comes of them."""
     words = (
-        "-n x --client_advertise h:1 --cluster nats://0.0.0.0:6222 --cluster_name c --cluster_advertise h:2 --no_advertise"
+        "-n x --client_advertise h:1 --cluster nats://0.0.0.0:6222 --cluster_name c"
+        " --cluster_advertise h:2 --no_advertise"
         " --connect_retries 3 --max_traced_msg_len 5 --profile 7777 -js -sd js --log_size_limit 5 -VV -t"
     )
     done = run(words.split())

@@ -17,6 +17,7 @@ from tests.support.monitoring_source import GROUPED, MonitoringSource
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
+from tests.unit.server.monitoring.http_harness import open_port
 from tests.unit.server.monitoring.page_harness import AUDIT, ORDERS, OVERHEAD, busy, odd
 from tests.unit.store.builders import messages, subscribe
 
@@ -48,8 +49,11 @@ FOCUSED = """(() => {
 REACHABLE = """[...document.querySelectorAll('a, button, input')]
   .flatMap((one, index) => one.offsetParent || one.className === 'skip' ? [index] : [])"""
 
-COLORS = "[...new Set([...document.querySelectorAll('dt, dd, th, td, td *, th *')].map((one) => getComputedStyle(one).color))]"
-"""Of all figures and names."""
+COLORS = (
+    "[...new Set([...document.querySelectorAll('dt, dd, th, td, td *, th *')]"
+    ".map((one) => getComputedStyle(one).color))]"
+)
+"""A JavaScript expression that lists the distinct text colors of all values and labels."""
 
 FAINT = """(() => {
   const parts = (color) => color.match(/[0-9.]+/g).map(Number)
@@ -84,23 +88,24 @@ async def chromium() -> AsyncIterator[Browser]:
 
 @asynccontextmanager
 async def serving(state: State, port: int = -1, shown: Options | None = None) -> AsyncIterator[str]:
-    """The monitoring port of a node with this state. `shown`: the options that its pages tell of, if others."""
+    """Serve the monitoring port of a node with this state. `shown` overrides the options that its endpoints report."""
     options = Options(cluster_id="orders", host=HOST, http_port=port, nats_urls=("nats://h:1",))
     monitoring = Monitoring(options, MonitoringSource(state, shown or options), None)
-    await monitoring.start()
+    opened, accepting = await open_port(HOST, port)
+    monitoring.start(opened, accepting)
     try:
-        yield monitoring.url + PATH
+        yield opened.url + PATH
     finally:
         await monitoring.stop()
 
 
 async def rows(page: Page, table: str, count: int) -> list[list[str]]:
-    """The rows of a table once there are so many."""
+    """Wait until a table has the given number of rows, and return them."""
     return await page.until(ROWS.format(table), lambda found: len(found) == count)
 
 
 async def search(page: Page, text: str) -> None:
-    """Type into the search field, in place of what it has."""
+    """Replace the content of the search field."""
     await page.run("search.focus(), search.select()")
     await page.type(text)
 
@@ -139,7 +144,7 @@ async def test_group(chromium: Browser) -> None:
 
 
 async def test_ten_thousand_channels(chromium: Browser) -> None:
-    """Some of them are in the document; all can be found, sorted and leafed through, whatever their names mean in HTML."""
+    """Only some channels are in the DOM, but all can be searched, sorted and paged, even with HTML in their names."""
     machine = odd()
     machine.apply(*(CreateChannel(number, f"c.{number:05}", OVERHEAD) for number in range(5, 10_001)))
     async with serving(machine.state) as url:
@@ -164,7 +169,10 @@ async def test_ten_thousand_channels(chromium: Browser) -> None:
 
 
 async def test_busy_channels_and_who_falls_behind(chromium: Browser) -> None:
-    """The busiest channel is on top. A durable that is away and one that gets too little differ from those that have all."""
+    """The busiest channel is listed first.
+
+    Offline and lagging durables look different from those that are up to date.
+    """
     machine = busy()
     machine.apply(subscribe(8, channel_id=AUDIT, client_id="shop", durable="idle", inbox="in.8"))
     async with serving(machine.state) as url:
@@ -184,7 +192,11 @@ async def test_busy_channels_and_who_falls_behind(chromium: Browser) -> None:
 
 @pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 360)])
 async def test_everybody_can_use_it(chromium: Browser, scheme: str, width: int) -> None:
-    """The Tab key reaches everything, and one sees where it is; texts have contrast; a phone needs no sideways scrolling."""
+    """The console is accessible.
+
+    The Tab key reaches every control, the focus is visible, text has enough contrast, and a phone needs no horizontal
+    scrolling.
+    """
     machine = busy()
     machine.apply(CreateChannel(5, "x" * 200, OVERHEAD))
     async with serving(machine.state) as url:
@@ -208,7 +220,7 @@ async def test_everybody_can_use_it(chromium: Browser, scheme: str, width: int) 
 
 
 async def test_a_lost_connection_is_told_and_mended(chromium: Browser) -> None:
-    """What is shown then is what was, and grey; another run of the server is shown from its beginning."""
+    """While disconnected, the console shows the last data in grey. A restarted server is shown from its start."""
     port = free_port()
     async with serving(busy().state, port) as url:
         page = await chromium.open(url)

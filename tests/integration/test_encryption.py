@@ -1,4 +1,4 @@
-"""Encryption at rest with real servers: what lies on the disk, which keys open it, and clusters of different keys."""
+"""Encryption at rest with real servers: the data on disk, the keys that open it, and clusters with mixed keys."""
 
 import asyncio
 import os
@@ -38,7 +38,7 @@ def keys(key: str = "", old: str = "") -> dict[str, str]:
 
 
 def payload(number: int) -> bytes:
-    """Of the message with that sequence: empty ones and a large one are among them."""
+    """Return the payload for that sequence. Some payloads are empty, and one is large."""
     if number % 10 == 3:
         return b""
     return SECRET * (30_000 if number == 5 else 3) + b"%d" % number
@@ -52,7 +52,7 @@ async def publish(url: str, first: int, last: int, channel: str = "orders", **op
 
 
 async def read(url: str, last: int, channel: str = "orders", **options: str) -> None:
-    """All messages up to `last` are there as they were published."""
+    """Check that all messages up to `last` are stored as they were published."""
     async with await RawClient.connect(url, "reader", **options) as client:
         subscription = await client.subscribe(channel, start=pb.First)
         await subscription.wait_until(lambda: last in subscription.sequences, timeout_s=DEADLINE_S)
@@ -60,7 +60,7 @@ async def read(url: str, last: int, channel: str = "orders", **options: str) -> 
 
 
 def refusal(server: ServerProcess) -> str:
-    """What a server says that does not start."""
+    """Return the error of a server that refuses to start."""
     server.spawn()
     assert server.wait_end() == 1
     return server.log.strip().splitlines()[-1]
@@ -68,7 +68,7 @@ def refusal(server: ServerProcess) -> str:
 
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[ServerProcess]:
-    """One that encrypts, with its directory; not started."""
+    """Create a server with encryption and a data directory, without starting it."""
     made = ServerProcess(directory=tmp_path / "data", options=("--encrypt",), environment=keys("right"))
     yield made
     made.kill()
@@ -103,7 +103,10 @@ async def test_nothing_on_disk_is_readable_without_the_key(server: ServerProcess
 
 @pytest.mark.asyncio
 async def test_memory_store() -> None:
-    """Its file has no name, and may be on a disk: it is encrypted, too, and the options are checked as for a folder."""
+    """The memory store's unnamed file may be on a disk, so it is encrypted too.
+
+    The options are checked as for a data directory.
+    """
     with ServerProcess(store="MEMORY", options=("--encrypt",), environment=keys("right")) as server:
         await publish(server.url, 1, 40)
         await read(server.url, 40)
@@ -113,7 +116,7 @@ async def test_memory_store() -> None:
 
 
 async def admin(*arguments: object, status: int = 0, key: str = "", old: str = "") -> str:
-    """Run `stan-admin`; what it says."""
+    """Run `stan-admin` and return its output."""
     words = list(map(str, arguments))
     done = await asyncio.to_thread(run, "server.admin", words, environment=keys(key, old), timeout_s=DEADLINE_S)
     output = done.stdout + done.stderr
@@ -123,7 +126,10 @@ async def admin(*arguments: object, status: int = 0, key: str = "", old: str = "
 
 @pytest.mark.asyncio
 async def test_turned_on_later_and_encrypted_anew(server: ServerProcess) -> None:
-    """O574, O575, O577, O578: old plain messages stay readable; the command encrypts them; keys and ciphers change; and off."""
+    """O574, O575, O577, O578: encryption can be enabled later and disabled again.
+
+    Plaintext messages stay readable, the command encrypts them, and keys and ciphers can be changed.
+    """
     server.options = ()
     server.start()
     await publish(server.url, 1, 20)
@@ -185,7 +191,10 @@ async def test_backup(server: ServerProcess, tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_cluster_of_different_keys(tmp_path: Path) -> None:
-    """O422, O579: an empty node gets a snapshot it can read, whatever keys and ciphers it and the leader have, or none."""
+    """O422, O579: an empty node receives a snapshot that it can read.
+
+    The node and the leader may have different keys and ciphers, or none.
+    """
     nodes = ThreeNodes(options=("-cluster_trailing_logs", "0"))
     for node, cipher in zip(nodes.nodes.values(), ("aes", "chacha", "aes"), strict=True):
         node.environment = keys(f"key of {node.node_id}")
@@ -197,7 +206,7 @@ async def test_cluster_of_different_keys(tmp_path: Path) -> None:
             last = 0
 
             async def replace(node: ClusterNode) -> None:
-                """The node loses everything, and begins anew while there is more."""
+                """Erase the node's data and restart it after more messages were published."""
                 nonlocal last
                 await all_follow(nodes, client.nats)
                 await asyncio.to_thread(node.stop)

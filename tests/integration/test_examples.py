@@ -32,7 +32,7 @@ class Examples:
             pytest.skip(f"examples in {self.language}: {missing}")
 
     def publish(self, channel: str, *texts: str) -> None:
-        """The program ends by itself, with a line for each text."""
+        """Run the publisher, which must print a line for each text and exit by itself."""
         program = self.program("publish")
         done = subprocess.run(
             [*program.command, channel, *texts],
@@ -47,7 +47,7 @@ class Examples:
 
     @contextmanager
     def running(self, task: str, *words: str) -> Iterator[LogReader]:
-        """What the program prints from its subscription on; it ends in order at SIGTERM."""
+        """Yield the program's output from the time it subscribes. It must exit cleanly on SIGTERM."""
         program = self.program(task)
         process = subprocess.Popen(
             [*program.command, *words],
@@ -71,7 +71,7 @@ class Examples:
 
 
 def messages(output: LogReader) -> list[str]:
-    """The lines of messages."""
+    """Return the output lines that show messages."""
     return [line for line in output.lines if line.startswith("#")]
 
 
@@ -102,7 +102,7 @@ def test_every_task(language: str, server: ServerProcess, names: str) -> None:
 
 @pytest.mark.parametrize("language", LANGUAGES)
 def test_no_server(language: str) -> None:
-    """It says so, and ends with status 1."""
+    """The program reports the error and exits with status 1."""
     examples = Examples(language, f"nats://{HOST}:{free_port()}")
     program = examples.program("publish")
     done = subprocess.run(
@@ -119,7 +119,7 @@ def test_no_server(language: str) -> None:
 
 
 def test_every_language_has_every_task() -> None:
-    """And nothing else that looks like one."""
+    """Each language has a program for every task, and no other programs."""
     helpers = {"python": "", "node": "connect.js", "c": "streaming.h"}
     for language, ending in (("python", "py"), ("node", "js"), ("c", "c")):
         programs = {path.name for path in Path(EXAMPLES / language).glob(f"*.{ending}")} - set(helpers.values())

@@ -1,6 +1,6 @@
-"""Two servers of a fault tolerance group: who serves, who takes over, and what clients and operators see of it.
+"""An FT group of two servers: election of the active server, takeover, and the effect on clients and operators.
 
-Environment variable STREAMING_TEST_TAKEOVERS: how often the active server is killed under load, 3 by default.
+The environment variable STREAMING_TEST_TAKEOVERS sets how often the active server is killed under load (default 3).
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from server.ft.election import CERTAIN_NS
+from server.cluster.ft.election import CERTAIN_NS
 from server.protocol import stan_pb2 as pb
 from tests.integration.test_client_failover import history_of, unflagged_twice
 from tests.support.client_builds import ToolMissingError, python_client
@@ -46,7 +46,7 @@ def lasting_pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FtPair]:
 
 @pytest.fixture
 def pair(lasting_pair: FtPair, request: pytest.FixtureRequest) -> Iterator[FtPair]:
-    """An active server and a standby; the test leaves it so, unless it fails."""
+    """An active server and a standby. A test that passes leaves the pair in this state."""
     failed = request.session.testsfailed
     yield lasting_pair
     if request.session.testsfailed != failed:
@@ -54,12 +54,15 @@ def pair(lasting_pair: FtPair, request: pytest.FixtureRequest) -> Iterator[FtPai
 
 
 def test_takeovers_under_load(pair: FtPair) -> None:
-    """B135, B410, O450, O454, O455: after each kill -9 the other serves: nothing acked is lost, order stays, doubles are flagged."""
+    """B135, B410, O450, O454, O455: the standby takes over after each kill -9.
+
+    No acked message is lost, the order is preserved, and duplicates are flagged.
+    """
     take_over_under_load(pair)
 
 
 def take_over_under_load(pair: FtPair) -> None:
-    """Kill the active server TAKEOVERS times while a client publishes, and see that every promise was kept."""
+    """Kill the active server TAKEOVERS times while a client publishes, and check all guarantees."""
     try:
         program = python_client()
     except ToolMissingError as missing:
@@ -89,7 +92,7 @@ def take_over_under_load(pair: FtPair) -> None:
 
 
 def test_what_operators_see(pair: FtPair) -> None:
-    """O205, O316, O318, O304: states, probes, and the page for load balancers; a standby has read nothing."""
+    """O205, O316, O318, O304: states, probes and the load balancer endpoint. A standby has not read the store."""
     active, standby = (page(f"{one.monitoring_url}/streaming/serverz") for one in (pair.active, pair.standby))
     assert (active["state"], active["cluster_id"]) == ("FT_ACTIVE", "pair")
     assert (standby["state"], standby["cluster_id"], standby["channels"]) == ("FT_STANDBY", "", 0)
@@ -105,7 +108,10 @@ def test_what_operators_see(pair: FtPair) -> None:
 
 
 def test_orderly_end(pair: FtPair) -> None:
-    """O454, O458: the standby takes over as soon as the lock is free; stopped itself, it ends at once and in order."""
+    """O454, O458: the standby takes over as soon as the lock is free.
+
+    When it is stopped itself, it exits at once and gracefully.
+    """
     pair.take_over(is_killed=False)
     assert pair.standby.stop() == SIGTERM_STATUS
     assert "Server is active" not in pair.standby.log.rpartition("Starting in standby mode")[2]
@@ -113,7 +119,10 @@ def test_orderly_end(pair: FtPair) -> None:
 
 
 def test_active_server_that_hangs(pair: FtPair) -> None:
-    """O452, O455: the kernel keeps its lock, so nobody takes over until it is killed; if it goes on instead, it serves on."""
+    """O452, O455: a hung active server keeps its lock, so the standby takes over only when it is killed.
+
+    If it resumes instead, it continues to serve.
+    """
     hanging, standby = pair.active, pair.standby
     for is_killed in (False, True):
         mark = standby.mark()
@@ -126,7 +135,7 @@ def test_active_server_that_hangs(pair: FtPair) -> None:
 
 
 def wait_written(server: ServerProcess) -> None:
-    """Return when all that is applied is in the store's file, too."""
+    """Wait until all applied entries are also in the store's file."""
 
     def index(name: str) -> str:
         return fetch(f"{server.monitoring_url}/metrics").text.partition(f"\n{name} ")[2].split()[0]
@@ -136,7 +145,10 @@ def wait_written(server: ServerProcess) -> None:
 
 
 def test_hanging_server_that_lost_its_lock(pair: FtPair) -> None:
-    """O455, O456: the other serves, and loses nothing when the first one wakes up, which ends without a word to clients."""
+    """O455, O456: the standby takes over, and loses nothing when the hung server resumes.
+
+    The resumed server exits without sending anything to clients.
+    """
     url = pair.active.url
     expected = asyncio.run(published(url, b"before", "pair"))
     wait_written(pair.active)  # on one machine a transaction that is under way keeps others out
@@ -158,7 +170,7 @@ def test_hanging_server_that_lost_its_lock(pair: FtPair) -> None:
 
 
 def test_store_that_cannot_be_used(pair: FtPair) -> None:
-    """O451: the start succeeds; what is wrong with the store shows when it is opened, and ends the server."""
+    """O451: the start succeeds, and the server exits when it opens the unusable store."""
     ServerProcess.kill(pair.standby)
     stranger = ServerProcess(
         directory=pair.active.directory,
@@ -193,9 +205,12 @@ def test_shared_directory(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_shared_database(driver: str, tmp_path: Path) -> None:
-    """O450, O454, O566: killed or stopped, the other goes on with all messages; one that hangs is replaced, and ends when it wakes up.
+    """O450, O454, O566: the standby takes over with all messages when the active server is killed or stopped.
 
-    O467: with partitioning it wakes up to the other's list, in which its own channels are, and must not object.
+    A hung server is replaced, and exits when it resumes.
+
+    O467: with partitioning, the resumed server receives the other's channel list, which contains its own channels, and
+    must not report a conflict.
     """
     options = ("--sql_driver", driver, "--sql_source", created(driver), *partitioned(tmp_path, CHANNEL))
     with NatsProcess() as nats, FtPair(nats.url, options=options) as pair:
@@ -217,7 +232,10 @@ def partitioned(folder: Path, channel: str) -> tuple[str, ...]:
 
 
 def test_partitioned_groups(tmp_path: Path) -> None:
-    """O450, O467: each part of the channels has its own group; a standby has the list of its active server, and takes over."""
+    """O450, O467: each partition has its own FT group.
+
+    A standby has the channel list of its active server, and takes over.
+    """
     with NatsProcess() as nats, ExitStack() as pairs:
         groups = [
             pairs.enter_context(
@@ -231,13 +249,16 @@ def test_partitioned_groups(tmp_path: Path) -> None:
 
 
 async def acked(url: str, *channels: str) -> list[str]:
-    """Errors of a publish to each of these."""
+    """Publish to each of the channels and return the errors."""
     async with await RawClient.connect(url, "publisher", cluster_id="pair") as client:
         return [(await client.publish(channel, b"x")).error for channel in channels]
 
 
 async def told_when_it_wakes(hanging: ServerProcess, url: str) -> list[str]:
-    """Answers to a ping that the server that hangs has got, too; it does not know the client, which came when it was replaced."""
+    """Return the errors in the responses to a ping that the hung server also received.
+
+    The hung server does not know the client, which connected after the takeover.
+    """
     async with await RawClient.connect(url, "new", cluster_id="pair") as client:
         errors: list[str] = []
         inbox = client.nats.new_inbox()
@@ -253,7 +274,10 @@ async def told_when_it_wakes(hanging: ServerProcess, url: str) -> list[str]:
 
 
 def test_own_nats_servers(tmp_path: Path) -> None:
-    """O275, O461: joined by routes they hear each other; the client of the killed one finds its messages at the other."""
+    """O275, O461: two embedded NATS servers are connected by routes.
+
+    A client of the killed server finds its messages on the other one.
+    """
     ports = [free_port() for _ in range(2)]
     servers = [
         ServerProcess(
@@ -278,7 +302,7 @@ def test_own_nats_servers(tmp_path: Path) -> None:
 
 
 async def published(url: str, data: bytes, cluster_id: str = "test-cluster") -> list[bytes]:
-    """What the channel holds when `data` was published to it."""
+    """Publish `data` and return the content of the channel."""
     async with await RawClient.connect(url, "publisher", cluster_id=cluster_id) as client:
         assert (await client.publish(CHANNEL, data)).error == ""
         reader = await client.subscribe(CHANNEL, start=pb.First)
@@ -288,7 +312,7 @@ async def published(url: str, data: bytes, cluster_id: str = "test-cluster") -> 
 
 @pytest.mark.parametrize("is_later_cut_off", [True, False])
 def test_two_active_servers(tmp_path: Path, *, is_later_cut_off: bool) -> None:
-    """O456: a split of the network has healed, and the lock did not hold: the server that became active later ends."""
+    """O456: after a network partition in which the lock did not hold, the server that became active later exits."""
     route = free_port()
     with (
         NatsProcess(options=("--cluster", f"nats://127.0.0.1:{route}", "--cluster_name", "n")) as main,

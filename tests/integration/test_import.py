@@ -1,4 +1,4 @@
-"""The switch from the original to this server: whoever was connected sees a restart, whoever comes back finds its place."""
+"""Migration from the original: connected clients see a restart, and returning clients resume at their position."""
 
 from pathlib import Path
 
@@ -21,7 +21,7 @@ ACK_WAIT_S = 4
 
 
 def import_folder(source: Path, target: Path, *options: str) -> str:
-    """Run the command as an operator does; what it says."""
+    """Run the import command as an operator does, and return its output."""
     done = run("server", ["import", "stan-file", str(source), "--dir", str(target), *options])
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -29,7 +29,10 @@ def import_folder(source: Path, target: Path, *options: str) -> str:
 
 @pytest.mark.asyncio
 async def test_connected_client_of_an_old_server_goes_on(tmp_path: Path) -> None:
-    """B12, B16, B284, O530: its subjects have a random name, its ack inbox is of its own, and it never connects anew."""
+    """B12, B16, B284, O530: a client of the original continues without connecting again.
+
+    Its subjects contain a random name, and it has its own ack inbox.
+    """
     identity = ClientIdentity("me")
     store = OriginalStore(tmp_path / "old", subject_id="Xy12")
     store.client("me", identity.heartbeat_inbox, identity.conn_id)
@@ -47,7 +50,7 @@ async def test_connected_client_of_an_old_server_goes_on(tmp_path: Path) -> None
         subscription.accepted("_INBOX.ack._INBOX.in")
         await nats.flush()
         channel.subscription(1, "me", "_INBOX.in").sent(1, *range(1, 9)).acked(1, 1, 2, 4, 5, 6, 7)
-        assert "start it with: -cid test-cluster" in import_folder(tmp_path / "old", tmp_path / "new")
+        assert "start the server with: -cid test-cluster" in import_folder(tmp_path / "old", tmp_path / "new")
         with ServerProcess(directory=tmp_path / "new", nats_url=nats_server.url) as server:
             await subscription.wait_count(4)
             assert [(one.sequence, one.redelivered) for one in subscription.received] == [
@@ -68,9 +71,9 @@ async def test_connected_client_of_an_old_server_goes_on(tmp_path: Path) -> None
 
 
 def test_client_libraries_go_on(program: ClientProgram, tmp_path: Path) -> None:
-    """B284, B390, O530: an open durable, and one that its application resumes, get what was pending, and then what is new.
+    """B284, B390, O530: an open durable and a resumed durable receive their pending messages, then new ones.
 
-    What the clients were told and what was stored of them is written as the original would have, while they are connected.
+    While the clients are connected, the test writes their subjects and stored state as the original would have.
     """
     with (
         NatsProcess() as nats_server,
@@ -103,7 +106,10 @@ def test_client_libraries_go_on(program: ClientProgram, tmp_path: Path) -> None:
 
 
 def test_nodes_join_an_imported_one(tmp_path: Path) -> None:
-    """O416, O426: an empty node gets a copy of everything, where the clients of old are reached included; nothing is warned of."""
+    """O416, O426: an empty node receives all data, including the subjects of the imported clients.
+
+    No warning is logged.
+    """
     OriginalStore(tmp_path / "old", subject_id="Xy12").channel("foo").slice(1, seqs=range(5, 50))
     log_path = str(tmp_path / "log-a")
     import_folder(tmp_path / "old", tmp_path / "a", "--clustered", "--node-id", "a", "--log-path", log_path)
@@ -120,7 +126,8 @@ def test_nodes_join_an_imported_one(tmp_path: Path) -> None:
             first.start()
             second.spawn()
             second.wait_for_log("configuration members=a, b")
-            assert "other limits" not in first.log
+            assert "limits differ" not in first.log
+            assert "differ from the previous leader" not in first.log
         finally:
             second.stop()
             first.stop()

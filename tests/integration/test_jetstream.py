@@ -1,4 +1,4 @@
-"""Channels that are JetStream streams as well, in the NATS server that ours brings."""
+"""Mirrors, sources and migration between channels and JetStream streams in the embedded NATS server."""
 
 import asyncio
 import json
@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from server.jetstream.api import JetStream, JetStreamError
-from server.jetstream.reading import read_stream, sequence_of
+from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.extensions.jetstream.reading import read_stream, sequence_of
 from server.nats.dial import Security
 from server.nats.link import Link, new_inbox
 from server.nats.reader import Received
@@ -34,14 +34,14 @@ ACKED = 2000
 
 @pytest.fixture
 def server(tmp_path: Path) -> ServerProcess:
-    """One with JetStream in its own NATS server."""
+    """A server with JetStream enabled in its embedded NATS server."""
     (tmp_path / "stan.conf").write_text(CONFIGURATION)
     return ServerProcess(directory=tmp_path / "data", monitoring=True, options=("-c", str(tmp_path / "stan.conf")))
 
 
 @asynccontextmanager
 async def jetstream_at(url: str) -> AsyncIterator[JetStream]:
-    """As an application uses it."""
+    """Connect to JetStream as an application does."""
     link = Link(name="test", servers=(url,), security=Security(), follows_announced=False, on_closed=lambda _: None)
     await link.connect()
     try:
@@ -51,12 +51,12 @@ async def jetstream_at(url: str) -> AsyncIterator[JetStream]:
 
 
 async def stream_of(url: str, name: str, count: int) -> list[tuple[int, bytes]]:
-    """All that the stream has, once it has `count` messages."""
+    """Wait until the stream has `count` messages, and return all of them."""
     async with jetstream_at(url) as jetstream:
         async with asyncio.timeout(60):
             while True:
                 try:
-                    found = await jetstream.ask(f"STREAM.INFO.{name}")
+                    found = await jetstream.request(f"STREAM.INFO.{name}")
                 except JetStreamError:
                     found = {"state": {"last_seq": 0}}
                 if found["state"]["last_seq"] >= count:
@@ -88,7 +88,7 @@ def test_stream_is_the_channel(server: ServerProcess) -> None:
 
 
 def admin(server: ServerProcess, *words: str, status: int = 0) -> str:
-    """What `stan-admin jetstream` prints."""
+    """Run `stan-admin jetstream` and return its output."""
     done = subprocess.run(
         [sys.executable, "-m", "server.admin", "jetstream", *words, "--server", server.url, "--json"],
         cwd=REPOSITORY,
@@ -116,7 +116,10 @@ async def fetch(url: str, consumer: str, count: int) -> list[int]:
 
 
 def test_durable_goes_along(server: ServerProcess) -> None:
-    """What was not acknowledged comes again, what was does not; the durable is gone here, and the stream is the channel."""
+    """Only unacknowledged messages are delivered again.
+
+    The durable is removed from this server, and the stream matches the channel.
+    """
     with server, ClientWorker(c_client(), "app") as client:
         client.connect(server.url, "app")
         for number in range(1, 7):
@@ -130,7 +133,9 @@ def test_durable_goes_along(server: ServerProcess) -> None:
             server, "move-durable", "orders.eu", "d", "--yes", status=1
         )
         client.call("subscription_closed", "close_subscription", "worker")
+        planned = json.loads(admin(server, "move-durable", "orders.eu", "d", "--dry-run"))
         moved = json.loads(admin(server, "move-durable", "orders.eu", "d", "--yes"))
+        assert (planned["dry_run"], planned["stream"]) == (True, moved["stream"])
         assert moved == {"consumer": "d", "stream": "orders-eu", "next": 2}
         client.publish("orders.eu", "m7")
         assert sorted(asyncio.run(fetch(server.url, "orders-eu.d", 4))) == [2, 4, 5, 6]  # as many as before
@@ -149,7 +154,7 @@ def test_durable_goes_along(server: ServerProcess) -> None:
 
 
 def test_queue_group_goes_along(server: ServerProcess) -> None:
-    """The same for a durable group that no member is left of; with --keep it stays here."""
+    """An offline durable queue group is moved like a durable. With --keep it also stays on this server."""
     with server, ClientWorker(c_client(), "app") as client:
         client.connect(server.url, "app")
         for number in range(1, 4):
@@ -169,12 +174,12 @@ def test_queue_group_goes_along(server: ServerProcess) -> None:
 async def delete(url: str, consumer: str) -> None:
     """Remove a consumer."""
     async with jetstream_at(url) as jetstream:
-        await jetstream.ask(f"CONSUMER.DELETE.{consumer}")
+        await jetstream.request(f"CONSUMER.DELETE.{consumer}")
 
 
 @pytest.mark.parametrize("language", ["node", "python", "go"])
 def test_examples_before_and_after(language: str, server: ServerProcess) -> None:
-    """The commands of docs/operate/jetstream.md for a subscriber: the new program goes on where the old one was."""
+    """With the subscriber commands of docs/operate/jetstream.md, the new program resumes at the old one's position."""
     former = "c" if language == "go" else language  # Debian has no package of stan.go
     try:
         before, after = example(former, "durable"), jetstream_example(language)
@@ -191,7 +196,7 @@ def test_examples_before_and_after(language: str, server: ServerProcess) -> None
 
 
 def wait_acked(server: ServerProcess, channel: str) -> None:
-    """Return when the subscriptions of a channel have acknowledged what they got."""
+    """Wait until the subscriptions of a channel have acknowledged their messages."""
     deadline = time.monotonic() + 60
     url = f"{server.monitoring_url}/streaming/channelsz?channel={channel}&subs=1"
     while any(one["pending_count"] for one in page(url)["subscriptions"]):
@@ -201,7 +206,7 @@ def wait_acked(server: ServerProcess, channel: str) -> None:
 def printed(
     program: ClientProgram, name: str, url: str, last: str, wait: Callable[[], None] = lambda: None
 ) -> list[str]:
-    """The messages that it prints, up to `last`; after `wait` it is ended."""
+    """Return the messages that the example program prints, up to `last`. It is stopped after `wait`."""
     process = subprocess.Popen(
         [*program.command, name],
         env={**os.environ, **program.environment, "NATS_URL": url},
@@ -224,7 +229,7 @@ def printed(
 
 
 def test_somebody_else_writes_into_the_stream(server: ServerProcess) -> None:
-    """It is named, and nothing is written behind that; the channel goes on."""
+    """The foreign write is reported, and nothing is mirrored after it. The channel keeps working."""
 
     async def intrude() -> None:
         async with jetstream_at(server.url) as jetstream:
@@ -237,13 +242,16 @@ def test_somebody_else_writes_into_the_stream(server: ServerProcess) -> None:
         asyncio.run(stream_of(server.url, "bills", 1))
         asyncio.run(intrude())
         client.publish("bills", "two")
-        server.wait_for_log('Channel "bills" does not reach stream "bills"')
+        server.wait_for_log('Cannot mirror channel "bills" to stream "bills"')
         admin(server, "status", status=1)
         assert client.publish("bills", "three") == ""
 
 
 def test_leaders_and_jetstream_die(tmp_path: Path) -> None:
-    """Whoever leads goes on where the stream ends, and so does a stream whose NATS server was away."""
+    """Each new leader resumes mirroring at the end of the stream.
+
+    Mirroring also resumes after the stream's NATS server was down.
+    """
     (tmp_path / "stan.conf").write_text('streaming { jetstream { mirror: [">"], prefix: "js." } }')
     configuration = f'jetstream {{ store_dir: "{tmp_path}/jetstream" }}'
     with (
@@ -273,7 +281,10 @@ def test_leaders_and_jetstream_die(tmp_path: Path) -> None:
 
 
 def test_source(tmp_path: Path) -> None:
-    """What is published to a stream appears in the channel, once each and in order, through kill -9; first what came before."""
+    """Messages published to a stream appear in the channel once and in order, across kill -9.
+
+    Messages that were already in the stream come first.
+    """
     (tmp_path / "stan.conf").write_text('streaming { jetstream { source: ["old=NEW"] } }')
     options = ("-c", str(tmp_path / "stan.conf"))
     count = 3000
@@ -281,7 +292,7 @@ def test_source(tmp_path: Path) -> None:
     async def publish(url: str, first: int) -> None:
         async with jetstream_at(url) as jetstream:
             if first == 0:
-                await jetstream.ask("STREAM.CREATE.NEW", name="NEW", subjects=["new"], storage="file")
+                await jetstream.request("STREAM.CREATE.NEW", name="NEW", subjects=["new"], storage="file")
             inbox, acked = new_inbox(), asyncio.Queue[Received]()
             jetstream.link.listen_to_reads(inbox, acked.put_nowait)
             for number in range(first, first + count):
@@ -311,15 +322,18 @@ def test_source(tmp_path: Path) -> None:
 
 
 def test_source_loses_its_connection(tmp_path: Path) -> None:
-    """Messages that were on their way come over the next one: JetStream, which has sent them, would go on behind them."""
+    """Messages in transit are fetched again over the next connection.
+
+    JetStream has already sent them, and would otherwise continue after them.
+    """
     nats = NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/jetstream" }}')
 
     async def publish(*texts: bytes) -> None:
         async with jetstream_at(nats.url) as jetstream:
             if texts == (b"1",):
-                await jetstream.ask("STREAM.CREATE.NEW", name="NEW", subjects=["new"], storage="file")
+                await jetstream.request("STREAM.CREATE.NEW", name="NEW", subjects=["new"], storage="file")
             for text in texts:
-                await jetstream.link.ask("new", text, 10)
+                await jetstream.link.request_or_raise("new", text, 10)
 
     with nats, TcpLine(nats.port) as line:
         (tmp_path / "stan.conf").write_text(
@@ -344,7 +358,10 @@ def test_source_loses_its_connection(tmp_path: Path) -> None:
 
 
 def test_in_another_account(tmp_path: Path) -> None:
-    """JetStream may have a login of its own, and be away when the server starts, and later for longer than limits keep messages."""
+    """JetStream may need separate credentials.
+
+    It may be unreachable at startup, and later for longer than the limits retain messages.
+    """
     configuration = f"""
         jetstream {{ store_dir: "{tmp_path}/jetstream" }}
         accounts {{
@@ -363,7 +380,7 @@ def test_in_another_account(tmp_path: Path) -> None:
     ):
         client.connect(server.url, "app")
         assert client.publish("orders", "one") == ""
-        server.wait_for_log("JetStream cannot be reached")
+        server.wait_for_log("JetStream is unreachable")
         with elsewhere:
             assert asyncio.run(stream_of(login, "orders", 1)) == [(1, b"one")]
         for number in range(2, 8):
@@ -371,11 +388,11 @@ def test_in_another_account(tmp_path: Path) -> None:
         with elsewhere:
             found = asyncio.run(stream_of(login, "orders", 7))
         assert found[-3:] == [(5, b"5"), (6, b"6"), (7, b"7")]
-        assert "lacks messages 2 to 4" in server.log
+        assert "is missing messages 2 to 4" in server.log
 
 
 def delete_channel(server: ServerProcess, name: str) -> None:
-    """As an operator does."""
+    """Delete a channel as an operator does."""
     subprocess.run(
         [sys.executable, "-m", "server.admin", "channels", "delete", name, "--yes", "--server", server.url],
         cwd=REPOSITORY,
@@ -386,11 +403,14 @@ def delete_channel(server: ServerProcess, name: str) -> None:
 
 
 def test_channel_is_made_anew(server: ServerProcess) -> None:
-    """Its messages do not follow those of the deleted one, even when there are as many; without that stream they get one."""
+    """A recreated channel is not appended to the stream of the deleted one, even if it has as many messages.
+
+    Once that stream is removed, the channel gets a new one.
+    """
 
     async def delete_stream() -> None:
         async with jetstream_at(server.url) as jetstream:
-            await jetstream.ask("STREAM.DELETE.bills")
+            await jetstream.request("STREAM.DELETE.bills")
 
     with server, ClientWorker(c_client(), "app") as client:
         client.connect(server.url, "app")
@@ -398,11 +418,11 @@ def test_channel_is_made_anew(server: ServerProcess) -> None:
         asyncio.run(stream_of(server.url, "bills", 1))
         delete_channel(server, "bills")
         client.publish("bills", "new")
-        server.wait_for_log("its message 1 is not that of the channel")
+        server.wait_for_log("stream message 1 does not match the channel")
         (mirror,) = json.loads(admin(server, "status", status=1))
-        assert (mirror["lag"], mirror["trouble"][:13]) == (1, "its message 1")
+        assert (mirror["lag"], mirror["trouble"][:16]) == (1, "stream message 1")
         asyncio.run(delete_stream())
-        server.wait_for_log('Channel "bills" goes on to stream "bills"')
+        server.wait_for_log('Resumed mirroring channel "bills" to stream "bills"')
         assert asyncio.run(stream_of(server.url, "bills", 1)) == [(1, b"new")]
 
 
@@ -414,14 +434,14 @@ def test_largest_message(server: ServerProcess, tmp_path: Path) -> None:
         client.connect(server.url, "app")
         for size in (1, allowed - 100, 1):
             assert client.publish("bills", "x" * size) == ""
-        server.wait_for_log(f"message 2 has more than {allowed} bytes with its headers")
+        server.wait_for_log(f"message 2 exceeds {allowed} bytes including its headers")
         assert asyncio.run(stream_of(server.url, "bills", 1)) == [(1, b"x")]
         admin(server, "status", status=1)
-        assert "goes on to stream" not in server.log
+        assert "Resumed mirroring" not in server.log
 
 
 def test_source_in_another_domain_is_made_anew(tmp_path: Path) -> None:
-    """All requests go to the domain. A new stream of the same name is not taken for the old one, also when it is longer."""
+    """All requests go to the domain. A recreated stream is not mistaken for the old one, even if it is longer."""
     configuration = f"""
         jetstream {{ store_dir: "{tmp_path}/jetstream" }}
         accounts {{
@@ -443,10 +463,10 @@ def test_source_in_another_domain_is_made_anew(tmp_path: Path) -> None:
         async def make(count: int, *, anew: bool = False) -> None:
             async with jetstream_at(nats.url.replace("nats://", "nats://new:n@")) as jetstream:
                 if anew:
-                    await jetstream.ask("STREAM.DELETE.NEW")
-                await jetstream.ask("STREAM.CREATE.NEW", name="NEW", subjects=["new"], storage="file")
+                    await jetstream.request("STREAM.DELETE.NEW")
+                await jetstream.request("STREAM.CREATE.NEW", name="NEW", subjects=["new"], storage="file")
                 for number in range(count):
-                    await jetstream.link.ask("new", b"%d" % number, 10)
+                    await jetstream.link.request_or_raise("new", b"%d" % number, 10)
 
         asyncio.run(make(3))
         with (
@@ -464,7 +484,7 @@ def test_source_in_another_domain_is_made_anew(tmp_path: Path) -> None:
 
 
 def test_no_room(tmp_path: Path) -> None:
-    """Neither for a new stream, nor in one that was made: both are named, and go on as soon as there is some."""
+    """A lack of storage for a new or an existing stream is reported. Both resume as soon as space is available."""
     (tmp_path / "stan.conf").write_text(
         'streaming { jetstream { mirror: [">"], prefix: "js." }, limits { channels { free { max_bytes: 0 } } } }'
     )
@@ -476,11 +496,11 @@ def test_no_room(tmp_path: Path) -> None:
     ):
         client.connect(server.url, "app")
         assert client.publish("bills", "one") == ""
-        server.wait_for_log("JetStream reserves 1024000000 bytes for it")
+        server.wait_for_log("JetStream reserves 1024000000 bytes for the stream")
         client.send("load", "free", "m" * 60, 10_000, 256)
         client.wait(lambda event: event["event"] == "load_done", "end of the load", timeout_s=60)
-        server.wait_for_log('Channel "free" does not reach stream "free"')
-        assert 'goes on to stream "free"' not in server.log
+        server.wait_for_log('Cannot mirror channel "free" to stream "free"')
+        assert 'Resumed mirroring channel "free"' not in server.log
         nats.stop()
         nats.configuration = nats.configuration.replace("1MB", "2GB")
         nats.start()
@@ -489,13 +509,13 @@ def test_no_room(tmp_path: Path) -> None:
 
 
 def test_mirror_becomes_source(tmp_path: Path) -> None:
-    """The channel gets what is new in the stream, also when the mirror was behind at the end."""
+    """The channel receives the stream's new messages, even if the mirror was lagging when it stopped."""
     conf = tmp_path / "stan.conf"
     conf.write_text('streaming { jetstream { mirror: ["bills"] } }')
 
     async def publish(url: str, text: bytes) -> None:
         async with jetstream_at(url) as jetstream:
-            await jetstream.link.ask("bills", text, 10)
+            await jetstream.link.request_or_raise("bills", text, 10)
 
     with ServerProcess(directory=tmp_path / "data", options=("-c", str(conf))) as server:
         with ClientWorker(c_client(), "mirrored") as client:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from server.jetstream.reading import sequence_of
+from server.extensions.jetstream.reading import sequence_of
 from server.nats.link import new_inbox
 from server.nats.reader import Received
 from tests.integration.test_jetstream import jetstream_at, stream_of
@@ -39,7 +39,7 @@ Message = tuple[int, str]
 
 
 def received(client: ClientWorker, name: str) -> list[Message]:
-    """What a subscription of the old protocol got."""
+    """Return the messages that a STAN subscription received."""
     return [(int(str(one["sequence"])), str(one["data"])) for one in client.messages(name)]
 
 
@@ -49,14 +49,14 @@ def admin(server: ServerProcess, *words: str) -> Done:
 
 
 def wait_written(server: ServerProcess) -> None:
-    """Look at `status` until the streams have everything."""
+    """Poll `status` until the streams have all messages."""
     deadline = time.monotonic() + DEADLINE_S
     while any(one["lag"] for one in admin(server, "jetstream", "status").document):
         assert time.monotonic() < deadline
 
 
 async def go_on(url: str, count: int) -> list[Message]:
-    """The next messages that the successor gets; it acknowledges each."""
+    """Fetch and acknowledge the next messages of the successor."""
     found: list[Message] = []
     async with jetstream_at(url) as jetstream:
         link, inbox, arrived = jetstream.link, new_inbox(), asyncio.Queue[Received]()
@@ -70,33 +70,36 @@ async def go_on(url: str, count: int) -> list[Message]:
                     if len(found) < count:
                         link.publish(reply, b"+ACK")
                     else:  # with an answer: then JetStream knows of all
-                        await link.ask(reply.decode(), b"+ACK", DEADLINE_S)
+                        await link.request_or_raise(reply.decode(), b"+ACK", DEADLINE_S)
     return found
 
 
 async def publish(url: str, payloads: list[str]) -> None:
-    """To the stream, each when JetStream has the one before."""
+    """Publish to the stream, waiting for JetStream's acknowledgement of each message."""
     async with jetstream_at(url) as jetstream:
         for payload in payloads:
-            assert b'"seq"' in await jetstream.link.ask(CHANNEL, payload.encode(), DEADLINE_S)
+            assert b'"seq"' in await jetstream.link.request_or_raise(CHANNEL, payload.encode(), DEADLINE_S)
 
 
 async def publish_and_go_on(url: str, payloads: list[str], count: int) -> list[Message]:
-    """Both applications have moved."""
+    """Publish and consume with both applications on JetStream."""
     _, found = await asyncio.gather(publish(url, payloads), go_on(url, count))
     return found
 
 
 async def left(url: str) -> list[int]:
-    """What the consumer would still send, for the first time or again."""
+    """Return the counts of undelivered, unacknowledged and redelivered messages of the consumer."""
     async with jetstream_at(url) as jetstream:
-        found = await jetstream.ask(f"CONSUMER.INFO.{STREAM}.{DURABLE}")
+        found = await jetstream.request(f"CONSUMER.INFO.{STREAM}.{DURABLE}")
     return [found[name] for name in ("num_pending", "num_ack_pending", "num_redelivered")]
 
 
 @pytest.mark.parametrize("program", ["c", "node", "python"], indirect=True)
 def test_applications_move_under_load(program: ClientProgram, tmp_path: Path) -> None:
-    """First a subscriber, then the publisher, at last the server goes. Nothing is lost, and only what was not acknowledged comes twice."""
+    """A subscriber moves first, then the publisher, and finally the server is removed.
+
+    No message is lost, and only unacknowledged messages are delivered twice.
+    """
     conf, data = tmp_path / "stan.conf", tmp_path / "data"
     conf.write_text(BEFORE)
     acked = {seq for seq in range(1, WORKED + 1) if seq % 10}
@@ -152,7 +155,7 @@ def test_applications_move_under_load(program: ClientProgram, tmp_path: Path) ->
 
 
 def test_application_ended_without_a_word(tmp_path: Path) -> None:
-    """Its durable counts as used until an operator says that it is gone."""
+    """The durable counts as in use until an operator declares that the application has stopped."""
     (tmp_path / "stan.conf").write_text(BEFORE)
     with ServerProcess(directory=tmp_path / "data", options=("-c", str(tmp_path / "stan.conf"))) as server:
         with ClientWorker(c_client(), "moves") as moves:

@@ -1,4 +1,4 @@
-"""`stan-admin messages` with a real server: what operators see of what clients have published."""
+"""`stan-admin messages` displays the messages that clients published to a real server."""
 
 import asyncio
 import json
@@ -7,7 +7,7 @@ import subprocess
 import pytest
 import pytest_asyncio
 
-from server.changes.messages import ANSWER_MAX_BYTES
+from server.extensions.data_api.messages import REPLY_MAX_BYTES
 from tests.support.admin_process import COMMAND, Terminal, environment, in_process, stan_admin
 from tests.support.raw_client import RawClient
 from tests.support.server_process import REPOSITORY, ServerProcess
@@ -43,7 +43,7 @@ async def run(server, *arguments, how=in_process):
 
 async def test_one_message_as_it_is(server, client):
     """Byte for byte, however large, so that it can be piped into a file."""
-    assert len(BINARY) > 2 * ANSWER_MAX_BYTES
+    assert len(BINARY) > 2 * REPLY_MAX_BYTES
     done = await asyncio.to_thread(
         subprocess.run,
         [*COMMAND, "messages", "get", "orders", "4", "--raw"],
@@ -81,16 +81,16 @@ async def test_for_programs(server, client):
 
 
 async def test_a_long_range(server, client):
-    """O590: It is fetched in several requests, and ends where the channel ended."""
+    """O590: the range is fetched in several requests, up to the channel's last message at the start."""
     found = (await run(server, "ls", "many", "--from", "1", "--json")).document
     assert [one["sequence"] for one in found] == list(range(1, COUNT + 1))
     assert len((await run(server, "ls", "many")).out.splitlines()) == 21
 
 
 async def test_what_cannot_be(server, client):
-    """One line says what is wrong."""
+    """An impossible request prints a one-line error."""
     for arguments, text in (
-        (("get", "orders", "5"), 'there is no message 5 in channel "orders", which has 1 to 4'),
+        (("get", "orders", "5"), 'there is no message 5 in channel "orders", which has messages 1 to 4'),
         (("ls", "none"), 'there is no channel "none"'),
         (("ls", "orders", "--from", "soon"), "--from cannot be 'soon', allowed: a sequence, a time such as"),
         (("ls", "orders", "--last", "1", "--count", "1"), "--last cannot be used with --from or --count"),
@@ -102,7 +102,7 @@ async def test_what_cannot_be(server, client):
 
 
 async def test_raw_data_is_kept_from_terminals(server, client):
-    """It could be commands."""
+    """Raw data is not written to a terminal, because it could contain control sequences."""
 
     def look() -> int:
         with Terminal("messages", "get", "orders", "3", "--raw", "--server", server.url) as terminal:

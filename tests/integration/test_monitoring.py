@@ -30,7 +30,10 @@ def server():
 
 @pytest.mark.asyncio
 async def test_counters_and_lists(server: ServerProcess) -> None:
-    """O317-O341: what clients do is on the pages: refused publishes and redeliveries count, each once per subscriber."""
+    """O317-O341: the endpoints reflect client activity.
+
+    Refused publishes and redeliveries are counted, each once per subscriber.
+    """
     async with await RawClient.connect(server.url, "me") as client:
         before = page(f"{server.monitoring_url}/streaming/serverz")
         plain = await client.subscribe("orders", auto_ack=False, max_in_flight=2, ack_wait_s=1)
@@ -78,7 +81,7 @@ def test_one_line_tells_of_the_public_port(server: ServerProcess) -> None:
 
 
 def test_what_nobody_has(server: ServerProcess) -> None:
-    """O305, O308: unknown pages and names are 404, exactly these paths only."""
+    """O305, O308: unknown endpoints and names return 404. Only the exact paths are served."""
     for path, text in (
         ("/streaming/", "404 page not found\n"),
         ("/streaming/other", "404 page not found\n"),
@@ -92,7 +95,7 @@ def test_what_nobody_has(server: ServerProcess) -> None:
 
 
 def test_metrics_of_our_nats_server(server: ServerProcess) -> None:
-    """What dashboards of the old exporter show of the NATS server is on the page, and how often it was started."""
+    """The endpoint has the NATS metrics that the old exporter's dashboards use, and the number of NATS starts."""
     text = fetch(f"{server.monitoring_url}/metrics").text
     server_id = page(f"{server.monitoring_url}/varz")["server_id"]
     for name in ("mem", "connections", "in_msgs", "slow_consumers"):
@@ -101,7 +104,7 @@ def test_metrics_of_our_nats_server(server: ServerProcess) -> None:
 
 
 def test_a_random_port_is_named() -> None:
-    """O300: -1 takes any free one, which the log tells."""
+    """O300: -1 selects any free port, which is logged."""
     with ServerProcess(store="MEMORY", options=("-m", "-1")) as running:
         line = running.wait_for_log("Starting http monitor on ")
         assert page(f"http://{line.rpartition(' ')[2]}/streaming/serverz")["state"] == "STANDALONE"
@@ -120,7 +123,10 @@ def test_a_taken_port_ends_the_start(server: ServerProcess) -> None:
 
 @pytest.mark.parametrize("base", ["/nats", "nats"])
 def test_base_path_moves_only_the_nats_servers_pages(base: str, tmp_path: Path) -> None:
-    """O303, O305: ours stay where they are; the NATS server's link to one another, and are in the metrics."""
+    """O303, O305: this server's endpoints do not move.
+
+    The NATS server's endpoints link to one another and appear in the metrics.
+    """
     path = tmp_path / "nats.conf"
     path.write_text(f"http_base_path: {base}")
     with ServerProcess(store="MEMORY", monitoring=True, options=("-c", str(path))) as running:
@@ -134,7 +140,10 @@ def test_base_path_moves_only_the_nats_servers_pages(base: str, tmp_path: Path) 
 
 
 def test_with_an_external_nats_server() -> None:
-    """O301, O304: we open the port; NATS's pages are that server's business; health is ours and follows the connection."""
+    """O301, O304: this server opens the monitoring port, and leaves the NATS endpoints to the NATS server.
+
+    The health endpoint follows the state of the NATS connection.
+    """
     with NatsProcess() as nats, ServerProcess(store="MEMORY", nats_url=nats.url, monitoring=True) as running:
         assert page(f"{running.monitoring_url}/streaming/serverz")["state"] == "STANDALONE"
         reply = fetch(f"{running.monitoring_url}/varz")
@@ -224,7 +233,7 @@ def nodes():
 
 
 def monitor(node: ClusterNode) -> str:
-    """Where the pages of a node are."""
+    """Return the monitoring address of a node."""
     return f"http://{node.wait_for('Starting http monitor on ').rpartition(' ')[2]}"
 
 
@@ -256,7 +265,10 @@ async def test_every_node_shows_the_same(nodes: ThreeNodes) -> None:
 
 
 def test_state_and_role(nodes: ThreeNodes) -> None:
-    """O318, O319, O401: one leader, the others follow; all are ready, and the readiness probe of the old chart finds it."""
+    """O318, O319, O401: one node leads and the others follow.
+
+    All are ready, also according to the readiness probe of the old chart.
+    """
     leader = nodes.wait_leader()
     for node in nodes.running:
         reply = fetch(f"{monitor(node)}/streaming/serverz")
@@ -284,7 +296,7 @@ def test_without_a_majority(nodes: ThreeNodes) -> None:
 
 
 def test_stopping_server_is_not_live() -> None:
-    """O318: from the stop on the page says so, until the port is closed."""
+    """O318: the endpoint reports the shutdown from its start until the port is closed."""
     with ServerProcess(store="MEMORY", monitoring=True) as running:
         live = f"{running.monitoring_url}/healthz?kind=live"
         assert fetch(live).status == 200

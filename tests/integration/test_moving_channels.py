@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
+from tests.conformance.test_small_volumes import volume
+from tests.conformance.test_start_and_stop import remount
 from tests.integration.test_cluster_groups import group_of
 from tests.support.admin_process import Done, in_process, stan_admin
 from tests.support.client_builds import ClientProgram, c_client
@@ -25,8 +27,14 @@ GROUPS = {"eu": ("orders.>",), "us": ("stock",)}
 
 
 @pytest.fixture(scope="module")
-def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, ThreeNodes]]:
-    """Two of them on one NATS server."""
+def provoked() -> list[str]:
+    """Log lines, with their timestamps, that a test has caused on purpose."""
+    return []
+
+
+@pytest.fixture(scope="module")
+def groups(tmp_path_factory: pytest.TempPathFactory, provoked: list[str]) -> Iterator[dict[str, ThreeNodes]]:
+    """Two cluster groups on one NATS server."""
     folder = tmp_path_factory.mktemp("groups")
     with ExitStack() as running:
         nats = running.enter_context(NatsProcess())
@@ -35,16 +43,16 @@ def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Three
         }
         yield found
         for group in found.values():
-            assert bad_lines(group.nodes.values()) == []
+            assert bad_lines(group.nodes.values(), allowed=provoked) == []
 
 
 def command(url: str, *names: str, to: str, run: Callable[..., Done] = in_process) -> Done:
-    """What an operator runs."""
+    """Run `channels move` as an operator does."""
     return run("channels", "move", *names, "--to", to, "--server", url, "--cluster", CLUSTER_ID)
 
 
 def move(url: str, *names: str, to: str) -> None:
-    """They are there when it returns."""
+    """Move the channels and wait until the move is complete."""
     found = command(url, *names, to=to)
     assert (found.status, found.err) == (0, ""), found
 
@@ -65,8 +73,24 @@ def test_there_and_back(groups: dict[str, ThreeNodes], program: ClientProgram, n
         assert data_of(client.wait_messages("all", 3)) == ["one", "two", "three"]
 
 
+@pytest.mark.asyncio
+async def test_dry_run(groups: dict[str, ThreeNodes]) -> None:
+    """O660: the channel stays in its group, and an invalid group is refused."""
+    url, channel = groups["eu"].url, "orders.dry"
+    async with await RawClient.connect(url, "dry", cluster_id=CLUSTER_ID) as client:
+        await client.publish(channel, b"x")
+    for to, effect in (
+        ("us", f'Moving channel "{channel}" to group "us" transfers 1 message, 0 subscriptions, and'),
+        ("eu", f'Group "eu" keeps channel "{channel}"'),
+    ):
+        done = await asyncio.to_thread(command, url, channel, "--dry-run", to=to)
+        assert done.out.startswith(effect), done
+    refused = await asyncio.to_thread(command, url, channel, "--dry-run", to="e u")
+    assert (refused.status, refused.out) == (1, "")
+
+
 def seen_once(subscriptions: Sequence[RawSubscription]) -> list[str]:
-    """What they got together. A message that came twice without being flagged fails the test."""
+    """Return the combined messages of the subscriptions. An unflagged duplicate fails the test."""
     unflagged = [
         (one.sequence, id_of(one.data)) for each in subscriptions for one in each.received if not one.redelivered
     ]
@@ -76,7 +100,7 @@ def seen_once(subscriptions: Sequence[RawSubscription]) -> list[str]:
 
 @pytest.mark.asyncio
 async def test_under_load(groups: dict[str, ThreeNodes]) -> None:
-    """O476, R1 to R5: publishers and subscribers go on, and acknowledged messages do not come again."""
+    """O476, R1 to R5: publishers and subscribers continue, and acknowledged messages are not redelivered."""
     url, channel, history = groups["eu"].url, "orders.load", History()
     async with (
         await RawClient.connect(url, "publisher", cluster_id=CLUSTER_ID) as publisher,
@@ -120,7 +144,7 @@ def test_refused(groups: dict[str, ThreeNodes], names: str) -> None:
         for name, to, error in (
             (channel, "nobody", 'group "nobody" does not answer'),
             (channel, "e.u", 'to cannot be "e.u", allowed: the name of a cluster group'),
-            ("orders.none", "us", 'there is no channel "orders.none" that can move'),
+            ("orders.none", "us", 'there is no channel "orders.none" that can be moved'),
         ):
             assert command(url, name, to=to).err == f"stan-admin: {error}\n"
         assert command(url, channel, to="eu").status == 0  # it is there
@@ -128,7 +152,7 @@ def test_refused(groups: dict[str, ThreeNodes], names: str) -> None:
 
 
 def test_refused_by_another(groups: dict[str, ThreeNodes], names: str) -> None:
-    """Who moves a channel hears nothing of a group that somebody else has named."""
+    """A move succeeds while another waits for an unknown cluster group. Only that other command gets the error."""
     eu, channel = groups["eu"], f"orders.{names}"
     with ClientWorker(c_client(), names) as client, ThreadPoolExecutor(1) as pool:
         client.connect(eu.url, names, CLUSTER_ID)
@@ -148,12 +172,15 @@ def test_taken_back(groups: dict[str, ThreeNodes], names: str) -> None:
         first = pool.submit(command, eu.url, channel, to="nobody", run=stan_admin)
         eu.wait_leader().wait_for(f'"{channel}", "to": "nobody"')
         move(eu.url, channel, to="eu")
-        assert first.result().err == "stan-admin: the move was taken back\n"
+        assert first.result().err == "stan-admin: the move was cancelled\n"
         move(eu.url, channel, to="us")
 
 
-def test_nodes_that_were_away(groups: dict[str, ThreeNodes], names: str) -> None:
-    """O476: a node that does not know yet what has moved may start. After a restart of all nodes, channels stay where they are."""
+def test_nodes_that_were_away(groups: dict[str, ThreeNodes], names: str, provoked: list[str]) -> None:
+    """O476: a node that missed a channel move can start.
+
+    After a restart of all nodes, each channel stays in its cluster group.
+    """
     eu, channel = groups["eu"], f"orders.{names}"
     with ClientWorker(c_client(), names) as client:
         client.connect(eu.url, names, CLUSTER_ID)
@@ -163,9 +190,13 @@ def test_nodes_that_were_away(groups: dict[str, ThreeNodes], names: str) -> None
         away.stop()
         move(eu.url, channel, to="us")
         away.spawn()
-        eu.wait_leader()
+        leader = eu.wait_leader()
+        since = leader.mark()
         for node in eu.nodes.values():
-            node.stop()
+            if node is not leader:
+                node.stop()
+        provoked.append(leader.wait_for("no majority confirms this leader", since=since))
+        leader.stop()
         for node in eu.nodes.values():
             node.spawn()
         eu.wait_leader()
@@ -176,7 +207,7 @@ def test_nodes_that_were_away(groups: dict[str, ThreeNodes], names: str) -> None
 
 
 def single_nodes(running: ExitStack, folder: Path, **channels: str) -> list[ServerProcess]:
-    """Groups of one node with these lists, on one NATS server."""
+    """Run single-node cluster groups with these channel lists on one NATS server."""
     nats, nodes = running.enter_context(NatsProcess()), []
     for name, entries in channels.items():
         file = folder / f"{name}.conf"
@@ -214,8 +245,26 @@ def test_growing(tmp_path: Path, names: str) -> None:
 
 
 @pytest.mark.asyncio
+async def test_recipient_without_room(tmp_path: Path) -> None:
+    """O605: copying stops before the recipient's disk is full, and continues when it has room."""
+    with ExitStack() as running:
+        disk = running.enter_context(volume(tmp_path / "two", 32))
+        one, two = single_nodes(running, tmp_path, one='">": {}', two="")
+        async with await RawClient.connect(one.url, "publisher", cluster_id=CLUSTER_ID) as publisher:
+            for _ in range(100):
+                assert (await publisher.publish("large", bytes(400_000))).error == ""
+            moved = asyncio.create_task(asyncio.to_thread(command, one.url, "large", to="two", run=stan_admin))
+            await asyncio.to_thread(two.wait_for_log, "yet: stan: publish refused, disk space is low")
+            assert (await publisher.publish("large", b"x")).error == ""
+            remount(disk, "size=128m")
+            assert (await moved).status == 0
+            last = await publisher.subscribe("large", start=pb.LastReceived)
+            assert [message.sequence for message in await last.take(1)] == [101]
+
+
+@pytest.mark.asyncio
 async def test_limits_are_faster(tmp_path: Path) -> None:
-    """O476: a channel moves also when its limits remove each message before it is copied, and every publish is answered."""
+    """O476: a channel moves even if its limits remove each message before it is copied. Every publish is answered."""
     limits, history = {"last": 1, "full": 1000}, History()
     with ExitStack() as running:
         entries = ", ".join(f"{channel}: {{ max_msgs: {count} }}" for channel, count in limits.items())

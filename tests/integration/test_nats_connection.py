@@ -1,4 +1,4 @@
-"""Covers server/nats/connection.py and dial.py with a real NATS server: what the fake one cannot vouch for."""
+"""Covers the behaviour of server/nats/connection.py and dial.py that only a real NATS server can verify."""
 
 import asyncio
 import json
@@ -31,12 +31,12 @@ def nats_server() -> Iterator[NatsProcess]:
 
 @pytest.fixture(scope="module")
 def authority() -> trustme.CA:
-    """Who signs the certificates of this module."""
+    """The CA that signs the certificates of this module."""
     return trustme.CA()
 
 
 def trusting(authority: trustme.CA) -> Security:
-    """Believes `authority` only."""
+    """Trust only the CA `authority`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     authority.configure_trust(context)
     return Security(tls_context=lambda: context)
@@ -71,7 +71,7 @@ async def connections(port: int) -> list[dict[str, object]]:
 
 
 async def round_trip(recorder: Recorder) -> None:
-    """A message to ourselves arrives."""
+    """Check that the connection receives a message that it publishes."""
     sid = recorder.connection.subscribe("round.trip")
     recorder.connection.write((b"PUB round.trip 2\r\n", b"hi", b"\r\n"))
     await recorder.until(lambda: (b"MSG round.trip %d 2" % sid, b"hi") in recorder.messages)
@@ -104,7 +104,10 @@ async def test_payload_comes_back_unchanged(nats_server: NatsProcess, size: int)
 
 @pytest.mark.asyncio
 async def test_restart_replays_subscriptions_before_it_is_told(nats_server: NatsProcess) -> None:
-    """What is published in `on_connected` reaches our own subscriptions; B236: nothing written while down ever appears."""
+    """Messages published in `on_connected` reach the connection's own subscriptions.
+
+    B236: data written while disconnected is never sent.
+    """
     recorder = Recorder(nats_server.url, on_connected=lambda connection: connection.write((b"PUB up 0\r\n\r\n",)))
     recorder.connection.subscribe("up")
     recorder.connection.subscribe("stale")
@@ -141,7 +144,7 @@ async def test_barrier_makes_a_subscription_known(nats_server: NatsProcess) -> N
 
 @pytest.mark.asyncio
 async def test_no_responders_comes_raw(nats_server: NatsProcess) -> None:
-    """B51: a request that nobody listens to is answered by NATS at once, as an HMSG."""
+    """B51: NATS answers a request without subscribers at once, with an HMSG."""
     recorder = Recorder(nats_server.url)
     async with recorder as connection:
         connection.subscribe("_INBOX.me")
@@ -154,7 +157,7 @@ async def test_no_responders_comes_raw(nats_server: NatsProcess) -> None:
 
 @pytest.mark.asyncio
 async def test_message_above_max_payload_costs_the_connection_once(nats_server: NatsProcess) -> None:
-    """NATS ends a connection that sends too much; ours comes back and works."""
+    """NATS closes a connection that sends an oversized message. The connection is re-established and works."""
     recorder = Recorder(nats_server.url)
     async with recorder as connection:
         size = connection.max_payload + 1
@@ -186,7 +189,7 @@ async def test_permission_violation_goes_on(tmp_path: Path, caplog: pytest.LogCa
 async def test_permission_that_comes_back(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """O244: the NATS server ends a subscription that is forbidden at its reload; ours is back soon after it is permitted."""
+    """O244: a subscription that a NATS reload revoked is restored soon after it is permitted again."""
     monkeypatch.setattr(connection_module, "PING_INTERVAL_S", 1.0)
     config = tmp_path / "nats.conf"
 
@@ -248,7 +251,7 @@ async def test_wrong_login_does_not_start(login: Login) -> None:
 
 @pytest.mark.asyncio
 async def test_revoked_login_is_tried_again_for_ever() -> None:
-    """A refused reconnect is no end: when the NATS server takes the login again, the connection is back."""
+    """A refused reconnect is retried, and succeeds once the NATS server accepts the credentials again."""
     port = free_port()
     recorder = Recorder(f"nats://{HOST}:{port}", security=Security(login=Login(user="u", password="p")))
     with NatsProcess(port=port, options=("--user", "u", "--pass", "p")):
@@ -287,7 +290,7 @@ async def test_tls_follows_the_server(authority: trustme.CA, tls_options: tuple[
 
 @pytest.mark.asyncio
 async def test_untrusted_certificate_does_not_start(tls_options: tuple[str, ...]) -> None:
-    """O246: verification failure is no start, by the system's authorities as by others."""
+    """O246: a verification failure prevents the start, with the system's CAs as with others."""
     with NatsProcess(options=tls_options) as process:
         for security in (Security(), trusting(trustme.CA())):
             recorder = Recorder(process.url, security=security)

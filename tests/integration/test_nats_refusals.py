@@ -1,4 +1,7 @@
-"""A NATS server that does not let us subscribe or answer: we are not ready, say why, and are as soon as it does."""
+"""While NATS denies subscribing or replying, the server is not ready and reports why.
+
+It becomes ready as soon as NATS permits both.
+"""
 
 import os
 import signal
@@ -15,7 +18,7 @@ FULL = "maximum subscriptions exceeded"
 
 
 def unready(server: ServerProcess) -> str:
-    """Why it is not ready, once the log has it, too."""
+    """Return the reason why the server is not ready, once that reason is also in the log."""
     reply = fetch(f"{server.monitoring_url}/healthz?kind=ready")
     assert reply.status == 503
     assert fetch(f"{server.monitoring_url}/healthz?kind=live").status == 200
@@ -23,7 +26,7 @@ def unready(server: ServerProcess) -> str:
 
 
 async def publish(server: ServerProcess) -> None:
-    """As any application."""
+    """Publish as an ordinary application does."""
     async with await RawClient.connect(server.url, "me") as client:
         assert (await client.publish("foo", b"x")).error == ""
 
@@ -39,12 +42,18 @@ async def publish(server: ServerProcess) -> None:
 async def test_own_nats_server_forbids_a_subject(tmp_path: Path, denied: str, reason: str) -> None:
     """O244, O304: the reload that permits it is enough."""
     path = tmp_path / "c"
-    users = "authorization {{ users: [ {{ user: stan, password: p{} }}, {{ user: app, password: p }} ] }}\nno_auth_user: app\n"
+    users = (
+        "authorization {{ users: [ {{ user: stan, password: p{} }}, {{ user: app, password: p }} ] }}\n"
+        "no_auth_user: app\n"
+    )
     streaming = "streaming { username: stan, password: p }"
     path.write_text(users.format(f", permissions {{ {denied} }}") + streaming)
     with ServerProcess(store="MEMORY", monitoring=True, options=("-c", str(path))).spawned() as server:
         server.wait_for_log("nats: Permissions Violation for ")
-        assert f"the NATS server refuses what this server needs: Permissions Violation {reason}" in unready(server)
+        assert (
+            f"the NATS server rejected an operation that this server requires: Permissions Violation {reason}"
+            in unready(server)
+        )
         assert READY_TEXT not in server.log
         path.write_text(users.format("") + streaming)
         os.kill(server.pid, signal.SIGHUP)
@@ -59,7 +68,7 @@ async def test_own_nats_server_has_too_few_subscriptions(tmp_path: Path) -> None
     (tmp_path / "c").write_text("max_subs: 8")
     with ServerProcess(store="MEMORY", monitoring=True, options=("-c", str(tmp_path / "c"))).spawned() as server:
         server.wait_for_log(f"nats: {FULL}")
-        assert f"the NATS server refuses what this server needs: {FULL}" in unready(server)
+        assert f"the NATS server rejected an operation that this server requires: {FULL}" in unready(server)
         assert READY_TEXT not in server.log
 
 
@@ -88,7 +97,29 @@ async def test_external_nats_server_has_too_few_subscriptions() -> None:
 
 
 def restart(nats: NatsProcess, configuration: str) -> None:
-    """On the same port."""
+    """Restart on the same port."""
     nats.stop()
     nats.configuration = configuration
     nats.start()
+
+
+@pytest.mark.parametrize(
+    "configuration",
+    [
+        "max_payload: 1024",
+        "accounts { A { users: [{user: a, password: p}], limits { max_payload: 1024 } } }\nno_auth_user: a",
+    ],
+    ids=["server", "account"],
+)
+def test_max_payload_too_small_for_a_cluster(tmp_path: Path, configuration: str) -> None:
+    """O623: the limit of an external server is known once the node has connected."""
+    options = ("-clustered", "-cluster_bootstrap", "-cluster_node_id", "a", "-cluster_log_path", str(tmp_path / "log"))
+    with NatsProcess(configuration=configuration) as nats:
+        server = ServerProcess(directory=tmp_path / "data", nats_url=nats.url, options=options)
+        server.spawn()
+        assert server.wait_end() == 1
+    assert (
+        f"[FTL] STREAM: Failed to start: max_payload of the NATS server {nats.url}"
+        " must be at least 1444 bytes in this cluster,"
+        " got 1024" in server.log
+    )

@@ -1,10 +1,11 @@
-"""How our connections prove who they are and whom they trust, with a real NATS server (O73-O76, O160-O163, O240-O247)."""
+"""Authentication and TLS verification against a real NATS server (O73-O76, O160-O163, O240-O247)."""
 
 import asyncio
 import json
 import logging
 import os
 import re
+import ssl
 import urllib.request
 from contextlib import suppress
 from pathlib import Path
@@ -17,7 +18,7 @@ from server.errors import NatsUnavailableError
 from server.nats.address import Login
 from server.nats.dial import NO_CLIENT_CERTIFICATE, NO_TLS, Security
 from server.nats.security import build_security
-from server.nats.tls import OwnServer, own_server
+from server.nats.tls import EmbeddedServerTls, TlsFiles, own_server
 from tests.support.certificates import (
     CertificateFiles,
     write_authority,
@@ -38,7 +39,7 @@ REFUSED = "nats: Authorization Violation"
 
 
 class Pki:
-    """Authorities and certificates in files: those of the NATS server and of clients, and those of somebody else."""
+    """Files with CAs and certificates for the NATS server, for clients, and for an unrelated party."""
 
     def __init__(self, folder: Path) -> None:
         authority, other = trustme.CA(), trustme.CA()
@@ -53,13 +54,16 @@ class Pki:
 
 @pytest.fixture(scope="module")
 def pki(tmp_path_factory: pytest.TempPathFactory) -> Pki:
-    """Not changed by any test."""
+    """CAs and certificates that no test modifies."""
     return Pki(tmp_path_factory.mktemp("pki"))
 
 
 def tls_section(files: CertificateFiles, more: str = "") -> str:
-    """Configuration of a NATS server that demands TLS."""
-    return f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}"\n{more} }}\n'
+    """Return a NATS configuration that requires TLS.
+
+    The default handshake timeout of 2 s is too short for a busy machine.
+    """
+    return f'tls {{ cert_file: "{files.cert}", key_file: "{files.key}", timeout: 60\n{more} }}\n'
 
 
 def security(
@@ -68,9 +72,9 @@ def security(
     login: Login | None = None,
     credentials: str | Path = "",
     seed: str | Path = "",
-    own: OwnServer | None = None,
+    own: EmbeddedServerTls | None = None,
 ) -> Security:
-    """What the server builds of its options."""
+    """Return the security settings that the server builds from its options."""
     return build_security(
         login=login or Login(),
         client_tls=client_tls or ClientTls(),
@@ -81,7 +85,7 @@ def security(
 
 
 async def round_trip(recorder: Recorder) -> None:
-    """A message to ourselves arrives."""
+    """Check that the connection receives a message that it publishes."""
     before = len(recorder.messages)
     sid = recorder.connection.subscribe("round.trip")
     recorder.connection.write((b"PUB round.trip 2\r\n", b"hi", b"\r\n"))
@@ -91,14 +95,14 @@ async def round_trip(recorder: Recorder) -> None:
 
 
 async def works(process: NatsProcess, given: Security) -> None:
-    """We get in, and messages come through."""
+    """Check that the connection is accepted and carries messages."""
     recorder = Recorder(process.url, security=given)
     async with recorder:
         await round_trip(recorder)
 
 
 async def refused(process: NatsProcess, given: Security) -> str:
-    """We do not get in; the text that the operator sees."""
+    """Check that the connection is refused, and return the error that the operator sees."""
     recorder = Recorder(process.url, security=given)
     with pytest.raises(NatsUnavailableError) as caught:
         await recorder.connection.connect()
@@ -128,7 +132,7 @@ async def accounts(port: int) -> list[object]:
     ],
 )
 async def test_user_and_token(options: tuple[str, ...], right: Login, wrong: Login) -> None:
-    """O94-O96, O161: the right one gets in, the wrong one does not start, nobody neither."""
+    """O94-O96, O161: the right credentials are accepted. Wrong or missing credentials prevent the start."""
     with NatsProcess(options=options) as process:
         await works(process, security(login=right))
         assert await refused(process, security(login=wrong)) == REFUSED
@@ -137,7 +141,10 @@ async def test_user_and_token(options: tuple[str, ...], right: Login, wrong: Log
 
 @pytest.mark.asyncio
 async def test_nkey(tmp_path: Path) -> None:
-    """O162 (TestServerAuthNKey): the server knows the public key, the seed stays here; a newline at its end is no part of it."""
+    """O162 (TestServerAuthNKey): the NATS server has only the public key.
+
+    A trailing newline is not part of the seed.
+    """
     known, unknown = user_key(), user_key()
     (tmp_path / "known").write_text(f"{known.seed}\n")
     (tmp_path / "unknown").write_text(unknown.seed)
@@ -160,7 +167,7 @@ async def test_credentials(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_key_and_login_together(tmp_path: Path) -> None:
-    """O245: both are said, and the NATS server takes what it knows."""
+    """O245: both are sent, and the NATS server uses the one that it recognises."""
     key = user_key()
     seed = tmp_path / "seed"
     seed.write_text(key.seed)
@@ -173,7 +180,10 @@ async def test_key_and_login_together(tmp_path: Path) -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("default_user", ["", "no_auth_user: a\n"])
 async def test_login_decides_the_account(default_user: str) -> None:
-    """O245: users live in accounts that hear nothing of each other; a server with a user for those who say nothing does not ask."""
+    """O245: the credentials select the account, and accounts are isolated.
+
+    A NATS server with a default user does not request credentials.
+    """
     http_port = free_port()
     users = "accounts { A { users: [ { user: a, password: p } ] }, B { users: [ { user: b, password: p } ] } }\n"
     with NatsProcess(configuration=users + default_user, options=("-m", str(http_port))) as process:
@@ -212,7 +222,10 @@ async def test_renewed_credentials_are_used_without_a_restart(tmp_path: Path, ca
 
 @pytest.mark.asyncio
 async def test_tls_is_verified(pki: Pki) -> None:
-    """O73, O76, O171, O246: who vouches and for whom; the reason of a refusal is told (TestTLSServerNameAndSkipVerify)."""
+    """O73, O76, O171, O246: the CA and the host name are verified, and a failure is reported with its reason.
+
+    Compare TestTLSServerNameAndSkipVerify.
+    """
     with NatsProcess(configuration=tls_section(pki.server)) as process:
         for options in (
             ClientTls(ca=pki.ca, server_name=NAME),
@@ -233,7 +246,10 @@ async def test_tls_is_verified(pki: Pki) -> None:
 
 @pytest.mark.asyncio
 async def test_mutual_tls(pki: Pki) -> None:
-    """O74, O75: our certificate is shown; without one, or with a stranger's, the text says what is missing."""
+    """O74, O75: the client certificate is presented.
+
+    If it is missing or untrusted, the error explains what is needed.
+    """
     demanding = tls_section(pki.loopback, f'ca_file: "{pki.ca}", verify: true')
     with NatsProcess(configuration=demanding) as process:
         ours = ClientTls(ca=pki.ca, cert=pki.client.cert, key=pki.client.key)
@@ -247,7 +263,7 @@ async def test_mutual_tls(pki: Pki) -> None:
 
 @pytest.mark.asyncio
 async def test_certificate_that_names_a_user(pki: Pki, tmp_path: Path) -> None:
-    """A NATS server may take the certificate for the login (`verify_and_map`)."""
+    """A NATS server may authenticate the user by the certificate (`verify_and_map`)."""
     bob = write_certificate(pki.authority, tmp_path, "bob", "bob@example.com")
     configuration = tls_section(pki.loopback, f'ca_file: "{pki.ca}", verify_and_map: true')
     configuration += 'authorization { users: [ { user: "bob@example.com" } ] }\n'
@@ -298,7 +314,7 @@ async def test_own_server(pki: Pki) -> None:
         with NatsProcess(configuration=tls_section(pki.server, more)) as process:
             await works(process, security(own=own_server(settings)))
             if not more:
-                refusal = await refused(process, security(own=OwnServer((pki.loopback,))))
+                refusal = await refused(process, security(own=EmbeddedServerTls((pki.loopback,))))
                 assert refusal == f"{UNVERIFIED}unable to get local issuer certificate"
 
 
@@ -312,7 +328,7 @@ async def test_own_server_with_several_certificates(pki: Pki) -> None:
 
 @pytest.mark.asyncio
 async def test_weak_certificates(tmp_path: Path) -> None:
-    """O75, O120: a short key and a signature with SHA-1 are taken as by the original, the server's and ours."""
+    """O75, O120: short keys and SHA-1 signatures are accepted as in the original, in server and client certificates."""
     weak = write_weak_certificate(tmp_path, NAME)
     settings = {"tls": {"cert_file": weak.cert, "key_file": weak.key, "ca_file": weak.cert, "verify": True}}
     with NatsProcess(configuration=tls_section(weak, f'ca_file: "{weak.cert}", verify: true')) as process:
@@ -322,7 +338,7 @@ async def test_weak_certificates(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_server_without_headers() -> None:
-    """B51: a NATS server that knows none refuses whoever asks to be told that nobody listens."""
+    """B51: a NATS server without header support refuses a client that requests "no responders"."""
     with NatsProcess(configuration="no_header_support: true\n") as process:
         await works(process, security())
 
@@ -346,7 +362,7 @@ FAULT = re.compile(r"\[(ERR|FTL)\]|Asynchronous error|Violation")
 
 
 def permitting(cluster_id: str, *, without: str = "") -> str:
-    """Configuration with a user `stan` that may do what O247 says, and all for those who do not log in."""
+    """Return a configuration in which user `stan` has the permissions of O247 and anonymous clients have all."""
     subjects = [subject for subject in SUBJECTS.format(cluster_id).split() if subject != without]
     permissions = json.dumps({"publish": [*subjects, CLIENT_ACKS], "subscribe": subjects})
     users = f"{{ user: stan, password: p, permissions: {permissions} }}, {{ user: anybody, password: p }}"
@@ -354,7 +370,7 @@ def permitting(cluster_id: str, *, without: str = "") -> str:
 
 
 async def use_everything(url: str, cluster_id: str) -> None:
-    """One life of a client: every request that there is, and messages both ways."""
+    """Run a client through every kind of request, and send messages in both directions."""
     async with await RawClient.connect(url, "c", cluster_id=cluster_id) as client:
         plain = await client.subscribe("foo")
         durable = await client.subscribe("foo", durable_name="d")
@@ -410,7 +426,10 @@ async def test_permitted_subjects_are_enough_for_a_cluster() -> None:
 
 @pytest.mark.asyncio
 async def test_missing_permission_is_logged_and_the_server_goes_on() -> None:
-    """O244: the name of the connection, the subject and NATS's reason; what else there is works, though it is not all ready."""
+    """O244: the log names the connection, the subject and the reason from NATS.
+
+    Everything else works, although the server is not fully ready.
+    """
     subject = "_STAN.unsub.one"
     with (
         NatsProcess(configuration=permitting("one", without=subject)) as nats,
@@ -429,7 +448,10 @@ async def test_missing_permission_is_logged_and_the_server_goes_on() -> None:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("login", ["stan:p%40ss@", "stan:x@"])
 async def test_login_in_the_url_is_never_shown(login: str) -> None:
-    """O240, O243 (TestDontExposeUserPassword): neither when all is well, nor when NATS goes and comes, nor when it refuses."""
+    """O240, O243 (TestDontExposeUserPassword): credentials in the URL are never logged.
+
+    The test covers normal operation, a NATS restart and a refused connection.
+    """
     configuration = 'authorization { user: stan, password: "p@ss" }\n'
     with NatsProcess(configuration=configuration) as nats:
         server = ServerProcess(store="MEMORY", nats_url=f"nats://{login}{HOST}:{nats.port}", options=("-SDV",))
@@ -457,8 +479,35 @@ async def test_login_in_the_url_is_never_shown(login: str) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize("is_trusted", [True, False])
+async def test_slow_loading_of_the_system_cas_does_not_fail_the_dial(pki: Pki, monkeypatch, is_trusted: bool) -> None:
+    """O246: the CAs are loaded during the first handshake, and the NATS server may close the connection meanwhile."""
+    monkeypatch.setenv("SSL_CERT_FILE", pki.ca if is_trusted else pki.other_ca)
+    load = ssl.SSLContext.load_default_certs
+    loads = []
+    with NatsProcess(configuration=tls_section(pki.loopback)) as nats:
+
+        def load_until_disconnected(context: ssl.SSLContext) -> None:
+            loads.append(context)
+            nats.kill()  # the same end of the connection as after a handshake timeout, without waiting for one
+            nats.start()
+            load(context)
+
+        monkeypatch.setattr(ssl.SSLContext, "load_default_certs", load_until_disconnected)
+        given = Security(tls_context=TlsFiles(ClientTls()).context)
+        if is_trusted:
+            await works(nats, given)
+        else:
+            assert await refused(nats, given) == f"{UNVERIFIED}unable to get local issuer certificate"
+    assert len(loads) == 1
+
+
+@pytest.mark.asyncio
 async def test_command_follows_the_tls_of_the_server(pki: Pki) -> None:
-    """O246 (TestTLSSwitchAutomatically): no option is needed when the system's authorities vouch, and none helps if not."""
+    """O246 (TestTLSSwitchAutomatically): TLS needs no option if the system's CAs trust the certificate.
+
+    Otherwise the start fails.
+    """
     with NatsProcess(configuration=tls_section(pki.loopback)) as nats:
         trusting = {**os.environ, "SSL_CERT_FILE": pki.ca}
         with ServerProcess(store="MEMORY", nats_url=nats.url, environment=trusting):

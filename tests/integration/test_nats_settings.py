@@ -1,4 +1,4 @@
-"""NATS's part of a configuration, as our own NATS server and we as its client live with it."""
+"""The NATS settings in a configuration file, as applied to the embedded NATS server and the connection to it."""
 
 import asyncio
 import json
@@ -28,14 +28,14 @@ def configured(path: Path, text: str, *more: str, **options: object) -> ServerPr
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, CertificateFiles]:
-    """A folder with an authority `ca.pem`, and a certificate for another name than the loopback address."""
+    """A directory with the CA `ca.pem` and a certificate for a name other than the loopback address."""
     folder, authority = tmp_path_factory.mktemp("tls"), trustme.CA()
     write_authority(authority, folder / "ca.pem")
     return folder, write_certificate(authority, folder, "server", "stan.example")
 
 
 async def info_of(port: int, context: ssl.SSLContext) -> dict:
-    """What a client with TLS is told."""
+    """Return the INFO that a TLS client receives."""
     address = parse(f"tls://{HOST}:{port}")
     dialled = await dial(address, "test", Security(tls_context=lambda: context, server_name="stan.example"))
     await dialled.close()
@@ -45,9 +45,15 @@ async def info_of(port: int, context: ssl.SSLContext) -> dict:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("verify", [False, True])
 async def test_tls_of_the_file(files: tuple[Path, CertificateFiles], tmp_path: Path, verify: bool) -> None:
-    """O246: clients must use TLS; our own connection does, without further options, certificates of clients demanded or not."""
+    """O246: clients must use TLS.
+
+    This server's connection does so without further options, whether or not client certificates are required.
+    """
     folder, (cert, key) = files
-    text = f'tls {{ cert_file: "{cert}", key_file: "{key}", ca_file: "{folder / "ca.pem"}", verify: {str(verify).lower()} }}'
+    text = (
+        f'tls {{ timeout: 60, cert_file: "{cert}", key_file: "{key}", '
+        f'ca_file: "{folder / "ca.pem"}", verify: {str(verify).lower()} }}'
+    )
     context = ssl.create_default_context(cafile=folder / "ca.pem")
     if verify:
         context.load_cert_chain(cert, key)
@@ -66,17 +72,17 @@ async def test_tls_of_the_command_line(files: tuple[Path, CertificateFiles], tmp
     words = ("--tls", "--tlscert", cert, "--tlskey", key, "--tlscacert", str(folder / "ca.pem"))
     with configured(tmp_path / "c", "streaming {}", *words) as server:
         assert (await info_of(server.port, context))["tls_required"]
-    text = f'tls {{ cert_file: "{cert}", key_file: "{key}" }}'
+    text = f'tls {{ timeout: 60, cert_file: "{cert}", key_file: "{key}" }}'
     with configured(tmp_path / "c", text, "--tls=false") as server:
         async with await RawClient.connect(server.url, "plain") as client:
             assert (await client.publish("foo", b"x")).error == ""
 
 
 def test_client_tls_options_alone(files: tuple[Path, CertificateFiles]) -> None:
-    """O73-O76, O81: the three options work without a server certificate; a wrong name or authority is no start."""
+    """O73-O76, O81: the three options work without a server certificate. A wrong name or CA prevents the start."""
     folder, (cert, key) = files
     ca = str(folder / "ca.pem")
-    text = f'tls {{ cert_file: "{cert}", key_file: "{key}", ca_file: "{ca}", verify: true }}'
+    text = f'tls {{ timeout: 60, cert_file: "{cert}", key_file: "{key}", ca_file: "{ca}", verify: true }}'
     words = ("-tls_client_cert", cert, "-tls_client_key", key, "-tls_client_cacert", ca)
     with NatsProcess(configuration=text) as nats:
         config = folder / "name.conf"
@@ -100,7 +106,10 @@ def test_client_tls_options_alone(files: tuple[Path, CertificateFiles]) -> None:
 
 @pytest.mark.asyncio
 async def test_users_of_the_file(tmp_path: Path) -> None:
-    """O115, O161, O245: they are passed on unchanged; options or keys choose who we are, and a wrong choice is no start."""
+    """O115, O161, O245: users are passed to NATS unchanged.
+
+    Options or configuration keys select this server's user, and a wrong choice prevents the start.
+    """
     users = "authorization { users: [ { user: us, password: x }, { user: other, password: y } ] }\n"
     for text, words in (
         (users, ("--user", "us", "--pass", "x")),
@@ -142,7 +151,7 @@ async def test_tls_before_anything_is_said(files: tuple[Path, CertificateFiles],
     One that has spoken already, as "auto" does to those that are slow, is connected all the same.
     """
     folder, (cert, key) = files
-    text = f'tls {{ cert_file: "{cert}", key_file: "{key}", handshake_first: {value} }}'
+    text = f'tls {{ timeout: 60, cert_file: "{cert}", key_file: "{key}", handshake_first: {value} }}'
     context = ssl.create_default_context(cafile=folder / "ca.pem")
     with configured(tmp_path / "c", text) as server:
         security = Security(tls_context=lambda: context, server_name="stan.example", tls_first=True)
@@ -152,7 +161,7 @@ async def test_tls_before_anything_is_said(files: tuple[Path, CertificateFiles],
 
 @pytest.mark.asyncio
 async def test_server_that_has_just_stopped_waiting_for_tls(files: tuple[Path, CertificateFiles]) -> None:
-    """O246: what it says meets our handshake; the next attempt lets it speak first."""
+    """O246: the NATS server's plaintext collides with the handshake, so the next attempt lets it send first."""
     folder, (cert, key) = files
     context = ssl.create_default_context(cafile=folder / "ca.pem")
     attempts = []
@@ -171,7 +180,7 @@ async def test_server_that_has_just_stopped_waiting_for_tls(files: tuple[Path, C
             await reader.read(1)  # the first byte of our handshake
         await asyncio.gather(pass_on(from_server, writer), pass_on(reader, to_server), return_exceptions=True)
 
-    with NatsProcess(configuration=f'tls {{ cert_file: "{cert}", key_file: "{key}" }}') as nats:
+    with NatsProcess(configuration=f'tls {{ timeout: 60, cert_file: "{cert}", key_file: "{key}" }}') as nats:
         async with await asyncio.start_server(connect, HOST, 0) as proxy:
             address = parse(f"tls://{HOST}:{proxy.sockets[0].getsockname()[1]}")
             security = Security(tls_context=lambda: context, server_name="stan.example", tls_first=True)
@@ -195,7 +204,11 @@ no_auth_user: us
 
 @pytest.mark.asyncio
 async def test_what_the_original_took(tmp_path: Path) -> None:
-    """O112: a variable inside of a section, and settings that today's NATS servers refuse, read otherwise, or hold against us."""
+    """O112: configuration that the original accepted still works.
+
+    That includes a variable inside a section, and settings that current NATS servers reject, interpret differently, or
+    enforce against this server.
+    """
     with configured(tmp_path / "c", FORMER) as server:
         assert page(f"{server.monitoring_url}/varz")["server_name"] == "my_server"
         async with await RawClient.connect(server.url, "me") as client:
@@ -224,7 +237,10 @@ def test_unknown_keys_are_warned_about_and_left_out(tmp_path: Path) -> None:
 
 
 def test_a_plain_nats_file_starts_no_cluster(tmp_path: Path) -> None:
-    """O150, O151: without `streaming`, both sides read all, and a section `cluster` or `tls` without our keys is NATS's."""
+    """O150, O151: without a `streaming` section, both servers read the whole file.
+
+    A `cluster` or `tls` section without streaming keys belongs to NATS.
+    """
     text = f'id: flat\nlimits {{ max_channels: 7 }}\ncluster {{ listen: "{HOST}:-1" }}\n'
     with configured(tmp_path / "c", text, cluster_id="flat") as server:
         assert page(f"{server.monitoring_url}/streaming/storez")["limits"]["max_channels"] == 7
@@ -256,7 +272,10 @@ async def test_limits_with_inheritance(tmp_path: Path) -> None:
 
 
 def test_where_lines_and_files_go(tmp_path: Path) -> None:
-    """O117, O121, O180, O191, O194: log file with rotation, UTC, pid file and ports file of the NATS part; children fold in."""
+    """O117, O121, O180, O191, O194: the NATS settings for log file, rotation, UTC, PID file and ports file apply.
+
+    The output of child processes is merged into the log.
+    """
     text = (
         f'logfile: "{tmp_path}/log"\nlogfile_size_limit: 600\nlogfile_max_num: 3\nlogtime_utc: true\n'
         f'pid_file: "{tmp_path}/pid"\nports_file_dir: "{tmp_path}"\n'

@@ -1,4 +1,4 @@
-"""Servers that share a cluster id and have different channels, on real NATS servers."""
+"""Servers that share a cluster ID and have different channels, on real NATS servers."""
 
 import os
 import signal
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from server.partitioning import lists
+from server.cluster.partitioning import lists
 from server.protocol import responses
 from tests.support.client_builds import ClientProgram
 from tests.support.client_worker import ClientWorker, data_of, publish_all
@@ -19,7 +19,7 @@ from tests.support.raw_nats import RawNats
 from tests.support.server_process import SIGTERM_STATUS, ServerProcess
 
 CHANNELS = ("orders.>", "bills.*", "stock")
-"""Of one server each."""
+"""The channel patterns of the partitions, one for each server."""
 
 USED = ("orders.new.eu", "bills.2", "stock")
 LISTS = "_STAN.part.test-cluster"
@@ -43,7 +43,10 @@ def nats() -> Iterator[NatsProcess]:
 
 @pytest.fixture(scope="module")
 def servers(nats: NatsProcess, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[ServerProcess, ...]]:
-    """Three servers of one cluster id; at the end they must live, have no traceback in the log, and stop in order."""
+    """Three servers with one cluster ID.
+
+    At the end they must still be running, have logged no traceback, and stop gracefully.
+    """
     folder = tmp_path_factory.mktemp("partitions")
     processes = tuple(partition(nats, folder / str(number), entry) for number, entry in enumerate(CHANNELS))
     try:
@@ -84,7 +87,7 @@ def test_clients_use_channels_of_all_servers(
 
 @pytest.mark.asyncio
 async def test_channel_of_nobody(nats: NatsProcess, servers: tuple[ServerProcess, ...]) -> None:
-    """O466, B140: no server answers, and none says a word about it."""
+    """O466, B140: no server responds, and none logs anything about it."""
     marks = [process.mark() for process in servers]
     async with await RawClient.connect(nats.url, "stranger") as client:
         with pytest.raises(TimeoutError):
@@ -116,7 +119,7 @@ async def test_publish_before_the_connect(nats: NatsProcess, servers: tuple[Serv
 def test_conflict_at_the_start(
     nats: NatsProcess, servers: tuple[ServerProcess, ...], tmp_path: Path, channel: str
 ) -> None:
-    """O467, B142, B412: whoever comes with a channel that somebody has does not start; the others go on."""
+    """O467, B142, B412: a server that claims another server's channel does not start. The others continue."""
     late = partition(nats, tmp_path / "late", "unrelated", channel)
     late.spawn()
     assert late.wait_end() == 1
@@ -128,12 +131,12 @@ def test_conflict_at_the_start(
 
 @pytest.mark.asyncio
 async def test_malformed_messages(nats: NatsProcess, servers: tuple[ServerProcess, ...]) -> None:
-    """O470: they are ignored; who asks properly is answered."""
+    """O470: malformed messages are ignored, and a valid request is answered."""
     connection = await RawNats.connect(nats.url)
     for payload in (b"", b"junk", b"\x08\x04\x1a\x02\x09\x00", lists.answer("x" * 22, "stock")):
         connection.publish(LISTS, payload)
         connection.publish(LISTS, payload, reply="nowhere")
-    (question,) = lists.questions("x" * 22, ["stock"], 1024)
+    (question,) = lists.requests("x" * 22, ["stock"], 1024)
     server_id, data = lists.decode((await connection.request(LISTS, question)).data)
     await connection.close()
     assert len(server_id) == 22
@@ -153,7 +156,10 @@ def test_name_that_fits_in_no_message(tmp_path: Path) -> None:
 
 
 def test_conflict_by_a_later_route(tmp_path: Path) -> None:
-    """O469: servers that do not see each other start; when their NATS servers are joined, whoever asks first ends, or both do."""
+    """O469: conflicting servers start while they cannot reach each other.
+
+    Once their NATS servers are connected, the first to check exits, or both do.
+    """
     files = [tmp_path / "a.conf", tmp_path / "b.conf"]
     ports = [free_port(), free_port()]
     for file, port in zip(files, ports, strict=True):
@@ -171,7 +177,7 @@ def test_conflict_by_a_later_route(tmp_path: Path) -> None:
                 time.sleep(0.05)
             for process in processes:
                 if process.is_running:
-                    process.wait_for_log(" was told to end: its channel ")
+                    process.wait_for_log(" must exit: its channel ")
                 else:
                     assert process.wait_end() == 1
                     assert "[FTL] STREAM: Partitioning error: channel " in process.log, process.log

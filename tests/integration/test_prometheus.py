@@ -1,4 +1,4 @@
-"""Our metrics, rules and dashboard, judged by the real promtool and read by a real Prometheus."""
+"""Checks the metrics, alerting rules and dashboard with the real promtool and a real Prometheus."""
 
 import json
 import re
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from server.monitoring.prometheus import METRICS
+from server.monitoring.metrics.prometheus import METRICS
 from server.protocol import stan_pb2 as pb
 from tests.support.pages import fetch, page
 from tests.support.ports import HOST, free_port
@@ -35,7 +35,7 @@ pytestmark = pytest.mark.skipif(
 
 
 def promtool(*words: str, text: str | None = None) -> subprocess.CompletedProcess[str]:
-    """Its verdict."""
+    """Run promtool and return its result."""
     return subprocess.run(["promtool", *words], input=text, capture_output=True, text=True, check=False, timeout=60)
 
 
@@ -47,24 +47,24 @@ def expressions() -> list[str]:
 
 
 def names_in(expression: str) -> set[str]:
-    """The metrics that a query asks for."""
+    """Return the names of the metrics that a query uses."""
     return set(re.findall(r"\b(?:nss|stan|process|gnatsd)_[a-z0-9_]+", expression))
 
 
 def alert_expression(name: str) -> str:
-    """Of the rule `name`, as Prometheus is asked it."""
+    """Return the expression of the rule `name`, as it is sent to Prometheus."""
     rule = RULES.read_text().partition(f"- alert: {name}\n")[2].partition("\n        labels:")[0]
     return re.sub(r"(?m)^ +(#.*|for: .*)$|expr:( >-)?", "", rule)
 
 
 def documented() -> set[str]:
-    """Names on the page, those of summaries with their endings."""
+    """Return the documented metric names, including the suffixes of summaries."""
     names = {metric.name for metric in METRICS}
     return names | {f"{name}{ending}" for name in names for ending in ("_sum", "_count")}
 
 
 def test_rules_are_valid() -> None:
-    """Promtool understands the rules and the example configuration, and the rules fire as their tests say."""
+    """O645: promtool understands the rules and the example configuration, and the rules fire as their tests say."""
     for words in (
         ("check", "rules", str(RULES)),
         ("check", "config", str(FOLDER / "prometheus.yml")),
@@ -75,7 +75,10 @@ def test_rules_are_valid() -> None:
 
 
 def test_a_node_is_missed_for_days(tmp_path: Path) -> None:
-    """An alert does not end by itself while the node is down. Apart from the others, since few looks at long times suffice."""
+    """The alert keeps firing for as long as the node is down.
+
+    This is a separate test because a long evaluation interval is sufficient here.
+    """
     alert = 'ALERTS{alertname="StanNodeDown", alertstate="firing"'
     series = {"up": "1x8 0x900", 'stan_build_info{version="1"}': "1x8"}
     tests = tmp_path / "days.yml"
@@ -105,7 +108,7 @@ def test_a_node_is_missed_for_days(tmp_path: Path) -> None:
 
 
 def test_rules_and_dashboard_ask_for_what_there_is() -> None:
-    """No query names a metric that is not on the page."""
+    """Every query uses only metrics that the metrics page lists."""
     asked = {name for expression in expressions() for name in names_in(expression)}
     asked |= names_in(re.sub(r"(?m)^\s*(#|summary|description).*$", "", RULES.read_text()))
     assert len(asked) > 30
@@ -127,7 +130,7 @@ def target(node: ClusterNode) -> str:
 
 @contextmanager
 def prometheus(folder: Path, targets: list[str]) -> Iterator[Callable[[str], list[dict]]]:
-    """A Prometheus that scrapes `targets` every second; yields a function that asks it."""
+    """Run a Prometheus that scrapes `targets` every second, and yield a function that queries it."""
     config = folder / "prometheus.yml"
     config.write_text(
         json.dumps(
@@ -164,7 +167,7 @@ def prometheus(folder: Path, targets: list[str]) -> Iterator[Callable[[str], lis
 
 
 def until(ask: Callable[[str], list[dict]], query: str, condition: Callable[[list[dict]], bool]) -> list[dict]:
-    """The answer once `condition` is true of it."""
+    """Repeat the query until `condition` holds for its result, and return that result."""
     deadline = time.monotonic() + TIMEOUT_S
     while not condition(found := ask(query)):
         assert time.monotonic() < deadline, (query, found)
@@ -173,20 +176,24 @@ def until(ask: Callable[[str], list[dict]], query: str, condition: Callable[[lis
 
 
 def bound(expression: str) -> str:
-    """A query of the dashboard with its variables replaced: everything, over the last seconds."""
+    """Replace the variables of a dashboard query so that it selects everything over the last few seconds."""
     for name, text in (("__rate_interval", "10s"), ("__interval", "10s"), ("__range", "1m")):
         expression = expression.replace(f"${name}", text)
     return re.sub(r"\$\w+", ".*", expression)
 
 
 def value(result: dict) -> float:
-    """Of one series."""
+    """Return the value of one series."""
     return float(result["value"][1])
 
 
 @pytest.mark.asyncio
 async def test_a_prometheus_reads_three_nodes(nodes: ThreeNodes, tmp_path: Path) -> None:
-    """O341, O335: up, the old dashboards' query over three nodes, every query of ours answered, and a dead node alerted."""
+    """O341, O335: Prometheus scrapes three nodes.
+
+    All targets are up, the old dashboards' query covers all three, every query of this project returns a result, and a
+    dead node raises an alert.
+    """
     leader = nodes.wait_leader()
     async with await RawClient.connect(nodes.url, "me", cluster_id=nodes.cluster_id) as client:
         await client.subscribe("foo", auto_ack=False, max_in_flight=2, start=pb.First)

@@ -1,4 +1,4 @@
-"""SIGHUP: what changes without a restart, what waits for one, and what is refused (O227)."""
+"""SIGHUP: the settings that are reloaded, those that need a restart, and those that are refused (O227)."""
 
 import asyncio
 import os
@@ -34,7 +34,7 @@ class Configured:
         self.path.write_text(text)
 
     def reload(self, text: str, expected: str = "STREAM: Reloaded: ") -> str:
-        """Rewrite the file, send SIGHUP, and return the line that says what came of it."""
+        """Rewrite the file, send SIGHUP, and return the log line that reports the outcome."""
         self.write(text)
         mark = self.server.mark()
         os.kill(self.server.pid, signal.SIGHUP)
@@ -51,7 +51,7 @@ def has_user(connz: dict, user: str) -> bool:
 
 @pytest.fixture
 def configured(tmp_path: Path):
-    """Running, with a file that changes nothing."""
+    """A running server whose configuration file changes no setting."""
     made = Configured(tmp_path / "stan.conf")
     made.write("streaming {}")
     with made.server:
@@ -60,7 +60,10 @@ def configured(tmp_path: Path):
 
 @pytest.mark.asyncio
 async def test_limits_change_under_a_running_subscription(configured: Configured) -> None:
-    """O227, O508: fewer messages, then a limit of age, then none: at once, for channels that exist, and nobody is cut off."""
+    """O227, O508: new limits apply at once to existing channels, and no client is disconnected.
+
+    The test lowers the message limit, then sets an age limit, then removes the limits.
+    """
     async with await RawClient.connect(configured.server.url, "me") as client:
         for _ in range(20):
             assert (await client.publish("foo", b"x")).error == ""
@@ -83,7 +86,7 @@ async def test_an_emptied_file_costs_no_messages(tmp_path: Path) -> None:
     made.write("streaming { limits { max_bytes: 0 } }")
     with made.server as server:
         line = made.reload("# nothing but a comment\n", "[ERR] STREAM: Reload: ")
-        assert line.endswith(f"configuration file {tmp_path / 'stan.conf'} is empty, the settings stay as they are")
+        assert line.endswith(f"configuration file {tmp_path / 'stan.conf'} is empty, keeping the current settings")
         assert page(f"{server.monitoring_url}/streaming/storez")["limits"]["max_bytes"] == 0
 
 
@@ -112,7 +115,7 @@ async def test_inactive_channels_go_after_a_reload(configured: Configured) -> No
 
 @pytest.mark.asyncio
 async def test_log_lines_are_switched_on_and_off(configured: Configured) -> None:
-    """O197, O227: our debug and trace lines and those of NATS, each for itself, while clients go on."""
+    """O197, O227: the debug and trace lines of this server and of NATS switch independently, while clients continue."""
     async with await RawClient.connect(configured.server.url, "me") as client:
         await client.publish("foo", b"quiet")
         configured.reload("streaming { sd: true, sv: true }")
@@ -153,12 +156,15 @@ async def test_the_nats_server_adopts_its_part(configured: Configured) -> None:
             r"Reload: \S+:1:32: parameter \"max_msgs\" value is expected to be int64",
         ),
         ("foo bar baz", r"Reload: \S+:1:9: Parse error on line 1: "),
-        ('max_payload: "abc"', r'Reload: configuration, key "max_payload": interface conversion'),
+        ('max_payload: "abc"', r'Reload: configuration, key "max_payload": value is expected to be int64, got string'),
         ("streaming { limits { max_msgs: -1 } }", r"Reload: \S+:1:32: max messages limit cannot be negative \(-1\)"),
     ],
 )
 def test_a_bad_file_changes_nothing(configured: Configured, text: str, expected: str) -> None:
-    """O227: the reason is logged with its place, and the old settings stay, those of the same file that are right, too."""
+    """O227: the error is logged with its location, and all old settings remain.
+
+    Even the valid settings in the file are not applied.
+    """
     configured.reload("streaming { limits { max_msgs: 7 } }")
     line = configured.reload(f"{text}\nmax_connections: 5\n", "[ERR] STREAM: Reload: ")
     assert re.search(expected, line), line
@@ -168,7 +174,10 @@ def test_a_bad_file_changes_nothing(configured: Configured, text: str, expected:
 
 
 def test_a_key_that_cannot_be_read_changes_nothing(tmp_path: Path) -> None:
-    """O227: files that prove who we are belong to the settings: without them no part adopts anything, and all do later."""
+    """O227: credential files are part of the settings.
+
+    If one is unreadable, no component applies the reload. All components apply a later one.
+    """
     seed, away = tmp_path / "seed", tmp_path / "away"
     seed.write_text(user_key().seed)
     login = f'streaming {{ nkey_seed_file: "{seed}", '
@@ -186,7 +195,10 @@ def test_a_key_that_cannot_be_read_changes_nothing(tmp_path: Path) -> None:
 
 
 def test_a_refused_reload_shows_no_secret(configured: Configured) -> None:
-    """O227: the NATS server tells both versions of a section that it cannot change, passwords included; we do not."""
+    """O227: the NATS server logs both versions of a section that it cannot reload, including passwords.
+
+    This server's log does not contain them.
+    """
     text = "websocket { listen: '127.0.0.1:-1', no_tls: true, authorization { username: u, password: 5hidden5 } }"
     line = configured.reload(text, "[ERR] STREAM: Reload: ")
     assert line.endswith("Reload: config reload not supported for Websocket")
@@ -212,7 +224,7 @@ def test_many_requests_at_once_end_with_the_last_file(configured: Configured) ->
 
 
 def test_with_an_external_nats_server(tmp_path: Path) -> None:
-    """O227: our own part is adopted, and the original's warning says that NATS's is not."""
+    """O227: the streaming settings are applied, and the original's warning reports that the NATS settings are not."""
     with NatsProcess() as nats:
         made = Configured(tmp_path / "stan.conf", nats_url=nats.url)
         made.write("streaming {}")
@@ -231,7 +243,10 @@ def test_a_reload_without_any_file(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_nodes_of_a_cluster_adopt_limits(tmp_path: Path) -> None:
-    """O227: after SIGHUP to each, the leader's channels have the new limits on every node, and those of its successor, too."""
+    """O227: after a SIGHUP to each node, the new limits apply on every node.
+
+    They also apply to the channels of the next leader.
+    """
     path = tmp_path / "stan.conf"
     path.write_text("streaming { limits { max_msgs: 10 } }")
     with ThreeNodes(options=("-sc", str(path))) as nodes:
@@ -251,12 +266,13 @@ async def test_nodes_of_a_cluster_adopt_limits(tmp_path: Path) -> None:
 
 
 def test_nodes_with_other_limits_than_their_leader(tmp_path: Path) -> None:
-    """O227: whoever comes to lead with another age than a node that is there would says so."""
+    """O227: a new leader logs it if its age limit differs from that of a running node."""
     path = tmp_path / "stan.conf"
     path.write_text("streaming { limits { max_age: '1h' } }")
     with ThreeNodes(options=("-sc", str(path))) as nodes:
         leader = nodes.wait_leader()
-        assert "leads with other limits" not in leader.log
+        assert "limits differ from those of" not in leader.log
+        assert "differ from the previous leader" not in leader.log
         path.write_text("streaming { limits { max_age: '2h' } }")
         changed, unchanged = nodes.followers()
         os.kill(changed.pid, signal.SIGHUP)
@@ -264,13 +280,13 @@ def test_nodes_with_other_limits_than_their_leader(tmp_path: Path) -> None:
         leader.kill()
         successor = nodes.wait_leader(other_than=leader)
         other = changed if successor is unchanged else unchanged
-        line = successor.wait_for("this node leads with other limits than ")
+        line = successor.wait_for("this leader's limits differ from those of ")
         assert f'"{other.node_id}"' in line  # and perhaps the former leader, whose death is not noticed yet
 
 
 @pytest.mark.asyncio
 async def test_a_successor_with_another_age_than_the_dead_leader(tmp_path: Path) -> None:
-    """O227: the nodes that are left agree, so only the log can say what their leader went by."""
+    """O227: the remaining nodes agree, so only the log can reveal the age limit of the dead leader."""
     path = tmp_path / "stan.conf"
     path.write_text("streaming { limits { max_age: '1h' } }")
     with ThreeNodes(options=("-sc", str(path))) as nodes:
@@ -282,12 +298,16 @@ async def test_a_successor_with_another_age_than_the_dead_leader(tmp_path: Path)
                 os.kill(node.pid, signal.SIGHUP)
                 node.wait_for("STREAM: Reloaded: limits")
             leader.kill()
-            line = nodes.wait_leader(other_than=leader).wait_for("other limits than the leader before it")
+            line = nodes.wait_leader(other_than=leader).wait_for("differ from the previous leader")
             assert line.endswith(' "foo" has max_age=2h0m0s instead of 1h0m0s')
 
 
 def test_the_service_manager_is_told(tmp_path: Path) -> None:
-    """READY when clients are served, RELOADING around a reload, STOPPING first at the end, and signs of life all along."""
+    """The server notifies the service manager of its state.
+
+    It sends READY when it serves clients, RELOADING for a reload, STOPPING at the start of shutdown, and watchdog
+    notifications throughout.
+    """
     address = tmp_path / "notify"
     told: list[str] = []
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as receiver:

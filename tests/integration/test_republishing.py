@@ -1,4 +1,4 @@
-"""Client libraries read what `stan-admin` has published again."""
+"""Client libraries read the messages that `stan-admin` has republished."""
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
@@ -21,7 +21,7 @@ COUNT = 30 * WINDOW
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    """One that takes requests of operators, and has a channel for dead letters."""
+    """A server that accepts operator requests and has a dead-letter channel."""
     file = tmp_path_factory.mktemp("policies") / "stan.conf"
     file.write_text(
         f'streaming {{ store_limits {{ max_deliveries: {DELIVERIES}, dead_letters: "dead.{{channel}}" }} }}', "utf-8"
@@ -31,7 +31,7 @@ def server(tmp_path_factory):
 
 
 def test_copies_are_received_like_new_messages(client: ClientWorker, server: ServerProcess, names: str) -> None:
-    """O591: In their order, behind what is there."""
+    """O591: the copies arrive in their original order, after the existing messages."""
     publish_all(client, names, "one", "two", "three")
     publish_all(client, f"{names}.copy", "zero")
     client.subscribe("copy", f"{names}.copy", "first")
@@ -44,7 +44,7 @@ def test_copies_are_received_like_new_messages(client: ClientWorker, server: Ser
 
 
 def test_dead_letters_come_back(client: ClientWorker, server: ServerProcess, names: str) -> None:
-    """O592: They are listed with their source, then received there, and gone."""
+    """O592: dead letters are listed with their source channel, received on that channel, and then removed."""
     client.subscribe("billing", names, "first", durable="billing", ack_wait_s=1, manual=True)
     publish_all(client, names, "poison")
     client.subscribe("grave", f"dead.{names}", "first")
@@ -71,7 +71,7 @@ async def bury(url: str, cluster_id: str, count: int) -> None:
 
 
 def test_leader_dies_while_dead_letters_go_back() -> None:
-    """O592: the command goes on with the next leader. All are there once, in their order."""
+    """O592: the command continues with the next leader. Every dead letter is republished once, in order."""
     with ThreeNodes(options=("-allow_data_requests",)) as nodes, ThreadPoolExecutor(1) as pool:
         place = ("--server", nodes.url, "--cluster", nodes.cluster_id)
         asyncio.run(bury(nodes.url, nodes.cluster_id, COUNT))

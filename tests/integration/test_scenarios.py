@@ -1,4 +1,4 @@
-"""Whole command lines and files of the original's users, word for word but for ports and folders (O270-O277)."""
+"""Command lines and files written for the original, unchanged except for ports and directories (O270-O277)."""
 
 import os
 import re
@@ -37,7 +37,7 @@ streaming {{
 
 
 class Command(ServerProcess):
-    """A server with exactly these words."""
+    """A server that is started with exactly these arguments."""
 
     def __init__(self, words: str, *, port: int, folder: Path | None = None, **environ: str) -> None:
         super().__init__(store="MEMORY", directory=folder, environment={**os.environ, **environ})
@@ -49,12 +49,15 @@ class Command(ServerProcess):
 
 
 def lines(server: ServerProcess) -> list[str]:
-    """The log without process id and time."""
+    """Return the log without process IDs and timestamps."""
     return [re.sub(r"^\[\d+\] \S+ \S+ ", "", line) for line in server.log.splitlines()]
 
 
 def test_monitoring_of_both_worlds() -> None:
-    """O200-O204, O206, O208, O210-O212, O270: `-m`: MEMORY, pages of both worlds on one port, the start-up lines in order."""
+    """O200-O204, O206, O208, O210-O212, O270: `-m` serves NATS and streaming endpoints on one port.
+
+    The store is MEMORY, and the startup lines are logged in order.
+    """
     port, http = free_port(), free_port()
     with Command(f"-a {HOST} -p {port} -m {http}", port=port) as server:
         assert fetch(f"http://{HOST}:{http}/streaming/serverz").status == 200
@@ -114,7 +117,10 @@ def test_file_store(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_the_sample_file(tmp_path: Path) -> None:
-    """O166, O213, O276, O277: the file of the specification starts, alone in its group, and its limits are in the log and in force."""
+    """O166, O213, O276, O277: the specification's sample file starts a server that is alone in its group.
+
+    Its limits are logged and enforced.
+    """
     path, port, http, route = tmp_path / "stan.conf", free_port(), free_port(), free_port()
     path.write_text(SAMPLE.format(http=http, port=port, route=route, other=free_port(), folder=tmp_path))
     with Command(f"-sc {path}", port=port, ADVERTISE=f"127.0.0.1:{route}") as server:
@@ -226,7 +232,10 @@ async def test_lines_about_subscriptions_and_subjects() -> None:
         r"\[Client:me\] Started new subscription, subject=foo, inbox=\S+, subid=3, sending from beginning, seq=1",
         r"\[Client:me\] Started new subscription, .* sending from sequence, asked_seq=2 actual_seq=2",
         r"\[Client:me\] Started new subscription, .* sending from time time='\S+ \S+ UTC' seq=1",
-        r"\[Client:me\] Started new durable subscription, subject=foo, inbox=in\.d, durable=d, subid=6, sending new-only, seq=4",
+        (
+            r"\[Client:me\] Started new durable subscription, subject=foo, inbox=in\.d, "
+            r"durable=d, subid=6, sending new-only, seq=4"
+        ),
         r"\[Client:me\] Suspended durable subscription, subject=foo, inbox=in\.d, durable=d, subid=6",
         r"\[Client:me\] Resumed durable subscription, subject=foo, inbox=in\.e, durable=d, subid=6",
         r"\[Client:me\] Removed durable subscription, subject=foo, inbox=in\.e, durable=d, subid=6",
@@ -245,7 +254,10 @@ async def test_lines_about_subscriptions_and_subjects() -> None:
 
 @pytest.mark.parametrize(("word", "status"), [("quit", 0), ("term", 143), ("stop", -signal.SIGKILL)])
 def test_signal_words(word: str, status: int) -> None:
-    """O35, O225, O229, O233: through the real command, by process id; silent, and the server ends as it should."""
+    """O35, O225, O229, O233: the real command signals by process ID and prints nothing.
+
+    The server exits as expected.
+    """
     with ServerProcess(store="MEMORY") as server:
         sender = Command(f"-sl {word}={server.pid}", port=0)
         sender.spawn()

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from server.process.ports_file import PortsFile
 from server.protocol import stan_pb2 as pb
+from server.runtime.ports_file import PortsFile
 from tests.conformance.steps import Clients, publish_numbered, settle
 from tests.support.nats_process import NatsProcess, nats_server_binary
 from tests.support.pages import fetch
@@ -47,7 +47,8 @@ from tests.support.server_process import INTERPRETER, ServerProcess
 SEND, script = sys.argv[1:]
 
 def send(argument):
-    done = subprocess.run([sys.executable, "-c", SEND, argument], capture_output=True, text=True, check=False, timeout=60)
+    done = subprocess.run([sys.executable, "-c", SEND, argument], capture_output=True, text=True, \
+check=False, timeout=60)
     results.append([done.returncode, done.stdout, done.stderr])
 
 results = []
@@ -91,7 +92,8 @@ def send(argument: str) -> tuple[int, str]:
     """Status and output of `--signal` with this value."""
     done = subprocess.run(
         [sys.executable, "-c", SEND, argument],
-        cwd=REPOSITORY, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False, timeout=STOP_TIMEOUT_S,
+        cwd=REPOSITORY, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+        check=False, timeout=STOP_TIMEOUT_S,
     )  # fmt: skip
     return done.returncode, done.stdout
 
@@ -107,17 +109,20 @@ def wait_until_in(path: Path, text: str) -> None:
 
 
 def status_at_end(server: ServerProcess) -> int:
-    """Exit status of a server that ends without further ado, within the deadline."""
+    """Return the exit status of a server that must exit by itself within the deadline."""
     return server.wait_end(STOP_TIMEOUT_S)
 
 
 def messages(text: str) -> list[str]:
-    """The server's own log lines, from the level on."""
+    """Return the server's own log lines, each starting at its log level."""
     return [line.partition("[")[2].partition("[")[2] for line in text.splitlines() if "] STREAM: " in line]
 
 
 def test_closed_standard_streams(tmp_path: Path) -> None:
-    """A script may start us with all of them closed; no file of ours gets their numbers, which libraries print to."""
+    """A script may start the server with all standard streams closed.
+
+    No file may reuse their descriptors, because libraries print to them.
+    """
     log = tmp_path / "log"
     command = ("sh", "-c", 'exec "$0" "$@" <&- >&- 2>&-', sys.executable, "-m", "server")
     server = ServerProcess(options=("-l", str(log)), command=command)
@@ -142,7 +147,10 @@ def test_stop_signals_end_in_order(number: signal.Signals, status: int, server: 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("is_own", [True, False])
 async def test_nats_server_that_hangs_holds_up_no_stop(is_own: bool) -> None:
-    """O225, O234: the leadership ends in order all the same, and so does our own NATS server when it was only stopped."""
+    """O225, O234: the leadership ends cleanly although NATS hangs.
+
+    An embedded NATS server that was only paused also exits cleanly.
+    """
     with NatsProcess() as external, ServerProcess(nats_url=None if is_own else external.url) as server:
         nats = external.pid
         if is_own:
@@ -160,7 +168,7 @@ async def test_nats_server_that_hangs_holds_up_no_stop(is_own: bool) -> None:
             finally:
                 if not is_own:
                     os.kill(nats, signal.SIGCONT)
-        assert "did not end in order" not in server.log
+        assert "did not stop cleanly" not in server.log
         assert ("Server Exiting" in server.log) == is_own
         server.start()
         async with Clients(server.url) as clients:
@@ -185,7 +193,7 @@ def test_stop_while_the_nats_server_is_awaited() -> None:
 
 @pytest.mark.parametrize("second", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2])
 def test_signals_while_stopping_change_nothing(second: signal.Signals, server: ServerProcess) -> None:
-    """Of the stop signals the first decides the status, and none of the others kills (O228, O234)."""
+    """The first stop signal determines the exit status, and later signals do not kill the server (O228, O234)."""
     os.kill(server.pid, signal.SIGTERM)
     server.wait_for_log("Shutting down.")  # signals that wait at the same time have no order
     for _ in range(20):
@@ -195,7 +203,7 @@ def test_signals_while_stopping_change_nothing(second: signal.Signals, server: S
 
 
 def test_unused_signals_change_nothing(server: ServerProcess) -> None:
-    """SIGUSR2 is ignored with a log line, also when sent by its name; SIGHUP ends nothing (O227, O228, O229)."""
+    """SIGUSR2 is logged and ignored, even when sent by name. SIGHUP does not stop the server (O227, O228, O229)."""
     os.kill(server.pid, signal.SIGHUP)
     os.kill(server.pid, signal.SIGUSR2)
     server.wait_for_log("SIGUSR2 ignored")
@@ -238,7 +246,7 @@ def test_pid_file(logging_server: ServerProcess, tmp_path: Path) -> None:
 
 
 def test_failed_start_leaves_no_pid_file_and_keeps_that_of_a_running_server(tmp_path: Path) -> None:
-    """O84, O255: by a pid file a script ends the process that serves, never another one."""
+    """O84, O255: the PID file always names the process that is serving, so a script never stops another one."""
     pid_file = tmp_path / "pid"
     options = ("-P", str(pid_file))
     with ServerProcess(store="MEMORY", options=options) as first:
@@ -284,9 +292,10 @@ def test_nothing_is_signalled_by_mistake(argument: str, text: str, server: Serve
 
 
 def test_server_is_found_without_its_pid(tmp_path: Path) -> None:
-    """None, one and two servers, as console command and as module, each with its NATS server, launcher and guard (O231, O232).
+    """`--signal` handles zero, one and two running servers (O231, O232).
 
-    In a process namespace of its own: elsewhere a server of somebody else could be the only one.
+    The servers run as a console command and as a module, each with its NATS server, launcher and guard. The test uses
+    its own PID namespace, because otherwise an unrelated server could be the only match.
     """
     if (
         shutil.which("unshare") is None
@@ -311,7 +320,7 @@ def test_server_is_found_without_its_pid(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_log_that_nobody_reads_holds_up_nobody(tmp_path: Path) -> None:
-    """Stderr is a full pipe from the start: clients are served, and the server ends in order (O193, O225)."""
+    """With stderr a full pipe from the start, clients are served and the server stops gracefully (O193, O225)."""
     port = free_port()
     reader, writer = os.pipe()
     os.set_blocking(writer, False)
@@ -339,7 +348,7 @@ async def test_log_that_nobody_reads_holds_up_nobody(tmp_path: Path) -> None:
 
 
 def test_killed_servers_leave_no_pile(tmp_path: Path) -> None:
-    """What `kill -9` leaves in the temporary directory is gone with the next start, and nothing is left by an orderly stop."""
+    """The next start removes the temporary files that `kill -9` left, and a graceful stop leaves none."""
     environment = {**os.environ, "TMPDIR": str(tmp_path)}
     with ServerProcess(store="MEMORY", command=INTERPRETER, environment=environment) as server:
         (first,) = tmp_path.iterdir()
@@ -355,11 +364,11 @@ def test_few_descriptors_are_warned_about() -> None:
     """At the start, with the limit and how to raise it; the server serves (O261)."""
     limited = ("sh", "-c", 'ulimit -n 512; exec "$@"', "sh", sys.executable, "-m", "server")
     with ServerProcess(store="MEMORY", command=limited) as server:
-        assert "WRN] STREAM: this process may have only 512 files and connections open" in server.log
+        assert "WRN] STREAM: the open file limit is only 512 files" in server.log
 
 
 def test_ports_file_is_like_that_of_nats(tmp_path: Path) -> None:
-    """Programs that read the file of a NATS server read ours (O121)."""
+    """Programs that read a NATS server's ports file can read this server's (O121)."""
     theirs, ours = tmp_path / "theirs", tmp_path / "ours"
     theirs.mkdir()
     ours.mkdir()
@@ -378,12 +387,16 @@ def test_ports_file_is_like_that_of_nats(tmp_path: Path) -> None:
 
 
 def test_probes_and_signals_while_the_nats_server_recovers(tmp_path: Path) -> None:
-    """O111, O225, O304: a stand-in that works before it listens, as with much data of JetStream. We live, and end at once."""
+    """O111, O225, O304: the server is live and stops at once while NATS is recovering.
+
+    A fake NATS server delays listening, as a real one does with a large amount of JetStream data.
+    """
     slow = tmp_path / "slow"
     slow.write_text(f'#!/bin/sh\nwhile [ ! -e "{tmp_path}/go" ]; do :; done\nexec "{nats_server_binary()}" "$@"\n')
     slow.chmod(0o755)
     environment = {**os.environ, "NATS_SERVER_BINARY": str(slow)}
-    server = ServerProcess(store="MEMORY", monitoring=True, environment=environment)
+    options = ("-js", "-sd", str(tmp_path))
+    server = ServerProcess(store="MEMORY", monitoring=True, options=options, environment=environment)
     health = f"{server.monitoring_url}/healthz?kind"
     server.spawn()
     server.wait_for_log("Starting http monitor on ")

@@ -1,4 +1,4 @@
-"""Encryption at rest with real databases: what lies in them, which keys open them, and nodes with and without one."""
+"""Encryption at rest with real databases: the stored data, the keys that open it, and clusters with mixed backends."""
 
 import asyncio
 from contextlib import ExitStack
@@ -71,14 +71,20 @@ PATIENT = "?idle_write_transaction_timeout=0"
 
 @pytest.mark.asyncio
 async def test_database_is_encrypted_anew() -> None:
-    """O566, O574 to O577: while no server has it and none can start; killed, it goes on; old keys are of no use then; and off."""
+    """O566, O574 to O577: re-encryption needs exclusive use of the database, and resumes after a kill.
+
+    Afterwards the old keys no longer work. Encryption can also be removed.
+    """
     source = created("mysql")
     place = ("--sql_driver", "mysql", "--sql_source", source)
     database = Database.connect(parse_source("mysql", source + PATIENT))
 
     def rows() -> list[bytes]:
         with database.transaction() as connection:
-            return [bytes(data) for (data,) in connection.rows("SELECT data FROM Messages ORDER BY seq")]  # type: ignore[call-overload]
+            return [
+                bytes(data)  # type: ignore[call-overload]
+                for (data,) in connection.rows("SELECT data FROM Messages ORDER BY seq")
+            ]
 
     server = ServerProcess(store="SQL", options=sql_options("mysql", source), environment=keys())
     with ExitStack() as stack:
@@ -124,14 +130,17 @@ async def test_database_is_encrypted_anew() -> None:
 
 
 async def lead(nodes: ThreeNodes, client: RawClient, node_id: str) -> None:
-    """That node leads."""
+    """Make that node the leader."""
     if await leader_of(nodes) is not nodes[node_id]:
         await make_lead(nodes, client, nodes[node_id], node_id.encode())
 
 
 @pytest.mark.asyncio
 async def test_cluster_of_files_and_databases() -> None:
-    """O422, O569, O579: nodes with different stores and keys get each other's snapshots; none has a payload on its disk."""
+    """O422, O569, O579: nodes with different backends and keys exchange snapshots.
+
+    No node stores a plaintext payload.
+    """
     nodes = ThreeNodes(options=("-cluster_trailing_logs", "0"))
     for node_id in nodes.nodes:
         nodes[node_id].environment = keys(f"key of {node_id}")

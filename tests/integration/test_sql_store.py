@@ -1,4 +1,7 @@
-"""The SQL store with real databases and unchanged clients: restarts, outages, kills, and nodes of a cluster (O520 to O526, O565)."""
+"""The SQL store with real databases and unmodified clients: restarts, outages, kills and clusters.
+
+Covers O520 to O526 and O565.
+"""
 
 import asyncio
 import os
@@ -20,6 +23,7 @@ from tests.support.client_builds import python_client
 from tests.support.client_worker import ClientWorker, data_of, publish_all
 from tests.support.databases import DRIVERS, DatabaseServer, created, new_pooler, new_server
 from tests.support.former_server import leave_as_original
+from tests.support.lock_conflicts import QUICK_DETECTION, deadlocked
 from tests.support.nats_process import NatsProcess
 from tests.support.original_store import message as original_message
 from tests.support.original_tables import OriginalTables, fill_as_original
@@ -43,7 +47,7 @@ ROUNDS_TIMEOUT_S = 240.0
 
 
 def sql_options(driver: str, source: str) -> tuple[str, ...]:
-    """Of a server with the SQL store."""
+    """Return the options for a server with the SQL store."""
     return ("-st", "SQL", "--sql_driver", driver, "--sql_source", source)
 
 
@@ -88,9 +92,10 @@ def source_of_the_original(driver: str, key: str = "") -> str:
 
 @drivers
 def test_connected_clients_go_on(driver: str, tmp_path: Path) -> None:
-    """O562, B284, B390: a plain subscription, a durable and a queue group get exactly what was pending, and then what is new.
+    """O562, B284, B390: a plain subscription, a durable and a queue group resume where they were.
 
-    What the client was told and what was stored of it is written as the original would have, while it is connected.
+    They receive exactly their pending messages, then new ones. While the client is connected, the test writes its
+    subjects and stored state as the original would have.
     """
     with (
         NatsProcess() as nats_server,
@@ -171,7 +176,10 @@ async def test_subjects_of_the_original_are_served(driver: str) -> None:
 
 @pytest.mark.parametrize("key", ["", "original"])
 def test_database_of_the_original_goes_on(names: str, key: str) -> None:
-    """O562, O580: its durable gets what is pending, then what it has not had; nothing that it had acked. Encrypted or not."""
+    """O562, O580: a durable from the original's database receives its pending messages, then the unsent ones.
+
+    Acked messages are not redelivered. This holds with and without encryption.
+    """
     options, environment = (
         sql_options("postgres", source_of_the_original("postgres", key)),
         {**os.environ, KEY_VARIABLE: key},
@@ -208,7 +216,7 @@ def test_damage_comes_with_advice_for_a_database(names: str) -> None:
         with ClientWorker(python_client(), names) as client:
             client.connect(server.url, names)
             client.subscribe("all", names, "first")
-            server.wait_for_log("hold up their subscribers: restore a backup of the database")
+            server.wait_for_log("blocking their subscribers: restore a backup of the database")
 
 
 @pytest.fixture
@@ -221,7 +229,10 @@ def database(request: pytest.FixtureRequest) -> Iterator[DatabaseServer]:
 
 @pytest.mark.parametrize("database", ["postgres"], indirect=True)
 def test_outage_loses_and_acks_nothing(database: DatabaseServer, names: str) -> None:
-    """O565: while the database is away nothing is acknowledged; the log has the reason, once; then all goes on."""
+    """O565: nothing is acknowledged while the database is down, and the reason is logged once.
+
+    Service resumes afterwards.
+    """
     options = sql_options("postgres", database.created())
     with ServerProcess(store="SQL", options=options) as server, ClientWorker(python_client(), names) as client:
         client.connect(server.url, names)
@@ -232,7 +243,7 @@ def test_outage_loses_and_acks_nothing(database: DatabaseServer, names: str) -> 
         server.wait_for_log("[ERR] STREAM: sql: ")
         assert data_of(client.messages("all")) == ["before"]
         database.start()
-        server.wait_for_log("answers again")
+        server.wait_for_log("is available again after")
         client.wait_until(lambda: data_of(client.messages("all")) == ["before", "during"], "the message")
         errors = [line.partition("[ERR] ")[2] for line in server.log.splitlines() if "[ERR] " in line]
         assert sorted({*errors}) == sorted(errors)  # the connection is lost, none can be made, the database starts
@@ -246,7 +257,10 @@ def test_outage_loses_and_acks_nothing(database: DatabaseServer, names: str) -> 
 @pytest.mark.parametrize("database", DRIVERS, indirect=True)
 @pytest.mark.asyncio
 async def test_full_channel_outlasts_an_outage(database: DatabaseServer, names: str) -> None:
-    """O565, B326: each publish removes a message of before the start. Acknowledgements wait for the database, the server does not."""
+    """O565, B326: during an outage, acknowledgements wait for the database but the server does not block.
+
+    Each publish removes a message that was stored before the start.
+    """
     driver = "postgres" if database.account == "postgres" else "mysql"
     source = f"{database.created()}{'?' if driver == 'mysql' else ' '}readTimeout=1s"
     options = (*sql_options(driver, source), "--max_msgs", str(FULL_COUNT))
@@ -273,8 +287,35 @@ async def test_full_channel_outlasts_an_outage(database: DatabaseServer, names: 
             assert [message.data for message in kept] == payloads
 
 
+@drivers
+@pytest.mark.asyncio
+async def test_server_is_the_victim_of_a_deadlock(driver: str, names: str) -> None:
+    """O630: publishes wait for the repeated transaction. Each message is acknowledged, stored and delivered once."""
+    source = created(driver)
+    payloads = [str(number).encode() for number in range(200)]
+    with ServerProcess(store="SQL", options=sql_options(driver, source + QUICK_DETECTION[driver])) as server:
+        async with await RawClient.connect(server.url, names) as client:
+            live = await client.subscribe(names)
+            with deadlocked(driver, source, "StoreLock", "TRUE", victims=2):  # the writer and the lease
+                waiting = [client.publish_nowait(names, payload) for payload in payloads]
+                await client.nats.flush()
+            async with asyncio.timeout(DEADLINE_S):
+                assert {ack.error for ack in await asyncio.gather(*waiting)} == {""}
+            await live.wait_count(len(payloads))
+            assert [(one.sequence, one.data) for one in live.received] == list(enumerate(payloads, 1))
+        server.wait_for_log("eadlock")
+        server.restart()
+        async with await RawClient.connect(server.url, names) as client:
+            await client.publish(names, b"end")
+            stored = await client.subscribe(names, start=pb.First)
+            assert [one.data for one in await stored.take(len(payloads) + 1)] == [*payloads, b"end"]
+
+
 def test_killed_under_load() -> None:
-    """O522, O523: neither a killed server nor a killed database loses what was acknowledged. With PostgreSQL: tools/check_random."""
+    """O522, O523: killing the server or the database loses no acknowledged message.
+
+    tools/check_random runs this test with PostgreSQL.
+    """
     command = [
         sys.executable,
         "tools/kill_rounds.py",
@@ -292,8 +333,8 @@ def test_killed_under_load() -> None:
 
 
 def has_become_member(nodes: ThreeNodes, node_id: str) -> bool:
-    """Whether a leader has said that this node, which began anew, counts again."""
-    text = f'node "{node_id}" has the log and becomes a member'
+    """Whether a leader has logged that this node, whose data was reset, counts towards the quorum again."""
+    text = f'node "{node_id}" has caught up and becomes a member'
     return any(text in line for node in nodes.nodes.values() for line in node.lines)
 
 

@@ -1,4 +1,7 @@
-"""What stands between the server and its data changes under load: every publish is answered, and what was acknowledged is there once."""
+"""The path between the server and its database changes under load.
+
+Every publish is answered, and every acknowledged message is stored once.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable
@@ -20,7 +23,7 @@ DEADLINE_S = 60.0
 
 
 async def publish(client: RawClient, name: str, numbers: Iterable[int]) -> list[bytes]:
-    """One after the other; those that were acknowledged."""
+    """Publish sequentially, and return the messages that were acknowledged."""
     acked = []
     for number in numbers:
         payload = f"{name}-{number}".encode()
@@ -54,7 +57,7 @@ async def check_under_load(source: str, change: Callable[[], None]) -> None:
 @pytest.mark.parametrize("is_killed", [True, False])
 @pytest.mark.asyncio
 async def test_standby_takes_over(is_killed: bool) -> None:
-    """O564, O565: whether the primary dies, or ends in order and follows the new one."""
+    """O564, O565: the primary either dies, or stops gracefully and follows the new primary."""
     primary = new_server("postgres")
     assert isinstance(primary, PostgresServer)
     source = primary.created()

@@ -1,4 +1,7 @@
-"""What takes messages hangs under load, for longer than a NATS server bears a client that does not read: every publish is answered."""
+"""Storage stalls under load, and every publish is still answered.
+
+The stall lasts longer than a NATS server tolerates a client that does not read.
+"""
 
 import asyncio
 import shutil
@@ -9,7 +12,7 @@ from time import monotonic
 
 import pytest
 
-from server.hot.intake import PAUSE_MAX_NS, WAITING_MAX_BYTES
+from server.broker.ingest.backpressure import PAUSE_MAX_NS, WAITING_MAX_BYTES
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.support.cluster.call_faults import WRITE_CALLS, CallFaults
@@ -43,14 +46,14 @@ class Publisher:
         self.answers: list[asyncio.Future[pb.PubAck]] = []
 
     async def publish(self, count: int) -> None:
-        """Returns when the NATS server has them."""
+        """Publish, and wait until the NATS server has received the messages."""
         for _ in range(count):
             payload = b"%d" % len(self.answers)
             self.answers.append(self.client.publish_nowait(self.channel, payload.ljust(MESSAGE_BYTES)))
         await self.client.nats.flush()
 
     async def publish_in_stall(self) -> None:
-        """Fill the server, then publish one after the other, as who tries again what was refused."""
+        """Fill the server, then publish sequentially, like a client that retries refused publishes."""
         end = monotonic() + STALL_S
         first = len(self.answers)
         async with asyncio.timeout(DEADLINE_S):
@@ -61,7 +64,7 @@ class Publisher:
                 await self.answers[-1]
 
     async def acked(self) -> list[int]:
-        """Wait for all answers; the numbers of the messages that are stored."""
+        """Wait for all responses, and return the numbers of the stored messages."""
         async with asyncio.timeout(DEADLINE_S):
             errors = [answer.error for answer in await asyncio.gather(*self.answers)]
         assert set(errors) <= {"", responses.ACK_TIMEOUT}
@@ -76,13 +79,13 @@ class Publisher:
 
 
 def memory_bytes(pid: int) -> int:
-    """The most that a process had so far."""
+    """Return the peak memory use of a process."""
     status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")
     return int(status.partition("VmHWM:")[2].split()[0]) * 1024
 
 
 async def check_stall(server: ServerProcess, stall: AbstractContextManager[None], channel: str) -> None:
-    """Publishes wait or are refused, pings are answered, and what was acknowledged is there."""
+    """Check that publishes wait or are refused, pings are answered, and acknowledged messages are stored."""
     async with await RawClient.connect(server.url, channel) as client:
         publisher = Publisher(client, channel)
         await publisher.publish(CHUNK)
@@ -100,7 +103,7 @@ async def check_stall(server: ServerProcess, stall: AbstractContextManager[None]
 
 @contextmanager
 def killed(database: DatabaseServer) -> Iterator[None]:
-    """There is no database for a while."""
+    """Keep the database down for a while."""
     database.kill()
     try:
         yield
@@ -124,7 +127,7 @@ async def test_database_is_away(
 
 @contextmanager
 def hanging_disk(pid: int) -> Iterator[None]:
-    """What the process writes does not reach the disk for a while."""
+    """Block the process's disk writes for a while."""
     faults = CallFaults()
     faults.delay(pid, WRITE_CALLS, HANG_MS)
     try:
@@ -143,7 +146,10 @@ async def test_disk_hangs(names: str) -> None:
 
 @pytest.mark.asyncio
 async def test_majority_hangs(names: str) -> None:
-    """B400, B401: the leader is not cut off; it answers nothing twice, and what it has acknowledged, the next one has."""
+    """B400, B401: the leader stays connected while a majority hangs.
+
+    It answers no publish twice, and the next leader has every acknowledged message.
+    """
     with NatsProcess(configuration=CONFIGURATION) as nats, ThreeNodes(nats=nats) as nodes:
         leader, followers = nodes.wait_leader(), nodes.followers()
         async with await RawClient.connect(nodes.url, names, cluster_id=nodes.cluster_id) as client:

@@ -1,4 +1,4 @@
-"""The client below the command-line tools against a real server: what the commands do not show."""
+"""Tests the client behind the command-line tools against a real server, for behaviour that the tools do not expose."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from server.client.client import ClientOptions, StanClient
-from server.client.errors import NOBODY_LISTENS, ClientError
-from server.client.subscription import SubscriptionOptions
+from server.commands.client.client import ClientOptions, StanClient
+from server.commands.client.errors import NO_RESPONDERS, ClientError
+from server.commands.client.subscription import SubscriptionOptions
 from server.protocol.stan_pb2 import First, LastReceived, MsgProto, SequenceStart, TimeDeltaStart
 from tests.support.nats_process import NatsProcess
 from tests.support.server_process import ServerProcess
@@ -28,7 +28,7 @@ class Inbox:
         self._changed.set()
 
     async def wait(self, count: int) -> list[int]:
-        """Sequence numbers, when there are so many."""
+        """Wait for the given number of messages, and return their sequence numbers."""
         async with asyncio.timeout(DEADLINE_S):
             while len(self.messages) < count:
                 self._changed.clear()
@@ -38,7 +38,7 @@ class Inbox:
 
 @asynccontextmanager
 async def connected(url: str, client_id: str, **options: int) -> AsyncIterator[StanClient]:
-    """A client until the end of the block."""
+    """Yield a client that stays connected until the end of the block."""
     client = await StanClient.connect(
         ClientOptions(servers=[url], cluster_id="test-cluster", client_id=client_id, name=client_id, **options)
     )
@@ -52,7 +52,7 @@ async def publish(client: StanClient, channel: str, *payloads: bytes, max_in_fli
     """Publish and wait for the acknowledgements."""
     publisher = client.publisher(channel, max_in_flight=max_in_flight)
     for payload in payloads:
-        await publisher.wait_room()
+        await publisher.wait_capacity()
         publisher.send([payload])
     await publisher.wait_acked()
 
@@ -79,7 +79,7 @@ async def test_start_positions(server: ServerProcess, names: str) -> None:
 
 @pytest.mark.asyncio
 async def test_manual_acks(server: ServerProcess, names: str) -> None:
-    """What is not acknowledged comes again, and stands in the way of the next message; the others do not (B260)."""
+    """An unacknowledged message is redelivered and blocks the next one. Acknowledged messages do neither (B260)."""
     async with connected(server.url, names) as client:
         await publish(client, names, b"1", b"2", b"3")
         inbox = Inbox()
@@ -95,7 +95,7 @@ async def test_manual_acks(server: ServerProcess, names: str) -> None:
 
 @pytest.mark.asyncio
 async def test_durable_is_closed_and_resumed(server: ServerProcess, names: str) -> None:
-    """A closed durable goes on behind what was acknowledged; a second one of the name is refused."""
+    """A closed durable resumes after the acknowledged messages. A second durable with that name is refused."""
     options = SubscriptionOptions(start=First, durable="d")
     async with connected(server.url, names) as client:
         await publish(client, names, b"1")
@@ -120,8 +120,8 @@ async def test_window_and_large_messages(server: ServerProcess, names: str) -> N
         publisher = client.publisher(names, max_in_flight=300)
         left = payloads
         while left:
-            await publisher.wait_room()
-            now, left = left[: publisher.room], left[publisher.room :]
+            await publisher.wait_capacity()
+            now, left = left[: publisher.capacity], left[publisher.capacity :]
             assert len(set(publisher.send(now))) == len(now)
         await publisher.wait_acked()
         assert await inbox.wait(2000) == list(range(1, 2001))
@@ -133,7 +133,7 @@ async def test_window_and_large_messages(server: ServerProcess, names: str) -> N
 
 @pytest.mark.asyncio
 async def test_publishes_wait_for_nats_and_for_the_server() -> None:
-    """What is published while NATS or the streaming server is away is sent when it is back, and stored once, in order."""
+    """Messages published while NATS or the streaming server is down are sent later, and stored once and in order."""
     with NatsProcess() as nats, ServerProcess(nats_url=nats.url) as server:
         async with connected(nats.url, "me") as client:
             publisher = client.publisher("foo", max_in_flight=8)
@@ -151,7 +151,7 @@ async def test_publishes_wait_for_nats_and_for_the_server() -> None:
             publisher.send([b"3", b"4"])
             impatient = client.publisher("foo", max_in_flight=1, ack_timeout_ns=2 * 10**9)
             impatient.send([b"never"])
-            with pytest.raises(ClientError, match=f"^{NOBODY_LISTENS}$"):
+            with pytest.raises(ClientError, match=f"^{NO_RESPONDERS}$"):
                 await impatient.wait_acked()
             impatient.close()
             server.start()

@@ -1,4 +1,4 @@
-"""Follows docs/tutorial.md: every command, in one shell, with the output that the page promises. Only ports differ."""
+"""Runs every command of docs/tutorial.md in one shell and checks the documented output. Only the ports differ."""
 
 import os
 import re
@@ -32,7 +32,7 @@ PYTHONPATH='{REPOSITORY}' exec '{sys.executable}' -P -m server.commands.$command
 
 
 def free_ports_in_a_row(count: int) -> int:
-    """The first of `count` neighbouring ports that nobody serves."""
+    """Return the first of `count` consecutive free ports."""
     while True:
         first = free_port()
         if first + count < 65536 and not any(is_served(first + number) for number in range(count)):
@@ -40,7 +40,7 @@ def free_ports_in_a_row(count: int) -> int:
 
 
 def on_free_ports(*texts: str) -> list[str]:
-    """The texts with other ports in place of 4222 to 4224 and 6222 to 6224, and of the numbers they are counted from."""
+    """Replace the ports 4222 to 4224 and 6222 to 6224, and the base numbers they are computed from, with free ones."""
     first = free_ports_in_a_row(6)
     others = {
         str(usual + number): str(before + number)
@@ -60,7 +60,7 @@ def with_linked_script(page: str) -> str:
 
 
 def steps(text: str) -> list[tuple[str, list[str]]]:
-    """Commands, and the lines promised below them."""
+    """Return the commands, each with the output lines documented below it."""
     found: list[tuple[str, list[str]]] = []
     for kind, block in BLOCKS.findall(text):
         if kind == "sh":
@@ -71,7 +71,7 @@ def steps(text: str) -> list[tuple[str, list[str]]]:
 
 
 def wait_for_lines(output: LogReader, promised: list[str], start: int) -> None:
-    """Each promised line comes, in any order, as often as it is promised; `…` stands for anything."""
+    """Wait for each documented line, in any order and as often as it is listed. `…` matches anything."""
     for line in dict.fromkeys(promised):
         pattern = re.compile(".*".join(re.escape(part) for part in line.split("…")))
         position = start

@@ -1,48 +1,62 @@
-"""The real core under a moved clock: takes client operations, reports what it did as events in order of time.
+"""The real core on a manual clock. It accepts client operations and reports its actions as events in time order.
 
-The store can be replaced by one rebuilt from the journal, with any part of it on disk already, as a restart does.
+As in a restart, the store can be replaced by one rebuilt from the journal, with any portion of it already on disk.
 """
 
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from server.broker.delivery import context as context_module
+from server.broker.delivery import dispatcher as dispatcher_module
 from server.config.model import StoreLimits
-from server.delivery import stream as stream_module
-from server.leader import leadership, preamble
+from server.nats.message import Message
+from server.node.leader import leadership, preamble
+from server.protocol.dead_letter import DeadLetter
+from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import Append, CreateChannel, DeleteChannel, Expire, Operation
 from store.files.directory import DataDirectory
 from store.machine.state import Result, Subscription
 from store.store import EncodedEntry, Store, open_store
+from tests.model.rules import Condition
 from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, LogEntry, parse_frames
 from tests.support.store_digest import digest
 
 ANSWER_S: Final = 0.002
 """How long a client takes to answer a heartbeat, seconds."""
 
+POISON: Final = b"poison"
+"""A subscriber crashes when it receives a message that begins with this."""
+
+PROBE_REPLY: Final = re.compile(r"_INBOX\.\w+\.p[\d-]+")
+NO_RESPONDERS: Final = b"NATS/1.0 503\r\n\r\n"
+
 COMMIT_S: Final = 0.001
-"""How long a commit takes that an orderly stop waits for, seconds."""
+"""The duration of a commit that an orderly shutdown waits for, in seconds."""
 
 SEND_AHEAD: Final = 16
-"""Instead of SEND_AHEAD_MAX: small, so that bursts reach it."""
+"""A small replacement for SEND_AHEAD_MAX, so that bursts reach it."""
 
 TURN_BYTES: Final = 60
-"""Instead of TURN_MAX_BYTES: a subscription needs several turns of the loop for a burst."""
+"""A small replacement for STEP_MAX_BYTES, so that a burst takes several loop iterations."""
 
 
 @dataclass(frozen=True)
 class Event:
-    """Something the server did or a client answered, at a wall clock time in ns."""
+    """An action of the server or a reply of a client, with its wall-clock time in ns."""
 
     at_ns: int
     kind: str
-    """frame, heartbeat, answered, stored, expired, deleted"""
+    """frame, stored, expired, deleted, changed; heartbeat or probe, each also with " answered" or " bounced"."""
     subject: str
     """Subject of the frame, client id, or channel."""
     payload: bytes = b""
     seq: int = 0
-    """First sequence that is left, or last one stored."""
+    """The first remaining sequence, or the last stored one."""
+    condition: Condition = Condition.UP
+    """The condition of the client concerned."""
 
 
 class Core:
@@ -51,17 +65,25 @@ class Core:
     def __init__(self, limits: StoreLimits, directory: Path | None, monkeypatch: Any, **options: object) -> None:
         monkeypatch.setattr(leadership, "SECOND_SERVER_PROBE_S", 0.0)
         monkeypatch.setattr(preamble, "SEND_AHEAD_MAX", SEND_AHEAD)
-        monkeypatch.setattr(stream_module, "SEND_AHEAD_MAX", SEND_AHEAD)
-        monkeypatch.setattr(stream_module, "TURN_MAX_BYTES", TURN_BYTES)
-        monkeypatch.setattr(stream_module, "FLUSH_BYTES", 2 * TURN_BYTES)
+        monkeypatch.setattr(dispatcher_module, "SEND_AHEAD_MAX", SEND_AHEAD)
+        monkeypatch.setattr(dispatcher_module, "STEP_MAX_BYTES", TURN_BYTES)
+        monkeypatch.setattr(context_module, "FLUSH_BYTES", 2 * TURN_BYTES)
         self.leader = Leader(limits=limits, **options)
         self.directory = directory
         self.lives = 0
         self.is_up = True
         self.journal: list[LogEntry] = []
         self.events: list[Event] = []
-        self.answering: dict[str, bool] = {}
-        """By client id: answers heartbeats."""
+        self.conditions: dict[str, Condition] = {}
+        """The condition of each client, keyed by client ID."""
+        self.is_poisonous = False
+        """Whether subscribers crash as soon as POISON reaches them."""
+        self._processes = 0
+        self._replaced = ""
+        """The heartbeat inbox of the crashed client whose ID is being taken over."""
+        self._inboxes: dict[str, str] = {}
+        """The heartbeat inbox of each client ID."""
+        self.leader.nats.intercept = lambda data: data
         self._use(self.leader.store)
         self.leader.nats.writes = _Hook(self._wrote)
         self.leader.log.applied = _Hook(self._applied)
@@ -70,14 +92,21 @@ class Core:
     # ---- doing
 
     def client(self, client_id: str) -> Client:
-        """A client that connects."""
-        client = Client(self.leader, client_id)
-        self.answering[client_id] = True
+        """A client that connects, and replaces any crashed one with this ID (B50)."""
+        self._processes += 1
+        client = Client(self.leader, client_id, f"hb.{client_id}.{self._processes}")
+        self._replaced, self._inboxes[client_id] = self._inboxes.get(client_id, ""), client.heartbeat_inbox
+        self.change(client_id, Condition.UP)
         self.leader.feed(client.connect_bytes())
+        self._replaced = ""
         return client
 
+    def change(self, client_id: str, condition: Condition) -> None:
+        self.conditions[client_id] = condition
+        self._note("changed", client_id, condition=condition)
+
     def feed(self, data: bytes) -> None:
-        """One socket read and what follows at once."""
+        """Feed one socket read and run the callbacks that follow immediately."""
         self.leader.feed(data)
 
     def move(self, seconds: float) -> None:
@@ -96,28 +125,28 @@ class Core:
             self.leader.loop.run()
 
     def hold(self) -> None:
-        """From now on nothing is committed."""
+        """Block commits from now on."""
         self.leader.log.is_applying_at_once = False
 
     def release(self) -> None:
-        """What was proposed is committed, and what that makes propose."""
+        """Commit the held proposals and any further proposals that they cause."""
         self._commit()
         self.leader.loop.run()
 
     def _commit(self) -> None:
         self.leader.log.is_applying_at_once = True
         if self.leader.log.proposed:
-            self.leader.log.apply_next()
+            self.leader.log.apply_next(runs=False)
 
     def stop(self, data: bytes) -> None:
-        """Orderly stop right after one more read; what is on hold is committed meanwhile."""
+        """Shut down in an orderly way after one more read, committing the held proposals."""
         self.leader.feed(data, runs=False)
         self.leader.loop.call_later(COMMIT_S, self._commit)
         self.leader.stop()
         self.is_up = False
 
     def crash(self, surviving: int) -> None:
-        """The process is gone; of the entries it had proposed the first `surviving` are in the journal."""
+        """Kill the process. The first `surviving` of its proposed entries are in the journal."""
         self.is_up = False
         kept = [sent.data for sent in self.leader.log.proposed[:surviving]]
         self.leader.leadership.end()
@@ -128,7 +157,7 @@ class Core:
         self.leader.outbox.parts.clear()
 
     def rebuild(self, behind: int) -> None:
-        """A new process reads a store that is `behind` entries behind the journal, and the rest from there."""
+        """Load a store that lags the journal by `behind` entries, and replay the rest, as a new process does."""
         old, entries = self.leader.store, list(self.journal)
         content = digest(old)
         self.lives += 1
@@ -144,7 +173,7 @@ class Core:
         self._use(store)
 
     def begin(self) -> None:
-        """The new process takes the role."""
+        """Start the leadership of the new process."""
         self.leader.nats.is_connected = self.leader.nats.is_writable = True
         self.leader.log.is_applying_at_once = True
         self.is_up = True
@@ -159,7 +188,7 @@ class Core:
         return self.leader.wall_ns()
 
     def take_events(self) -> list[Event]:
-        """Since the last call."""
+        """Return the events since the last call."""
         events, self.events = self.events, []
         return events
 
@@ -167,8 +196,17 @@ class Core:
         """The replicated record of a subscription."""
         return next(one for one in self.leader.store.state.subscriptions.values() if one.ack_inbox == ack_inbox)
 
+    def dead_letter(self, channel: str, seq: int) -> tuple[DeadLetter, bytes]:
+        """Return the origin and the data of a stored dead letter."""
+        store = self.leader.store
+        _, (message,) = store.read_messages(store.state.channels[channel], seq, 1, 1)
+        stored = MsgProto.FromString(message)
+        letter = DeadLetter.decode(stored.reply)
+        assert letter is not None
+        return letter, stored.data
+
     def check_healthy(self) -> None:
-        """No callback failed, nothing is fatal."""
+        """Check that no callback failed and no fatal error occurred."""
         for context in self.leader.loop.errors:
             raise AssertionError(context["message"]) from context.get("exception")
         assert self.leader.fatal == []
@@ -188,7 +226,7 @@ class Core:
         )
 
     def _use(self, store: Store) -> None:
-        """Everything applied to it goes into the journal, too."""
+        """Switch to a store, and record every entry applied to it in the journal."""
         apply = store.apply
 
         def recorded(entries: Sequence[EncodedEntry]) -> list[list[Result]]:
@@ -199,19 +237,55 @@ class Core:
         self.leader.store = self.leader.log.store = store
 
     def _wrote(self, data: bytes) -> None:
+        """Act as NATS and the clients. Inboxes are `hb.CLIENT.*` and `in.CLIENT.*`."""
+        poisoned: dict[str, None] = {}
         for frame in parse_frames(data):
-            if frame.subject.startswith("hb."):
-                client_id = frame.subject.removeprefix("hb.")
-                self._note("heartbeat", client_id)
-                if self.answering.get(client_id):
-                    self.leader.loop.call_later(ANSWER_S, self._answer, client_id, frame, self.leader.log.term)
+            if frame.subject == self._replaced:
+                self._reply(0, frame, NO_RESPONDERS)
+            elif frame.subject.startswith("hb."):
+                self._ask(frame)
+            elif frame.subject.startswith("in."):
+                client_id = frame.subject.split(".")[1]
+                condition = self.conditions[client_id]
+                self._note("frame", frame.subject, frame.payload, condition=condition)
+                if condition.is_reported and frame.reply:
+                    self._reply(0, frame, NO_RESPONDERS)
+                if condition.is_receiving and self._is_deadly(frame):
+                    poisoned[client_id] = None
             else:
                 self._note("frame", frame.subject, frame.payload)
+        for client_id in poisoned:  # NATS has accepted the messages that follow the poison
+            self.change(client_id, Condition.CRASHED)
 
-    def _answer(self, client_id: str, frame: Frame, term: int) -> None:
-        if self.is_up and self.leader.nats.is_connected and term == self.leader.log.term:
-            self._note("answered", client_id)
-            self.leader.feed(self.leader.message(frame.reply, b"", ""), runs=False)
+    def _is_deadly(self, frame: Frame) -> bool:
+        return self.is_poisonous and MsgProto.FromString(frame.payload).data.startswith(POISON)
+
+    def _ask(self, frame: Frame) -> None:
+        """Handle a heartbeat or probe.
+
+        Probes are answered at once, so that redeliveries that wait for one are on time.
+        """
+        client_id = frame.subject.split(".")[1]
+        condition = self.conditions[client_id]
+        kind = "probe" if PROBE_REPLY.fullmatch(frame.reply) else "heartbeat"
+        self._note(kind, client_id)
+        if condition.is_reported:
+            self._reply(0, frame, NO_RESPONDERS, f"{kind} bounced")
+        elif condition is Condition.UP:
+            self._reply(0 if kind == "probe" else ANSWER_S, frame, b"", f"{kind} answered")
+
+    def _reply(self, delay_s: float, frame: Frame, headers: bytes, kind: str = "") -> None:
+        leader, term = self.leader, self.leader.log.term
+
+        def arrive() -> None:
+            requests = leader.leadership.components.requests
+            is_listening = self.is_up and term == leader.log.term and requests.subject in leader.nats.subjects.values()
+            if is_listening and leader.nats.is_connected:
+                if kind:
+                    self._note(kind, frame.subject.split(".")[1])
+                requests.handle(Message(0, frame.reply.encode(), b"", headers, b""))
+
+        leader.loop.call_later(delay_s, arrive)
 
     def _applied(self, operations: list[Operation]) -> None:
         names = {one.channel_id: one.name for one in self.leader.store.state.channels.values()}
@@ -225,12 +299,14 @@ class Core:
             elif isinstance(operation, DeleteChannel):
                 self._note("deleted", names[operation.channel_id])
 
-    def _note(self, kind: str, subject: str, payload: bytes = b"", *, seq: int = 0) -> None:
-        self.events.append(Event(self.leader.wall_ns(), kind, subject, payload, seq))
+    def _note(
+        self, kind: str, subject: str, payload: bytes = b"", *, seq: int = 0, condition: Condition = Condition.UP
+    ) -> None:
+        self.events.append(Event(self.leader.wall_ns(), kind, subject, payload, seq, condition))
 
 
 class _Hook(list[Any]):
-    """A list of the harness that reports instead of collecting."""
+    """Replaces a list of the harness and reports each item instead of collecting it."""
 
     def __init__(self, report: Callable[[Any], None]) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""The rules of queue groups in the reference model (B300 to B319): who may get a message, what leaving and joining do."""
+"""The reference model's queue group rules (B300 to B319): choosing a queue member, joining and leaving."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -7,12 +7,15 @@ from typing import Final
 from tests.model.rules import SLACK_NS, Channel, Client, DisagreementError, Pending, Subscription, next_due
 
 TRANSFER_NS: Final = 100_000_000
-"""What a leaving member had is redelivered within this time (B312)."""
+"""The messages of a departing queue member are redelivered within this time (B312)."""
 
 
 @dataclass
 class Group:
-    """One queue group: one place in the log, and members that hold what was sent. Without members it is offline (B315)."""
+    """A queue group: one position in the channel, and queue members that hold the pending messages.
+
+    A queue group without members is offline (B315).
+    """
 
     channel: Channel
     durable: str
@@ -20,24 +23,30 @@ class Group:
     next_seq: int = 1
     members: list[Subscription] = field(default_factory=list)
     resting: dict[int, Pending] = field(default_factory=dict)
-    """Pending of an offline group."""
+    """The pending messages of an offline queue group."""
     sent: dict[int, int] = field(default_factory=dict)
     acked: dict[int, int] = field(default_factory=dict)
     moved: dict[int, int] = field(default_factory=dict)
     """When each sequence last changed hands."""
     suspect_to: int = 0
     began_ns: int = -SLACK_NS
-    """When the server started or the group was resumed: what is due within the slack then is part of the first pass."""
+    """When the server started or the queue group resumed. Messages due within the slack are in the first pass."""
     is_blurred: bool = False
-    """Who has what is not certain: messages were distributed, and whether removed ones were among them is the server's choice (B267)."""
+    """The holders of the pending messages are uncertain: messages were distributed among the queue members, and the
+    server may choose whether to include removed messages (B267).
+    """
     max_in_flight: int = 10**9
-    """Of all members together: nothing to check."""
+    """The limit for all queue members together. It is so high that the check never fails."""
     backoff_ns: tuple[int, ...] = ()
     max_deliveries: int = 0
+    disturbed_ns: int = 0
+    """See `Model.disturb`."""
+    paused_ns: int = 0
+    """When all members were last absent (B451)."""
     gave_up_ns: int = -1
-    """When a message last became a dead letter: members were chosen at that moment that had it still."""
+    """When a message last became a dead letter. Queue members chosen at that moment still held it."""
     committed_ns: int = 0
-    """Up to then what was due may not have moved: nothing was committed."""
+    """Until this time, commits were blocked, so a due message may not have become a dead letter yet."""
 
     def __repr__(self) -> str:
         held = {one.inbox: sorted(one.pending) for one in self.members}
@@ -47,40 +56,41 @@ class Group:
 
     @property
     def key(self) -> tuple[str, str, str]:
-        """B300 to B302."""
+        """The identity of the queue group (B300 to B302)."""
         return self.channel.name, self.durable, self.name
 
     @property
     def pending(self) -> dict[int, Pending]:
-        """Of all members."""
+        """The pending messages of all queue members."""
         found = dict(self.resting)
         for one in self.members:
             found |= one.pending
         return found
 
     def holder(self, seq: int) -> Subscription | None:
-        """The member that has it."""
+        """Return the queue member that holds the sequence."""
         return next((one for one in self.members if seq in one.pending), None)
 
     def waiting_first(self) -> bool:
-        """True while something goes before new messages (B316, B363)."""
+        """Whether any redelivery must precede new messages (B316, B363)."""
         return any(one.waiting_first() for one in self.members)
 
     # ---- members
 
     def join(self, member: Subscription, now_ns: int) -> None:
-        """The first one gets all that is pending, at once and in order (B316)."""
+        """Add a queue member. The first one receives all pending messages at once, in order (B316)."""
         if not self.members:
             member.pending, self.resting = self.resting, {}
-            member.first_pass = [
-                seq for seq in sorted(member.pending) if not member.pending[seq].may_move(self.max_deliveries)
-            ]
+            member.first_pass = [] if self.max_deliveries else sorted(member.pending)
             for pending in member.pending.values():
-                pending.resume(now_ns, member.ack_wait_ns, self.max_deliveries)
+                pending.resume(now_ns, member.ack_wait_ns)
         self.members.append(member)
 
     def leave(self, member: Subscription, now_ns: int) -> None:
-        """B312: in turn to those who remain. B314, B315: the last one leaves what it had."""
+        """Remove a queue member and distribute its messages round-robin among the others (B312).
+
+        The last one leaves its messages with the queue group (B314, B315).
+        """
         self.members.remove(member)
         self.is_blurred |= any(seq < self.channel.first for seq in member.pending)
         if not self.members:
@@ -88,12 +98,13 @@ class Group:
         for number, seq in enumerate(sorted(member.pending) if self.members else ()):
             pending = member.pending[seq]
             pending.low, pending.high = now_ns, now_ns + TRANSFER_NS
+            pending.inherited_ns = now_ns
             self.members[number % len(self.members)].pending[seq] = pending
             self.moved[seq] = now_ns
         member.pending = {}
 
     def ack(self, seq: int, now_ns: int) -> None:
-        """Wherever it is held (B248)."""
+        """Acknowledge a message, whichever queue member holds it (B248)."""
         holder = self.holder(seq)
         if holder is not None:
             del holder.pending[seq]
@@ -103,40 +114,47 @@ class Group:
     # ---- what the server sent
 
     def saw_new(self, member: Subscription, seq: int, clients: dict[str, Client], now_ns: int, shown: str) -> None:
-        """One place for all members (B303); to the one with the fewest (B305 to B307)."""
+        """Check a new delivery: one shared position (B303), and the least loaded queue member (B305 to B307)."""
         firsts = (self.channel.first_on_its_way(now_ns), self.channel.first)
         expected = [max(self.next_seq, first) for first in firsts]
         if seq not in expected:
             raise DisagreementError(f"B300 B303 {shown}: next is {expected}: {self}")
         if self.waiting_first():
             raise DisagreementError(f"B316 B363 {shown}: pending ones come first: {self}")
-        if member.pending_stored() >= member.max_in_flight:
+        if member.certainly_held(now_ns) >= member.max_in_flight:
             raise DisagreementError(f"B232 B307 {shown}: {member} is full")
         self._check_choice("B305 B306", member, clients, now_ns, shown)
         due_ns = now_ns + member.ack_wait_ns
-        member.pending[seq] = Pending(due_ns, due_ns, 0)
+        member.pending[seq] = Pending(due_ns, due_ns, 0, now_ns)
         self.sent[seq] = now_ns
         self.next_seq = seq + 1
 
     def saw_again(
         self, member: Subscription, seq: int, clients: dict[str, Client], now_ns: int, opened_ns: int, shown: str
     ) -> None:
-        """In the first pass to who has it, in sequence order; else to the best one (B309), which has it from then on (B310)."""
+        """Check a redelivery. In the first pass a message goes to its holder, in sequence order.
+
+        Otherwise it goes to the best queue member (B309), which becomes its holder (B310).
+        """
         holder = self.holder(seq)
         assert holder is not None
         pending = holder.pending[seq]
         waiting = holder.waiting_first()
-        if waiting and not pending.may_move(self.max_deliveries):
-            if member is not holder or seq != waiting[0]:
+        if waiting:
+            if (member is not holder and not clients[holder.client_id].absent_ns) or seq != waiting[0]:
                 raise DisagreementError(f"B316 B363 {shown}: {holder.inbox} first, its next is {waiting[0]}")
             holder.first_pass = waiting[1:]
-        else:
+        elif not self.disturbed_ns:
             self.pass_deadlines(holder, seq, now_ns, opened_ns=opened_ns)
             if now_ns < pending.low - SLACK_NS:
                 raise DisagreementError(f"B422 {shown}: due from {pending.low - now_ns} ns on")
             is_first_pass = member is holder and now_ns <= self.began_ns
             if not is_first_pass:
                 self._check_choice("B309", member, clients, now_ns, shown)
+        if self.paused_ns >= pending.sent_ns:  # the rhythm may restart
+            pending.high = max(pending.high, now_ns)
+        if self.max_deliveries:  # B453
+            pending.low = pending.high = now_ns
         if member is holder:
             pending.low, pending.high = next_due(pending, holder.ack_wait_ns, now_ns, self.backoff_ns)
             return
@@ -149,53 +167,60 @@ class Group:
     def _check_choice(
         self, rule: str, chosen: Subscription, clients: dict[str, Client], now_ns: int, shown: str
     ) -> None:
-        """Nobody who surely may get it has surely fewer. Removed messages may still be counted (B267)."""
+        """Check that no eligible queue member certainly holds fewer messages. Removed ones may count (B267)."""
         self.is_blurred = self.is_blurred and bool(self.pending)
-        if self.is_blurred or self.gave_up_ns == now_ns:
+        if self.is_blurred or self.disturbed_ns or self.gave_up_ns == now_ns:
             return
-        is_able = chosen.pending_stored() < chosen.max_in_flight
+        is_able = chosen.certainly_held(now_ns) < chosen.max_in_flight
         is_healthy = clients[chosen.client_id].was_ever(failing=False, since_ns=now_ns)
         for other in self._surely_able(clients, now_ns):
             if other is chosen:
                 continue
-            if not (is_able and is_healthy) or len(other.pending) < chosen.pending_stored():
+            if not (is_able and is_healthy) or len(other.pending) < chosen.certainly_held(now_ns):
                 raise DisagreementError(f"{rule} {shown}: {other.inbox} has {len(other.pending)}: {self}")
 
     def _surely_able(self, clients: dict[str, Client], now_ns: int) -> Iterator[Subscription]:
         for one in self.members:
-            is_failing = clients[one.client_id].was_ever(failing=True, since_ns=now_ns)
-            if len(one.pending) < one.max_in_flight and not is_failing:
+            if len(one.pending) < one.max_in_flight and clients[one.client_id].reachable_since(now_ns) < now_ns:
                 yield one
 
     # ---- time
 
     def pass_deadlines(self, holder: Subscription, seq: int, now_ns: int, *, opened_ns: int) -> None:
-        """A deadline that passed unused: the message is gone (B267). Groups are not paused (B269)."""
+        """Handle deadlines that passed without a redelivery, which means that the message was removed (B267).
+
+        Queue groups are never paused (B269).
+        """
         pending = holder.pending[seq]
         while pending.may_move(self.max_deliveries) and pending.high <= self.committed_ns + SLACK_NS:
             pending.high += holder.ack_wait_ns
-        if max(pending.high, opened_ns) + SLACK_NS < now_ns:
+        if max(pending.high, opened_ns, self.paused_ns) + SLACK_NS < now_ns:
             if seq >= self.channel.first:
                 raise DisagreementError(f"B260 B312 at {now_ns}: {seq} not sent again: {pending} {self}")
             del holder.pending[seq]
 
-    def settle(self, now_ns: int, *, opened_ns: int, is_held: bool) -> None:
-        """Everything due has been sent; it waits only when all members are full (B307)."""
-        for one in self.members:
+    def settle(self, clients: dict[str, Client], now_ns: int, *, opened_ns: int, is_held: bool) -> None:
+        """Check that all due messages were sent, unless every queue member is full (B307)."""
+        present = [one for one in self.members if not clients[one.client_id].absent_ns]
+        for one in self.members if present else ():
             if one.waiting_first():
                 raise DisagreementError(f"B316 B363 at {now_ns}: not sent: {one}")
             one.first_pass = []
             for seq in list(one.pending):
                 self.pass_deadlines(one, seq, now_ns, opened_ns=opened_ns)
         expected = max(self.next_seq, self.channel.first)
-        has_room = any(len(one.pending) < one.max_in_flight for one in self.members)
+        has_room = any(len(one.pending) < one.max_in_flight for one in present)
         if has_room and expected <= self.channel.last and not is_held:
             raise DisagreementError(f"B307 at {now_ns}: {expected} not sent: {self}")
 
     # ---- restart
 
     def recovered(self, last_sent: int, held: dict[int, str], now_ns: int, certain_ns: int) -> None:
-        """`held`: inbox of the member that has each pending sequence, as replicated; empty when offline (B363)."""
+        """Restore the queue group after a restart (B363).
+
+        `held` has the inbox of the replicated holder of each pending sequence, and is empty if the queue group is
+        offline.
+        """
         self.began_ns = now_ns
         self.is_blurred, was_blurred = False, self.is_blurred
         self.next_seq = last_sent + 1
@@ -211,10 +236,11 @@ class Group:
             ):
                 raise DisagreementError(f"B363 {seq} is with {inbox}, was with {before[seq]}: {self}")
         if not self.members:
-            self.resting = {seq: Pending(now_ns, now_ns, 0, 0, is_old=True) for seq in held}
+            self.resting = {seq: Pending(now_ns, now_ns, 0, is_old=True) for seq in held}
         for one in self.members:
             one.pending = {}
             for seq in sorted(seq for seq, inbox in held.items() if inbox == one.inbox):
                 due_ns = self.channel.timestamps[seq] + one.ack_wait_ns
-                one.pending[seq] = Pending(due_ns, due_ns, 0, 0, is_old=True)
-            one.first_pass = sorted(seq for seq, pending in one.pending.items() if pending.high <= now_ns)
+                one.pending[seq] = Pending(due_ns, due_ns, 0, is_old=True)
+            if not self.max_deliveries:
+                one.first_pass = sorted(seq for seq, pending in one.pending.items() if pending.high <= now_ns)

@@ -19,7 +19,7 @@ EXAMPLES_PER_ROUND = 200
 
 
 def main() -> int:
-    """Exit status 1 when a round failed."""
+    """Run the rounds. The exit status is 1 if one failed."""
     parser = argparse.ArgumentParser(prog="python -m tests.model.long", description=__doc__)
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--rounds", type=int, default=0, help="stop after so many; 0 = when the time is up")

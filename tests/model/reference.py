@@ -1,18 +1,23 @@
-"""Says what the delivery rules demand: a slow model of channels, clients, subscriptions and queue groups.
+"""The reference model of the delivery rules: a slow model of channels, clients, subscriptions and queue groups.
 
-Written from the specification only. It is told every operation and everything the server sent, each with its time (wall
-clock, ns), in order; whatever the rules do not allow, or demand and did not get, raises DisagreementError with the rule's number.
-Deadlines are intervals `low..high`: where the rules leave a choice, the interval holds all of it; SLACK_NS comes on top.
+The model is written from the specification only. It receives every operation and every message that the server sent, in
+order, each with its wall-clock time in nanoseconds. A forbidden event, or a required event that is missing, raises
+DisagreementError with the number of the rule.
+
+Deadlines are intervals `low..high` that cover every choice the rules allow, plus SLACK_NS. Only a disturbed
+subscription on a channel with `max_deliveries` has no deadlines: see `Model.disturb`.
 """
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from server.protocol.dead_letter import DeadLetter
+from tests.model.attempts import Attempts, Listener
 from tests.model.groups import Group
 from tests.model.rules import (
     PROGRESS_NS,
     SLACK_NS,
+    STALL_NS,
     Channel,
     Client,
     DisagreementError,
@@ -26,7 +31,7 @@ from tests.model.rules import (
 
 @dataclass
 class Model:
-    """Everything the server should know, at `now_ns`."""
+    """The state that the server should have at `now_ns`."""
 
     rules: Rules
     now_ns: int
@@ -37,18 +42,24 @@ class Model:
     groups: dict[tuple[str, str, str], Group] = field(default_factory=dict)
     is_connected: bool = True
     has_room: bool = True
-    """The connection's buffer takes deliveries; requests and their answers are not concerned."""
+    """Whether the connection's buffer accepts deliveries. Requests and responses are unaffected."""
     opened_ns: int = 0
-    """When the connection last changed: what became due while it was closed is late (B236)."""
+    """When the connection's state last changed. Deliveries that became due while it was closed are late (B236)."""
     held_since_ns: int | None = None
-    """Nothing is committed since then."""
+    """The time since which commits have been blocked."""
     released_ns: int = 0
-    """When that was last over."""
+    """When commits were last unblocked."""
+    attempts: Attempts = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.attempts = Attempts(self.rules.max_deliveries)
 
     # ---- clients (B340 to B345)
 
     def connect(self, client_id: str) -> None:
-        self.clients[client_id] = Client(client_id, self.now_ns + self.rules.heartbeat_ns)
+        self.clients[client_id] = Client(
+            client_id, self.now_ns + self.rules.heartbeat_ns, self.rules.heartbeat_timeout_ns
+        )
 
     def end_client(self, client_id: str) -> None:
         """Close request or timeout: subscriptions are closed, not unsubscribed (B345)."""
@@ -64,13 +75,20 @@ class Model:
         client.heartbeat_sent_ns = self.now_ns
 
     def heartbeat_answered(self, client_id: str) -> None:
-        """In time: one success resets the count (B342). A late answer does not count (B340)."""
+        """Record a timely reply, which resets the failure count (B342). A late reply does not count (B340)."""
         client = self.clients.get(client_id)
         if client is not None and client.heartbeat_sent_ns:
             client.heartbeat_ended(self.now_ns, self.now_ns + self.rules.heartbeat_ns, failures=0)
 
+    def heartbeat_failed(self, client_id: str) -> None:
+        """Record a heartbeat that timed out or got "no responders" (B341)."""
+        client = self.clients[client_id]
+        client.heartbeat_ended(self.now_ns, self.now_ns + self.rules.heartbeat_ns, failures=client.failures + 1)
+        if client.failures > self.rules.heartbeat_failures:
+            self.end_client(client_id)
+
     def _heartbeats_until(self, now_ns: int) -> None:
-        """Heartbeats nobody answered, up to but not at `now_ns`."""
+        """Account for the unanswered heartbeats strictly before `now_ns`."""
         while True:
             waiting: list[tuple[int, Client]] = []
             for client in self.clients.values():
@@ -84,18 +102,78 @@ class Model:
             if due_ns >= now_ns:
                 return
             self.now_ns = due_ns
-            client.heartbeat_ended(due_ns, due_ns + self.rules.heartbeat_ns, failures=client.failures + 1)
-            if client.failures > self.rules.heartbeat_failures:  # B341
-                self.end_client(client.client_id)
+            self.heartbeat_failed(client.client_id)
+
+    # ---- probes (B450 to B452)
+
+    def probe_sent(self, client_id: str) -> None:
+        if (client := self._probed(client_id)) is not None:
+            client.unanswered += 1
+            client.probed_ns = self.now_ns
+            client.asked_ns = client.asked_ns or self.now_ns
+
+    def probe_answered(self, client_id: str) -> None:
+        """An answer ends silence and absence, and resets the count of failed heartbeats."""
+        self._heartbeats_until(self.now_ns + 1)  # the probe may be due to a timeout at this very moment
+        if (client := self._probed(client_id)) is not None:
+            self._note_unreachable()
+            if client.unanswered > 1:
+                self._recall(client)
+            client.forget_probes(self.now_ns)
+            client.set_failures(self.now_ns, 0)
+
+    def probe_bounced(self, client_id: str) -> None:
+        """Record a probe that got "no responders"."""
+        if (client := self._probed(client_id)) is not None and not client.absent_ns:
+            client.absent_ns = self.now_ns
+            self._recall(client)
+
+    def _probed(self, client_id: str) -> Client | None:
+        """Return the probed client, or None if its last subscription has ended in the meantime."""
+        return self.clients[client_id] if any(one.client_id == client_id for one in self.online()) else None
+
+    def _recall(self, client: Client) -> None:
+        """B452: allow the client's pending messages to become due at once."""
+        for one in self.online():
+            if one.client_id == client.client_id:
+                self.disturb(self.place(one))
+                for pending in one.pending.values():
+                    pending.low = min(pending.low, self.now_ns)
+
+    def _note_unreachable(self) -> None:
+        """Note what follows from the clients that are silent or absent up to now."""
+        for group in self.groups.values():
+            if group.members and all(self.clients[one.client_id].absent_ns for one in group.members):
+                group.paused_ns = self.now_ns
+        online = [(one.client_id, self.place(one)) for one in self.online() if self.rules.max_deliveries]
+        latest_ns = dict.fromkeys(self.clients, 0)
+        for client_id, place in online:
+            client = self.clients[client_id]
+            is_awaited = 0 < client.asked_ns < self.now_ns  # B453: redeliveries wait for its answer
+            if is_awaited or client.reachable_since(self.now_ns) == self.now_ns:
+                self.disturb(place)
+            if place.disturbed_ns > latest_ns[client_id] and place.pending:
+                latest_ns[client_id] = place.disturbed_ns
+        for client_id, place in online:  # B455: a trial pauses the other subscriptions of its client
+            place.disturbed_ns = max(place.disturbed_ns, latest_ns[client_id])
+
+    def disturb(self, place: Subscription | Group) -> None:
+        """Record that deliveries may have been lost or interrupted, which permits suspects and trials (B453 to B456).
+
+        On a channel with `max_deliveries`, the order and time of redeliveries are then unconstrained until nothing is
+        pending. `attempts` still checks the dead letters, and `_settle_disturbed` checks that there is progress.
+        """
+        if self.rules.max_deliveries:
+            place.disturbed_ns = self.now_ns
 
     # ---- the channel log (B200 to B203, B326 to B339)
 
     def channel(self, name: str) -> Channel:
-        """Found or created: its inactivity clock starts (B338)."""
+        """Find or create a channel, and start its inactivity timer (B338)."""
         return self.channels.setdefault(name, Channel(name, self.now_ns))
 
     def publish(self, name: str, data: bytes, received_ns: int) -> None:
-        """Stored with the next sequence; then the oldest go until the limits hold, the newest stays (B326)."""
+        """Store a message, then remove the oldest ones until the limits hold. The newest is always kept (B326)."""
         channel = self.channel(name)
         channel.store(data, received_ns)
         channel.active_ns = self.now_ns
@@ -107,7 +185,7 @@ class Model:
             channel.first += 1
 
     def expired(self, name: str, first: int) -> None:
-        """The server removed messages by age: only those may go that are old enough (B328)."""
+        """Check that the messages that the server removed by age were old enough (B328)."""
         channel = self.channels[name]
         for seq in range(channel.first, first):
             if self.now_ns - channel.timestamps[seq] < self.rules.max_age_ns:
@@ -117,7 +195,7 @@ class Model:
             channel.first = first
 
     def deleted(self, name: str) -> None:
-        """The server deleted a channel: only without online subscription and publish for long enough (B336, B337)."""
+        """Check that a deleted channel had no online subscription or publish for long enough (B336, B337)."""
         inactive_ns = self.now_ns - self.channels[name].active_ns
         if inactive_ns < self.rules.max_inactivity_ns or not self.rules.max_inactivity_ns:
             raise DisagreementError(f"B336 {name} deleted after {inactive_ns} ns")
@@ -133,7 +211,7 @@ class Model:
         return [one for one in self.subscriptions if one.is_online]
 
     def durable(self, client_id: str, channel: str, name: str) -> Subscription | None:
-        """B280: identity is client id, channel and durable name."""
+        """Find a durable by its identity: client ID, channel and durable name (B280)."""
         for one in self.subscriptions:
             if (
                 name
@@ -146,6 +224,10 @@ class Model:
     def group_of(self, one: Subscription) -> Group:
         """The group of a member."""
         return self.groups[one.channel.name, one.durable, one.group_name]
+
+    def place(self, one: Subscription) -> Subscription | Group:
+        """Return the owner of the delivery position: the subscription or its queue group."""
+        return self.group_of(one) if one.group_name else one
 
     def refusal(self, client_id: str, channel: str, durable: str, group: str = "") -> str:
         """The error a subscribe must get, or nothing (B82.8, B83.3, B83.6)."""
@@ -163,28 +245,32 @@ class Model:
         return "too many subscriptions per channel" if taken >= self.rules.max_subs > 0 else ""
 
     def subscribe(self, request: Subscription, start: str, value: int) -> Subscription:
-        """A new subscription, or a durable comes back: progress and counts kept, the rest replaced (B283)."""
+        """Create a subscription, or resume a durable with its progress and counts but new options (B283)."""
+        self._note_unreachable()
+        self.attempts.subscribed(request.inbox, Listener(request.client_id, request.key, request.ack_wait_ns))
         if request.group_name:
             return self._join(request, start, value)
         resumed = self.durable(request.client_id, request.channel.name, request.durable)
         if resumed is None:
             request.next_seq = request.channel.start(start, value, self.now_ns)
             self.subscriptions.append(request)
+            self.attempts.created(request.key)
             return request
         resumed.inbox, resumed.max_in_flight, resumed.ack_wait_ns = (
             request.inbox, request.max_in_flight, request.ack_wait_ns
         )  # fmt: skip
         resumed.is_online = True
-        most = self.rules.max_deliveries
-        resumed.first_pass = [seq for seq in sorted(resumed.pending) if not resumed.pending[seq].may_move(most)]  # B284
+        resumed.first_pass = [] if self.rules.max_deliveries else sorted(resumed.pending)  # B284
         for pending in resumed.pending.values():
-            pending.resume(self.now_ns, resumed.ack_wait_ns, most)
+            pending.resume(self.now_ns, resumed.ack_wait_ns)
+        self.disturb(resumed)
         return resumed
 
     def _join(self, member: Subscription, start: str, value: int) -> Subscription:
-        """The first member decides where the group starts (B303, B222)."""
+        """Add a queue member. The first one determines where the queue group starts (B303, B222)."""
         key = (member.channel.name, member.durable, member.group_name)
         if key not in self.groups:
+            self.attempts.created(key)
             next_seq = member.channel.start(start, value, self.now_ns)
             self.groups[key] = Group(
                 member.channel,
@@ -194,12 +280,17 @@ class Model:
                 backoff_ns=self.rules.backoff_ns,
                 max_deliveries=self.rules.max_deliveries,
             )
+        if not self.groups[key].members:
+            self.disturb(self.groups[key])
         self.groups[key].join(member, self.now_ns)
         self.subscriptions.append(member)
         return member
 
     def end(self, subscription: Subscription, *, is_unsubscribe: bool) -> None:
-        """B350; the inactivity clock starts when the last online one ends (B338, B353)."""
+        """End a subscription (B350). The inactivity timer starts when the last online one ends (B338, B353)."""
+        self._note_unreachable()
+        self.disturb(self.place(subscription))
+        self.attempts.ended(subscription.inbox, self.now_ns)
         if subscription.group_name:
             group = self.group_of(subscription)
             group.leave(subscription, self.now_ns)
@@ -210,9 +301,14 @@ class Model:
         subscription.channel.active_ns = self.now_ns
         if is_unsubscribe or not subscription.durable or subscription.group_name:
             self.subscriptions.remove(subscription)
+        if self._probed(subscription.client_id) is None:
+            self.clients[subscription.client_id].forget_probes(self.now_ns)
 
     def ack(self, subscription: Subscription, seq: int) -> None:
-        """Exactly this one, if it is pending; anything else does nothing (B245, B246, B252)."""
+        """Acknowledge exactly this sequence if it is pending, and otherwise do nothing (B245, B246, B252)."""
+        subscription.active_ns = self.now_ns
+        self.attempts.acked(subscription.key, seq, self.now_ns)
+        self._note_progress(self.place(subscription))
         if subscription.group_name:
             self.group_of(subscription).ack(seq, self.now_ns)
             return
@@ -222,19 +318,23 @@ class Model:
             subscription.first_pass = [one for one in subscription.first_pass if one != seq]  # B270
 
     def moved(self, letter: DeadLetter, data: bytes) -> Subscription | Group | None:
-        """A dead letter is stored: whose it was, who must not get it again (B276, B277). None: who acked it meanwhile."""
+        """Record a stored dead letter and return its subscription or queue group (B276, B277).
+
+        The message must not be redelivered there. Returns None if it was acknowledged in the meantime.
+        """
         seq, channel = letter.sequence, self.channels[letter.channel]
         if data != channel.datas[seq]:
             raise DisagreementError(f"B276 {letter}: published was {channel.datas[seq]!r}")
         key = (letter.channel, letter.durable, letter.group)
+        self.attempts.given_up(key, seq, self.now_ns)
         groups = [one for one in self.groups.values() if letter.group and one.key == key]
         plain = [one for one in self.subscriptions if (one.channel.name, one.durable, one.group_name) == key]
         places: list[Subscription | Group] = [*groups, *([] if letter.group else plain)]
         holders = [(place, place.holder(seq) if isinstance(place, Group) else place) for place in places]
         found = [(place, one) for place, one in holders if one is not None and one.is_online and seq in one.pending]
-        ripe = [(place, one) for place, one in found if one.pending[seq].may_move(self.rules.max_deliveries)]
-        if ripe:
-            ((place, holder),) = ripe
+        if found:
+            ((place, holder),) = found
+            self._note_progress(place)
             del holder.pending[seq]
             holder.first_pass = [one for one in holder.first_pass if one != seq]
             place.acked[seq] = 0  # so long ago that no crash undoes it
@@ -242,7 +342,7 @@ class Model:
                 place.gave_up_ns = self.now_ns
             return place
         if self.held_since_ns is None or not any(one.acked.get(seq, 0) >= self.held_since_ns for one in places):
-            raise DisagreementError(f"B276 {letter} at {self.now_ns}: nobody got it that often: {places}")
+            raise DisagreementError(f"B276 {letter} at {self.now_ns}: it is not pending: {places}")
         return None
 
     # ---- what the server sent
@@ -263,6 +363,13 @@ class Model:
             raise DisagreementError(f"R2 {shown}: published was {channel.datas[seq]!r} at {channel.timestamps[seq]}")
         if is_redelivered != (count > 0):
             raise DisagreementError(f"B272 {shown}")
+        self._note_unreachable()
+        self._note_progress(self.place(subscription))
+        client = self.clients[subscription.client_id]
+        if 0 < client.absent_ns < self.now_ns:
+            raise DisagreementError(f"B451 {shown}: the client is absent")
+        if self.rules.max_deliveries and not client.was_ever(failing=False, since_ns=self.now_ns):
+            raise DisagreementError(f"B451 {shown}: the client is silent")
         if subscription.group_name:
             self._saw_member(subscription, seq, count, shown)
         elif seq in subscription.pending:
@@ -271,7 +378,7 @@ class Model:
             self._saw_new(subscription, seq, count, shown)
 
     def _saw_member(self, member: Subscription, seq: int, count: int, shown: str) -> None:
-        """Counts are the group's (B271)."""
+        """Check a delivery to a queue member. Redelivery counts belong to the queue group (B271)."""
         group = self.group_of(member)
         holder = group.holder(seq)
         if holder is None:
@@ -280,19 +387,29 @@ class Model:
             member.pending[seq].count = count
             return
         pending = holder.pending[seq]
-        if count != pending.count + 1:
+        self._check_count(pending, count, shown)
+        group.saw_again(member, seq, self.clients, self.now_ns, self.opened_ns, shown)
+        self._count_delivery(group, pending, shown)
+
+    def _check_count(self, pending: Pending, count: int, shown: str) -> None:
+        """Check that the count rose by one (B271). A new leader continues from the number of attempts (B279)."""
+        attempts = max(self.rules.max_deliveries - 1, 0) if pending.is_old else 0
+        if not pending.count < count <= pending.count + 1 + attempts:
             raise DisagreementError(f"B271 {shown}: {pending.count} so far")
         pending.count = count
-        group.saw_again(member, seq, self.clients, self.now_ns, self.opened_ns, shown)
-        self._count_delivery(pending, shown)
 
-    def _count_delivery(self, pending: Pending, shown: str) -> None:
-        if 0 < self.rules.max_deliveries <= pending.deliveries:
+    def _count_delivery(self, place: Subscription | Group, pending: Pending, shown: str) -> None:
+        if pending.may_move(self.rules.max_deliveries) and not place.disturbed_ns:
             raise DisagreementError(f"B276 {shown}: came {pending.deliveries} times before")
         pending.deliveries += 1
+        pending.sent_ns, pending.is_old = self.now_ns, False
+
+    def _note_progress(self, place: Subscription | Group) -> None:
+        if place.disturbed_ns:
+            self.disturb(place)
 
     def _check_first_count(self, place: Subscription | Group, seq: int, count: int, shown: str) -> None:
-        """Not flagged, unless an earlier server life may have sent it (B243, B394)."""
+        """Check that the redelivered flag is clear, unless an earlier process may have sent it (B243, B394)."""
         allowed: tuple[int, ...] = (0,)
         if seq in place.sent:  # before a crash; only then it can be new again
             allowed = (1,)
@@ -312,41 +429,43 @@ class Model:
             raise DisagreementError(f"B284 B363 {shown}: pending ones come first: {subscription}")
         self._check_first_count(subscription, seq, count, shown)
         due_ns = self.now_ns + subscription.ack_wait_ns  # B234
-        subscription.pending[seq] = Pending(due_ns, due_ns, count)
+        subscription.pending[seq] = Pending(due_ns, due_ns, count, self.now_ns)
         subscription.sent[seq] = self.now_ns
         subscription.next_seq = seq + 1
 
     def _saw_again(self, subscription: Subscription, seq: int, count: int, shown: str) -> None:
         pending = subscription.pending[seq]
         waiting = subscription.waiting_first()
-        if waiting and not pending.may_move(self.rules.max_deliveries):
+        client = self.clients[subscription.client_id]
+        if waiting:
             if seq != waiting[0]:
                 raise DisagreementError(f"B284 B363 {shown}: sequence order, now {waiting[0]}")
             subscription.first_pass = waiting[1:]
-        else:
+        elif not subscription.disturbed_ns:
             self._pass_deadlines(subscription, seq)
             if self.now_ns < pending.low - SLACK_NS:
                 raise DisagreementError(f"B422 {shown}: due from {pending.low - self.now_ns} ns on")
-            client = self.clients[subscription.client_id]
-            may_be_first = pending.may_move(self.rules.max_deliveries)  # the first pass ignores heartbeats
-            if not client.was_ever(failing=False, since_ns=self.now_ns) and not may_be_first:
+            if not client.was_ever(failing=False, since_ns=self.now_ns):
                 raise DisagreementError(f"B268 {shown}: the client's heartbeats fail")
-            subscription.check_round(pending, seq, self.now_ns, shown)
-        if count != pending.count + 1:
-            raise DisagreementError(f"B271 {shown}: {pending.count} so far")
-        self._count_delivery(pending, shown)
-        pending.count = count
+            if not self.rules.max_deliveries:  # otherwise all that waited for one probe are due together (B453)
+                subscription.check_round(pending, seq, self.now_ns, shown)
+        if client.reachable_since(self.now_ns) >= pending.sent_ns:  # B268: the rhythm may restart
+            pending.high = max(pending.high, self.now_ns)
+        if self.rules.max_deliveries:  # B453
+            pending.low = pending.high = self.now_ns
+        self._check_count(pending, count, shown)
+        self._count_delivery(subscription, pending, shown)
         pending.low, pending.high = next_due(pending, subscription.ack_wait_ns, self.now_ns, self.rules.backoff_ns)
 
     # ---- time
 
     def advance(self, now_ns: int) -> None:
-        """Time is `now_ns`; what it brings for clients happens."""
+        """Advance the time to `now_ns` and apply its effects on clients."""
         self._heartbeats_until(now_ns)
         self.now_ns = now_ns
 
     def settle(self) -> None:
-        """Everything the server does by itself up to now has been seen. Raises when something is missing."""
+        """Raise if an action that the server should have taken by now is missing."""
         self._heartbeats_until(self.now_ns + 1)
         for client in self.clients.values():
             if self.is_connected and not client.heartbeat_sent_ns and client.heartbeat_due_ns + SLACK_NS < self.now_ns:
@@ -355,17 +474,36 @@ class Model:
             for channel in self.channels.values():
                 is_used = any(one.channel is channel for one in self.online())
                 channel.settle(self.rules, self.now_ns, self.released_ns, is_used=is_used)
+        self._note_unreachable()
         if self.is_open:
             for subscription in self.online():
-                if not subscription.group_name:
+                if subscription.group_name:
+                    continue
+                subscription.check_probed(self.clients[subscription.client_id], self.now_ns, self.opened_ns)
+                if subscription.disturbed_ns:
+                    self._settle_disturbed(subscription)
+                elif not self.clients[subscription.client_id].absent_ns:
                     self._settle_subscription(subscription)
             for group in self.groups.values():
                 group.committed_ns = self._committed_ns
-                group.settle(self.now_ns, opened_ns=self.opened_ns, is_held=self.held_since_ns is not None)
+                if not group.disturbed_ns:
+                    is_held = self.held_since_ns is not None
+                    group.settle(self.clients, self.now_ns, opened_ns=self.opened_ns, is_held=is_held)
+                elif group.members:
+                    self._settle_disturbed(group)
+
+    def _settle_disturbed(self, place: Subscription | Group) -> None:
+        """While its subscribers are reachable, something is sent, acknowledged or given up in every ack wait."""
+        if not place.pending and max(place.next_seq, place.channel.first) > place.channel.last:
+            place.disturbed_ns = 0
+            return
+        since_ns = max(place.disturbed_ns, self.opened_ns, self._committed_ns)
+        if self.now_ns - since_ns > max(one.ack_wait_ns for one in self.online()) + STALL_NS:
+            raise DisagreementError(f"B455 at {self.now_ns}: no progress since {since_ns}: {place}")
 
     @property
     def _committed_ns(self) -> int:
-        """Up to then what was due may not have moved: nothing was committed."""
+        """The time until which commits were blocked, so that a due message may not have become a dead letter."""
         return self.released_ns if self.held_since_ns is None else self.now_ns
 
     def _settle_subscription(self, subscription: Subscription) -> None:
@@ -380,19 +518,15 @@ class Model:
             raise DisagreementError(f"B230 B232 at {self.now_ns}: {expected} not sent: {subscription}")
 
     def _pass_deadlines(self, subscription: Subscription, seq: int) -> None:
-        """Deadlines that passed unused: skipped by B268, or the message is gone (B267)."""
+        """Handle deadlines without a redelivery: the message waits for its client (B268) or was removed (B267)."""
         pending = subscription.pending[seq]
         client = self.clients[subscription.client_id]
         while pending.may_move(self.rules.max_deliveries) and pending.high <= self._committed_ns + SLACK_NS:
             pending.high += subscription.ack_wait_ns
-        while max(pending.high, self.opened_ns) + SLACK_NS < self.now_ns:
-            if client.was_ever(failing=True, since_ns=pending.low - SLACK_NS, until_ns=pending.high + SLACK_NS):
-                pending.put_off(subscription.ack_wait_ns)
-            elif seq < subscription.channel.first:
-                del subscription.pending[seq]
-                return
-            else:
+        if max(pending.high, self.opened_ns, client.reachable_since(self.now_ns)) + SLACK_NS < self.now_ns:
+            if seq >= subscription.channel.first:
                 raise DisagreementError(f"B260 at {self.now_ns}: {seq} not sent again: {subscription}")
+            del subscription.pending[seq]
 
     # ---- the connection
 
@@ -402,30 +536,23 @@ class Model:
         return self.is_connected and self.has_room
 
     def set_open(self, *, is_connected: bool, has_room: bool) -> None:
-        """The connection changes. With failing heartbeats what is due is skipped for one ack wait (B268)."""
+        """The connection changes. Deliveries before a reconnect may have been lost (B453)."""
         was_open = self.is_open
+        for subscription in self.online() if is_connected != self.is_connected else ():
+            self.disturb(self.place(subscription))
         self.is_connected, self.has_room = is_connected, has_room
-        if was_open == self.is_open:
-            return
-        self.opened_ns = self.now_ns
-        for subscription in self.online():
-            if subscription.group_name:
-                continue  # B269
-            client = self.clients[subscription.client_id]
-            for pending in subscription.pending.values():
-                is_skipped = client.was_ever(failing=True, since_ns=self.now_ns - SLACK_NS, until_ns=self.now_ns)
-                if subscription.first_pass or not is_skipped or pending.low > self.now_ns + SLACK_NS:
-                    continue
-                is_certain = not pending.may_move(self.rules.max_deliveries)  # else it may belong to the first pass
-                if self.is_open and client.failures and pending.high <= self.now_ns and is_certain:
-                    pending.low = self.now_ns - SLACK_NS + subscription.ack_wait_ns
-                pending.high = max(pending.high, self.now_ns) + subscription.ack_wait_ns
+        if was_open != self.is_open:
+            self.opened_ns = self.now_ns
 
     # ---- restart (B360 to B369, B394)
 
     def restarted(self, survived: Iterable[Survived], *, is_clean: bool, stopped_ns: int, now_ns: int) -> None:
-        """The server was gone since `stopped_ns` and serves again, with this progress: raises unless it may be so."""
+        """Record that the server, down since `stopped_ns`, serves again.
+
+        Raises if the recovered progress is invalid.
+        """
         self.now_ns = now_ns
+        self.attempts.restarted(stopped_ns)
         certain_ns = stopped_ns - PROGRESS_NS if self.held_since_ns is None else self.held_since_ns - PROGRESS_NS
         by_place = {id(one.subscription): one for one in survived}
         plain = [one for one in self.subscriptions if not one.group_name]
@@ -435,10 +562,12 @@ class Model:
         self.held_since_ns = None
         for client in self.clients.values():
             client.heartbeat_ended(self.now_ns, self.now_ns + self.rules.heartbeat_ns, failures=0)  # B365
+            client.forget_probes(self.now_ns)
         for channel in self.channels.values():
             channel.active_ns = self.now_ns  # B338
         for place in [*plain, *self.groups.values()]:
             progress = by_place[id(place)]
+            self.disturb(place)
             is_online = bool(place.members) if isinstance(place, Group) else place.is_online
             certain_ns_here = stopped_ns + 1  # B424: nothing may be missing
             if is_online and not is_clean:
@@ -451,14 +580,14 @@ class Model:
                 self._recover(place, progress)
 
     def _recover(self, subscription: Subscription, progress: Survived) -> None:
-        """Counts start again (B365); online: due one ack wait after the message's timestamp, sequence order (B363)."""
+        """Reset the counts (B365). Online messages are due one ack wait after their timestamps, in order (B363)."""
         subscription.next_seq = progress.last_sent + 1
         for seq in [*progress.pending, *range(progress.last_sent + 1, subscription.channel.last + 1)]:
             subscription.acked.pop(seq, None)
         subscription.pending = {}
         for seq in progress.pending:
             due_ns = subscription.channel.timestamps[seq] + subscription.ack_wait_ns
-            subscription.pending[seq] = Pending(due_ns, due_ns, 0, 0, is_old=True)
-        if subscription.is_online:
+            subscription.pending[seq] = Pending(due_ns, due_ns, 0, is_old=True)
+        if subscription.is_online and not self.rules.max_deliveries:
             past = [seq for seq, one in subscription.pending.items() if one.high <= self.now_ns]
             subscription.first_pass = sorted(past)

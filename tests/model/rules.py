@@ -1,7 +1,8 @@
-"""The parts of the reference model: channels, subscriptions, deadlines, what a restart may bring back. Plain data."""
+"""Plain data of the reference model: channels, subscriptions, deadlines, and the state that a restart may restore."""
 
 from bisect import bisect_left
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Final
 
 from server.protocol.stan_pb2 import MsgProto
@@ -10,17 +11,50 @@ if TYPE_CHECKING:
     from tests.model.groups import Group
 
 SLACK_NS: Final = 15_000_000
-"""Redeliveries may be early by this, and late (B261)."""
+"""How early or late a redelivery may be (B261)."""
 
 PROGRESS_NS: Final = 20_000_000
-"""What was sent and acked longer ago survives a crash (B253, B394)."""
+"""Deliveries and acks that are older than this survive a crash (B253, B394)."""
 
 MAX_AGE_LATE_NS: Final = 120_000_000
-"""How late a message may expire and an inactive channel go (B328: "a few ms late is fine"; the server looks in rounds)."""
+"""How late a message may expire or an inactive channel be deleted.
+
+The server checks periodically, and B328 allows a delay of a few milliseconds.
+"""
+
+
+PROBE_NS: Final = 600_000_000
+"""A subscriber that acknowledges nothing after a delivery is probed within this time (B450)."""
+
+STALL_NS: Final = 1_600_000_000
+"""How long a disturbed subscription may be idle beyond the ack wait: one repeated probe and one dead-letter retry."""
+
+
+class Condition(Enum):
+    """The true state of a client."""
+
+    UP = auto()
+    DEAF = auto()
+    """It receives and acknowledges messages, but ignores heartbeats and probes."""
+    SILENT = auto()
+    """It is cut off, and NATS has not noticed."""
+    ABSENT = auto()
+    """It is cut off, and NATS reports "no responders"."""
+    CRASHED = auto()
+    """NATS reports "no responders", and only a new process can come back."""
+
+    @property
+    def is_receiving(self) -> bool:
+        return self in (Condition.UP, Condition.DEAF)
+
+    @property
+    def is_reported(self) -> bool:
+        """Whether NATS reports "no responders" for the client."""
+        return self in (Condition.ABSENT, Condition.CRASHED)
 
 
 class DisagreementError(AssertionError):
-    """The server did what a rule forbids, or did not do what it demands. The text begins with the rule's number."""
+    """The server violated a rule. The message begins with the rule's number."""
 
 
 @dataclass(frozen=True)
@@ -38,29 +72,54 @@ class Rules:
     heartbeat_failures: int = 0
     backoff_ns: tuple[int, ...] = ()
     max_deliveries: int = 0
-    """Then a message is a dead letter."""
+    """The number of deliveries after which a message becomes a dead letter."""
 
 
 @dataclass
 class Client:
-    """A registered client and its heartbeats."""
+    """A registered client, and what the server knows of it from heartbeats and probes."""
 
     client_id: str
     heartbeat_due_ns: int
+    timeout_ns: int
     heartbeat_sent_ns: int = 0
     """0 = none under way."""
     failures: int = 0
     marks: list[tuple[int, bool]] = field(default_factory=lambda: [(0, False)])
-    """From when on heartbeats failed or did not."""
+    """The times at which heartbeats started or stopped failing."""
+    absent_ns: int = 0
+    """Since when it is absent (B450); 0 if it is not."""
+    asked_ns: int = 0
+    """When its oldest unanswered probe was sent; 0 if there is none."""
+    unanswered: int = 0
+    """Probes since its last answer."""
+    probed_ns: int = 0
+    """When it was last sent a probe."""
+    doubted_ns: int = 0
+    """When it last stopped being silent or absent."""
+
+    def reachable_since(self, now_ns: int) -> int:
+        """Since when it has certainly been neither silent nor absent; `now_ns` if it may be either."""
+        is_late = any(0 < at_ns <= now_ns - self.timeout_ns for at_ns in (self.heartbeat_sent_ns, self.asked_ns))
+        return now_ns if self.failures or self.absent_ns or is_late else self.doubted_ns
+
+    def forget_probes(self, now_ns: int) -> None:
+        """Reset the probe state, because the client replied or no longer needs probing."""
+        self.doubted_ns = self.reachable_since(now_ns)
+        self.absent_ns = self.asked_ns = self.unanswered = 0
 
     def heartbeat_ended(self, now_ns: int, next_ns: int, *, failures: int) -> None:
-        """Answered or not; the next one is due at `next_ns`."""
+        """Record the end of a heartbeat, answered or not. The next one is due at `next_ns`."""
         self.heartbeat_due_ns, self.heartbeat_sent_ns = next_ns, 0
+        self.set_failures(now_ns, failures)
+
+    def set_failures(self, now_ns: int, failures: int) -> None:
+        self.doubted_ns = self.reachable_since(now_ns)
         self.failures = failures
         self.marks.append((now_ns, failures > 0))
 
     def was_ever(self, *, failing: bool, since_ns: int, until_ns: int | None = None) -> bool:
-        """True when its heartbeats did (not) fail at some moment between, both included."""
+        """Whether the heartbeats were in the given state at any moment of the closed interval."""
         end_ns = since_ns if until_ns is None else until_ns
         ends = [mark[0] for mark in self.marks[1:]] + [end_ns + 1]
         return any(
@@ -79,7 +138,7 @@ class Channel:
     first: int = 1
     last: int = 0
     expired: tuple[int, int] = (0, 1)
-    """When messages last expired, and `first` before: what left at the same moment may have been on its way."""
+    """When messages last expired, and the previous `first`. Messages that expired then may be in flight."""
     datas: dict[int, bytes] = field(default_factory=dict)
     timestamps: dict[int, int] = field(default_factory=dict)
 
@@ -103,7 +162,7 @@ class Channel:
         return sum(self._message(seq).ByteSize() + overhead for seq in range(self.first, self.last + 1))
 
     def settle(self, rules: Rules, now_ns: int, released_ns: int, *, is_used: bool) -> None:
-        """Raises when something should be gone by now (B328, B336)."""
+        """Raise if a message or the channel should have been removed by now (B328, B336)."""
         if rules.max_age_ns and self.count:
             late_ns = now_ns - self.timestamps[self.first] - rules.max_age_ns
             if min(late_ns, now_ns - released_ns) > MAX_AGE_LATE_NS:
@@ -138,28 +197,31 @@ class Pending:
     high: int
     count: int
     """Redeliveries so far (B271)."""
+    sent_ns: int = 0
+    """When it was last sent; 0 if that was before a restart or resume."""
     deliveries: int = 1
-    """So far in this life of the server."""
+    """The number of deliveries since the server started."""
     is_old: bool = False
-    """It was sent before the server started: that may count as one delivery more (B279)."""
+    """It has not been sent since the server started."""
+    inherited_ns: int = -1
+    """When a queue member last left it to another."""
 
     def may_move(self, max_deliveries: int) -> bool:
-        """It came often enough to be a dead letter (B276)."""
-        return 0 < max_deliveries <= self.deliveries + self.is_old
+        """Whether it becomes a dead letter when it is due, if all its deliveries were attempts (B276)."""
+        return 0 < max_deliveries <= self.deliveries
 
-    def resume(self, now_ns: int, ack_wait_ns: int, max_deliveries: int) -> None:
-        """It is long past due (B264); what may move is in no first pass, and comes or goes now."""
-        self.low = now_ns - ack_wait_ns
-        self.high = now_ns if self.may_move(max_deliveries) else self.low
-
-    def put_off(self, ack_wait_ns: int) -> None:
-        """What was due is due again one ack wait later, from the moment on that it was skipped."""
-        self.low += ack_wait_ns - SLACK_NS
-        self.high += ack_wait_ns + SLACK_NS
+    def resume(self, now_ns: int, ack_wait_ns: int) -> None:
+        """Make the message overdue (B264)."""
+        self.low = self.high = now_ns - ack_wait_ns
+        self.sent_ns = 0
 
 
 def next_due(pending: Pending, ack_wait_ns: int, now_ns: int, backoff_ns: tuple[int, ...] = ()) -> tuple[int, int]:
-    """After a redelivery now: one ack wait after the old deadline (B260), after now if that is past, too (B264); or the backoff (B275)."""
+    """Return the next deadline after a redelivery that happens now.
+
+    It is one ack wait after the old deadline (B260), or after now if that time has also passed (B264), unless a backoff
+    applies (B275).
+    """
     if backoff_ns:
         due_ns = now_ns + [*backoff_ns, *[backoff_ns[-1]] * pending.count][pending.count - 1]
         return due_ns, due_ns
@@ -173,12 +235,12 @@ def next_due(pending: Pending, ack_wait_ns: int, now_ns: int, backoff_ns: tuple[
 
 @dataclass
 class Subscription:
-    """A plain or durable subscription, or a member of a queue group: then its place in the log is the group's."""
+    """A plain or durable subscription, or a queue member, whose position is that of its queue group."""
 
     client_id: str
     channel: Channel
     inbox: str
-    """Of its present life; names it."""
+    """The current delivery inbox, which identifies the subscription."""
     durable: str
     max_in_flight: int
     ack_wait_ns: int
@@ -187,13 +249,17 @@ class Subscription:
     next_seq: int = 1
     pending: dict[int, Pending] = field(default_factory=dict)
     sent: dict[int, int] = field(default_factory=dict)
-    """When each sequence was last sent as new, crashes survived."""
+    """When each sequence was last sent as a new message. This record survives crashes."""
     acked: dict[int, int] = field(default_factory=dict)
     """When each sequence was acked."""
     first_pass: list[int] = field(default_factory=list)
     """Pending when it was resumed, or past due when the server started: sent before anything else (B284, B363)."""
     suspect_to: int = 0
-    """Up to here an earlier server life may have sent more than it left behind: flags are allowed (B394)."""
+    """An earlier process may have sent sequences up to this one unrecorded, so they may be flagged (B394)."""
+    active_ns: int = 0
+    """When it last sent an ack, for whatever sequence."""
+    disturbed_ns: int = 0
+    """See `Model.disturb`."""
     round: tuple[int, int, int, int, int] = (0, 0, 0, 0, 0)
     """Time, deadline, sequence and count of the last redelivery."""
 
@@ -204,12 +270,32 @@ class Subscription:
             f" max={self.max_in_flight} first_pass={self.first_pass} pending={pending} suspect_to={self.suspect_to}"
         )
 
+    @property
+    def key(self) -> tuple[str, str, str]:
+        """How a dead letter names it, or its queue group."""
+        return self.channel.name, self.durable, self.group_name
+
     def pending_stored(self) -> int:
-        """Pending without what a limit removed: the server may treat that as acked (B267)."""
+        """The pending messages except those that a limit removed, which the server may treat as acked (B267)."""
         return sum(seq >= self.channel.first for seq in self.pending)
+
+    def certainly_held(self, now_ns: int) -> int:
+        """Return `pending_stored` without the messages that are being inherited.
+
+        They count only once the departure of the other queue member is in the log (B312).
+        """
+        return sum(seq >= self.channel.first and one.inherited_ns != now_ns for seq, one in self.pending.items())
 
     def waiting_first(self) -> list[int]:
         return [seq for seq in self.first_pass if seq >= self.channel.first]
+
+    def check_probed(self, client: Client, now_ns: int, opened_ns: int) -> None:
+        """B450: an unacknowledged delivery is followed by an ack for something else, or by a probe."""
+        latest_ns = max(client.probed_ns, self.active_ns)
+        for seq, one in self.pending.items():
+            is_quiet = seq >= self.channel.first and one.sent_ns > latest_ns
+            if is_quiet and now_ns > max(one.sent_ns, opened_ns) + PROBE_NS + SLACK_NS:
+                raise DisagreementError(f"B450 at {now_ns}: no probe since {seq} was sent at {one.sent_ns}: {self}")
 
     def check_round(self, pending: Pending, seq: int, now_ns: int, shown: str) -> None:
         """B262: within one round by deadline, equal deadlines by sequence."""
@@ -229,10 +315,10 @@ class Survived:
     last_sent: int
     pending: list[int]
     held: dict[int, str] = field(default_factory=dict)
-    """Of a group: the inbox of the member that has each pending one."""
+    """For a queue group, the inbox of the holder of each pending sequence."""
 
     def check(self, certain_ns: int) -> None:
-        """Everything sent or acked before `certain_ns` is in it; nothing is in it that never was; nothing is lost."""
+        """Check that the progress has all deliveries and acks before `certain_ns`, and invents and loses nothing."""
         one = self.subscription
         stored = range(one.channel.first, one.channel.last + 1)
         if self.last_sent > max(one.next_seq, one.channel.first) - 1:

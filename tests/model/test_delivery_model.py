@@ -1,4 +1,7 @@
-"""Random operations on the real core agree with the reference model (B200 to B369). More of them: tools/check_random."""
+"""Random operations on the real core agree with the reference model (B200 to B369).
+
+Run tools/check_random for more examples.
+"""
 
 from hypothesis import HealthCheck, settings
 

@@ -24,7 +24,7 @@ class Wish:
     group: str
     start: str
     value: int
-    """Sequence, or 100 ms."""
+    """The start position: a sequence, or a time in units of 100 ms."""
     max_in_flight: int
     ack_wait_s: int
     before: int

@@ -1,4 +1,4 @@
-"""Checks what subscribers may conclude from their own history alone, whatever the model says: R9, R11, R14 and R16."""
+"""Checks R9, R11, R14 and R16 from the subscribers' own histories, independently of the model."""
 
 from dataclasses import dataclass, field
 
@@ -8,7 +8,7 @@ from tests.model.rules import DisagreementError, Subscription
 
 @dataclass
 class History:
-    """All lives of one subscription, or of a queue group: what it got and acked."""
+    """The deliveries and acks of one subscription or queue group, across all of its resumes."""
 
     subscription: Subscription | Group
     seen: set[int] = field(default_factory=set)
@@ -16,10 +16,10 @@ class History:
     acked: dict[int, int] = field(default_factory=dict)
     """When, ns."""
     forgiven: set[int] = field(default_factory=set)
-    """Acked so shortly before a crash, or sent before and acked behind it, that they may come again, flagged."""
+    """Sequences acked just before or across a crash. They may be delivered again, flagged as redelivered."""
 
     def got(self, seq: int, *, is_redelivered: bool) -> None:
-        """A delivery: raises when no subscriber may see it."""
+        """Record a delivery, and raise if no subscriber may receive it."""
         if not is_redelivered and seq <= max(self.seen, default=0):
             raise DisagreementError(f"R9 R16 {seq} came without a flag, seen before: {sorted(self.seen)[-5:]}")
         if seq in self.acked and not (is_redelivered and seq in self.forgiven):
@@ -41,7 +41,7 @@ class History:
             self.acked[seq] = now_ns
 
     def moved(self, seq: int) -> None:
-        """It is a dead letter: it never comes again, not even after a crash."""
+        """Record a dead letter, which is never delivered again, even after a crash."""
         self.unacked.discard(seq)
         self.acked[seq] = 0
 

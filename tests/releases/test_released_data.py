@@ -1,8 +1,9 @@
-"""Folders and backups of earlier releases open whole: clients see what those servers had promised them.
+"""Data directories and backups of earlier releases open without loss of any acknowledged state.
 
-`5f9db2a/*.tar.xz` is what servers of that release left when they were killed, after the same work each; `expected.json` has what it was:
-sequences that are stored (`orders`: the last one, `odd`: sizes, `limited`: first and last), that the durable `billing` and the queue
-group `crew` have acknowledged, and what its members got first.
+`<commit>/*.tar.xz` holds the files that servers of that release left when they were killed after the same workload.
+`expected.json` describes the workload: the stored sequences (`orders`: the last one, `odd`: sizes, `limited`: first and
+last), the sequences that the durable `billing` and the queue group `crew` acknowledged, and the messages that the queue
+members received first.
 """
 
 import asyncio
@@ -17,13 +18,18 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.cluster_steps import end_alike
 from tests.support.admin_process import stan_admin
+from tests.support.nats_process import NatsProcess
+from tests.support.pages import page
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.server_process import ServerProcess
 from tests.support.three_nodes import ThreeNodes, bad_lines
 
-RELEASE = Path(__file__).parent / "5f9db2a"
-EXPECTED = json.loads((RELEASE / "expected.json").read_text())
-KEY = {**os.environ, "NATS_STREAMING_ENCRYPTION_KEY": "released"}
+HERE = Path(__file__).parent
+EXPECTED = json.loads((HERE / "expected.json").read_text())
+KEYS = {"5f9db2a": "released", "1a748bf": "released-key"}
+"""The encryption key of each release's data."""
+
+each_release = pytest.mark.parametrize("release", KEYS)
 
 DEADLINE_S = 60.0
 
@@ -33,20 +39,20 @@ LIMITS = "streaming { store_limits { channels { limited { max_msgs: 200 } } } }"
 
 @pytest.fixture
 def options(tmp_path: Path) -> Sequence[str]:
-    """Those that the servers had."""
+    """Return the options that the released servers ran with."""
     (tmp_path / "stan.conf").write_text(LIMITS)
     return ("-sc", str(tmp_path / "stan.conf"))
 
 
-def extracted(name: str, folder: Path) -> Path:
-    """What is in an archive."""
-    with tarfile.open(RELEASE / f"{name}.tar.xz") as archive:
+def extracted(release: str, name: str, folder: Path) -> Path:
+    """Extract an archive."""
+    with tarfile.open(HERE / release / f"{name}.tar.xz") as archive:
         archive.extractall(folder, filter="data")
     return folder / name
 
 
 async def check_messages(client: RawClient) -> None:
-    """Each message is there as it was published, and the channel with a limit keeps to it."""
+    """Check that each message is stored as published, and that the limited channel respects its limit."""
     first, last = EXPECTED["limited"]
     payloads = {
         "orders": {seq: b"m%05d" % seq for seq in range(1, EXPECTED["orders"] + 1)},
@@ -69,7 +75,7 @@ async def check_messages(client: RawClient) -> None:
 
 
 async def check_resumed(client: RawClient, acked: Sequence[int], held_to: int, *members: RawSubscription) -> None:
-    """They get what was not acknowledged, each once; what they had before, up to `held_to`, comes as redelivered."""
+    """Check that each unacknowledged message arrives once, flagged as redelivered up to `held_to`."""
     missing = set(range(1, EXPECTED["orders"] + 2)) - set(acked)  # and the new one
     async with asyncio.timeout(DEADLINE_S):
         while sum(len(member.received) for member in members) < len(missing):
@@ -80,7 +86,7 @@ async def check_resumed(client: RawClient, acked: Sequence[int], held_to: int, *
 
 
 async def check_served(url: str) -> None:
-    """As the applications see it that come back."""
+    """Check the data as returning applications see it."""
     async with await RawClient.connect(url, "reader") as client:
         await check_messages(client)
         billing = await client.subscribe("orders", durable_name="billing")
@@ -93,17 +99,20 @@ async def check_served(url: str) -> None:
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("name", ["file", "encrypted"])
-async def test_folder(name: str, options: Sequence[str], tmp_path: Path) -> None:
-    """Of a single node."""
-    place = extracted(name, tmp_path) / "store"
-    with ServerProcess(directory=place, options=options, environment=KEY if name == "encrypted" else None) as server:
+@each_release
+async def test_folder(release: str, name: str, options: Sequence[str], tmp_path: Path) -> None:
+    """The data directory of a single node opens."""
+    place = extracted(release, name, tmp_path) / "store"
+    key = {**os.environ, "NATS_STREAMING_ENCRYPTION_KEY": KEYS[release]}
+    with ServerProcess(directory=place, options=options, environment=key if name == "encrypted" else None) as server:
         await check_served(server.url)
 
 
 @pytest.mark.asyncio
-async def test_backup(options: Sequence[str], tmp_path: Path) -> None:
-    """Verified and restored as docs/operate/backup.md says."""
-    backup = str(extracted("backup", tmp_path))
+@each_release
+async def test_backup(release: str, options: Sequence[str], tmp_path: Path) -> None:
+    """A backup is verified and restored as described in docs/operate/backup.md."""
+    backup = str(extracted(release, "backup", tmp_path))
     for words in (("verify", backup), ("restore", backup, "--dir", str(tmp_path / "restored"))):
         assert stan_admin(*words).status == 0
     with ServerProcess(directory=tmp_path / "restored", options=options) as server:
@@ -111,9 +120,10 @@ async def test_backup(options: Sequence[str], tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_cluster(options: Sequence[str], tmp_path: Path) -> None:
-    """All three nodes go on together, and have the same in the end."""
-    folder = extracted("cluster", tmp_path)
+@each_release
+async def test_cluster(release: str, options: Sequence[str], tmp_path: Path) -> None:
+    """All three nodes resume together and end up with the same state."""
+    folder = extracted(release, "cluster", tmp_path)
     nodes = ThreeNodes(cluster_id="test-cluster", options=options)
     for name, node in nodes.nodes.items():
         node.home.mkdir()
@@ -123,3 +133,34 @@ async def test_cluster(options: Sequence[str], tmp_path: Path) -> None:
         await check_served(nodes.url)
         await end_alike(nodes, tmp_path)
         assert bad_lines(nodes.nodes.values(), allowed=('Reached limits for store "limited"',)) == []
+
+
+@pytest.mark.asyncio
+async def test_operated(tmp_path: Path) -> None:
+    """A single node after a purge, a delete and dead letters, with a JetStream mirror."""
+    folder = extracted("1a748bf", "operated", tmp_path)
+    with ServerProcess(
+        directory=folder / "store", options=("-sc", str(folder / "stan.conf")), monitoring=True
+    ) as server:
+        channels = page(f"{server.monitoring_url}/streaming/channelsz?subs=1")["channels"]
+        stored = {one["name"]: (one["first_seq"], one["last_seq"]) for one in channels if one["msgs"]}
+        assert (stored["purged"], stored["dead.jobs"], stored.get("deleted")) == ((41, 100), (1, 3), None)
+        done = stan_admin("jetstream", "verify", "orders", "--server", server.url)
+        assert done.status == 0, done
+        await check_served(server.url)
+
+
+@pytest.mark.asyncio
+async def test_groups(tmp_path: Path) -> None:
+    """Two cluster groups, after `orders` has moved from the first to the second."""
+    folder = extracted("1a748bf", "groups", tmp_path)
+
+    def node(name: str) -> ServerProcess:
+        cluster = ("-clustered", "-cluster_node_id", name, "-cluster_log_path", str(folder / f"{name}-raft"))
+        options = ("-sc", str(folder / f"{name}.conf"), *cluster)
+        return ServerProcess(directory=folder / f"{name}-store", nats_url=nats.url, options=options, monitoring=True)
+
+    with NatsProcess() as nats, node("first") as first, node("second") as second:
+        await check_served(nats.url)
+        assert page(f"{second.monitoring_url}/streaming/channelsz")["names"] == ["orders"]
+        assert "orders" not in page(f"{first.monitoring_url}/streaming/channelsz")["names"]

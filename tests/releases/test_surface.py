@@ -1,4 +1,4 @@
-"""What a release offered to operators and their scripts is still there: options, keys, commands, pages and metrics."""
+"""The options, configuration keys, commands, endpoints and metrics of earlier releases still exist."""
 
 import asyncio
 import importlib.util
@@ -16,19 +16,23 @@ import typer
 from server.admin.main import app
 from server.cli.flag_table import FLAGS
 from server.commands import bench, pub, sub
-from server.commands.line import Command
+from server.commands.command_line import Command
 from server.config.file_keys import CHANNEL_KEYS, KEYS, SECTIONS
-from server.config.nats_section import ADDRESS_KEYS, OWN_KEYS
+from server.config.nats_keys import ADDRESS_KEYS, OWN_KEYS
 from tests.support.admin_process import in_process
 from tests.support.pages import fetch
 from tests.support.raw_client import RawClient
 from tests.support.server_process import REPOSITORY, ServerProcess
 
-RELEASED = json.loads((Path(__file__).parent / "5f9db2a" / "surface.json").read_text())
+
+@pytest.fixture(params=["5f9db2a", "1a748bf"])
+def released(request: pytest.FixtureRequest) -> dict:
+    """The recorded interface of a release."""
+    return json.loads((Path(__file__).parent / request.param / "surface.json").read_text())
 
 
 def keys() -> set[str]:
-    """Of configuration files, with the name of their section."""
+    """Return the configuration keys, each with the name of its section."""
     tables = {"": KEYS, "nats.": OWN_KEYS, "channels.": CHANNEL_KEYS}
     tables |= {f"{name}.": section.keys for section in SECTIONS for name in section.names}
     return {prefix + name for prefix, table in tables.items() for key in table for name in key.names} | {
@@ -46,12 +50,12 @@ def words(command: click.Command, path: str = "") -> Iterator[str]:
 
 
 def options(command: Command) -> set[str]:
-    """Of a client, as its help names them."""
+    """Return the options that a client's help lists."""
     return set(re.findall(r"(?<= )--?[a-z_]+(?=[ ,])", command.usage()))
 
 
 def scripts() -> set[str]:
-    """Commands that an installation has."""
+    """Return the commands that an installation provides."""
     return set(tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["scripts"])
 
 
@@ -67,18 +71,18 @@ OFFERED: dict[str, Callable[[], set[str]]] = {
 
 
 @pytest.mark.parametrize("kind", OFFERED)
-def test_names(kind: str) -> None:
+def test_names(kind: str, released: dict) -> None:
     """None is gone, short and other spellings among them."""
-    assert set(RELEASED[kind]) - OFFERED[kind]() == set()
+    assert set(released[kind]) - OFFERED[kind]() == set()
 
 
-def test_modules() -> None:
+def test_modules(released: dict) -> None:
     """`python -m` finds them."""
-    assert [name for name in RELEASED["modules"] if importlib.util.find_spec(name) is None] == []
+    assert [name for name in released["modules"] if importlib.util.find_spec(name) is None] == []
 
 
 def fields(value: object, path: str = "") -> Iterator[str]:
-    """Where a document has values; `[]` stands for each item of a list."""
+    """Return the paths of a document's values. `[]` stands for each item of a list."""
     if isinstance(value, dict):
         for name, one in value.items():
             yield f"{path}.{name}"
@@ -89,7 +93,7 @@ def fields(value: object, path: str = "") -> Iterator[str]:
 
 
 def metrics(text: str) -> Iterator[str]:
-    """Names, and those of their labels."""
+    """Return the names of the metrics and of their labels."""
     for name, labels in re.findall(r"(?m)^(\w+)({.*})?", text):
         yield name
         yield from (f"{name}.{label}" for label in re.findall(r'(\w+)="', labels))
@@ -97,7 +101,7 @@ def metrics(text: str) -> Iterator[str]:
 
 @asynccontextmanager
 async def busy(server: ServerProcess) -> AsyncIterator[None]:
-    """A client holds a message that it got by a durable and by a queue group."""
+    """Keep one message pending for both a durable and a queue group."""
     async with await RawClient.connect(server.url, "me") as client:
         subscriptions = [
             await client.subscribe("a", durable_name="d", queue_group=name, auto_ack=False) for name in ("", "g")
@@ -109,7 +113,7 @@ async def busy(server: ServerProcess) -> AsyncIterator[None]:
 
 
 def read_page(url: str) -> set[str]:
-    """What is on it; nothing on those for people."""
+    """Return the fields of an endpoint, or nothing if the endpoint is meant for people."""
     reply = fetch(url)
     assert reply.status == (204 if url.endswith("isFTActive") else 200), (url, reply)
     match reply.headers["Content-Type"].partition(";")[0]:
@@ -121,16 +125,16 @@ def read_page(url: str) -> set[str]:
 
 
 @pytest.mark.asyncio
-async def test_pages_and_documents() -> None:
-    """Each is there, and has what it had: pages of monitoring, and what `stan-admin` prints for programs."""
+async def test_pages_and_documents(released: dict) -> None:
+    """Every monitoring endpoint and machine-readable `stan-admin` output still exists and has its fields."""
     found = {}
     with ServerProcess(monitoring=True) as server:
         async with busy(server):
-            for path in RELEASED["pages"]:
+            for path in released["pages"]:
                 found[path] = await asyncio.to_thread(read_page, server.monitoring_url + path)
-            for command in RELEASED["documents"]:
+            for command in released["documents"]:
                 words = (*command.split(), "--json", "--monitor", server.monitoring_url)
                 done = await asyncio.to_thread(in_process, *words)
                 found[command] = set(fields(done.document))
-    had = {**RELEASED["pages"], **RELEASED["documents"]}
+    had = {**released["pages"], **released["documents"]}
     assert {name: gone for name, all_of_it in had.items() if (gone := set(all_of_it) - found[name])} == {}

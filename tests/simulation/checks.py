@@ -1,11 +1,11 @@
-"""The invariants, checked while the cluster runs. Numbers are those of the specification of reliability.
+"""The invariants that are checked while the cluster runs. The numbers refer to the reliability specification.
 
-R1, R2, R5: at the end, from what was proposed and what is in the log (`proposals`).
-R6: the same chain at the same index on every node, over restarts and snapshots.
-R7: one leader in a term, and never two nodes that serve with a majority's confirmation.
-R8: a vote or an acknowledgement that leaves a node asserts nothing that its disk does not have.
-Raft: a new leader has all that was committed before its term; what is committed is durable on a majority; nothing committed
-is taken back; entries are applied once and in order (`machine`); the commit index never falls.
+- R1, R2, R5: checked at the end by comparing the proposals with the log (`proposals`).
+- R6: every node has the same hash chain at the same index, across restarts and snapshots.
+- R7: a term has at most one leader, and two nodes never serve with a quorum's confirmation at the same time.
+- R8: a vote or an acknowledgement leaves a node only when the state that it asserts is on that node's disk.
+- Raft: a new leader has every entry committed before its term. Committed entries are durable on a quorum and are never
+  revoked. Entries are applied once and in order (`machine`). The commit index never decreases.
 """
 
 from collections.abc import Callable
@@ -31,18 +31,18 @@ SMALL_BYTES: Final = 1024
 """Frames above this size carry neither votes nor acknowledgements, bytes."""
 
 COMPARED_ENTRIES: Final = 50
-"""How many committed entries a new leader is checked for, from the last one on."""
+"""The number of most recent committed entries that a new leader is checked for."""
 
 STATISTICS_EVERY: Final = 64
-"""Calls of a process between two looks at its statistics: they cost more than the rest."""
+"""The number of callbacks between two checks of a process's statistics, which are expensive."""
 
 
 MEMORY_MAX_BYTES: Final = TRAILING_BYTES_MAX + WINDOW_BYTES + 4 * OUTSTANDING_MAX_BYTES
-"""Bound on what a log keeps: its tail, what is under way, and what waits to be committed, applied and written."""
+"""The bound on a log's size: its tail, plus entries in flight or waiting to be committed, applied or written."""
 
 
 class Canonical(NamedTuple):
-    """What was applied first at an index, and the term of who applied it."""
+    """The first entry applied at an index, and the term of the node that applied it."""
 
     term: int
     chain: int
@@ -51,13 +51,13 @@ class Canonical(NamedTuple):
 
 
 class Checks:
-    """Sees everything. Raises ViolationError."""
+    """Observes every event of the simulation, and raises ViolationError if an invariant is broken."""
 
     def __init__(self, world: World, proposals: Proposals) -> None:
         self._world = world
         self.proposals = proposals
         self.log: list[Canonical | None] = [None]
-        """By index; the first place is not used."""
+        """The applied entries by index. Element 0 is unused."""
         self.leaders: dict[tuple[bytes, int], Member] = {}
         self._seen: dict[Process, tuple[Role, int]] = {}
         self._commit: dict[Process, int] = {}
@@ -65,7 +65,7 @@ class Checks:
         self.election_count = 0
         self.trace: list[str] | None = None
         self.watch: Callable[[Process, str, Message], None] = lambda process, destination, message: None
-        """Told of every small message that leaves, and where it goes to."""
+        """Called with every small outgoing message and its destination."""
 
     # ---- Observer
 
@@ -75,19 +75,19 @@ class Checks:
             self.trace.append(f"{self._world.time.now:11.6f} {text}")
 
     def failed(self, process: Process, error: BaseException) -> None:
-        """No fault of the simulation is one that a node may give up at."""
+        """Fail the run: no simulated fault justifies a fatal error on a node."""
         if isinstance(error, ViolationError):
             raise error
         raise ViolationError("node failed", f"{process.host.node_id}: {type(error).__name__}: {error}") from error
 
     def leads(self, process: Process, term: int) -> None:
-        """A node serves now."""
+        """Record that a node has started serving."""
         self.after_call(process)
         if process.node.role is not Role.LEADER or process.node.term != term:
             raise ViolationError("R7", f"{process.host.node_id} serves in term {term} without leading it")
 
     def sends(self, process: Process, data: bytes) -> None:
-        """R8: what leaves is on this node's disk."""
+        """R8: check that the state asserted by an outgoing message is on this node's disk."""
         if len(data) > SMALL_BYTES:
             return
         frame = _frame_of(data, is_authenticated=self._world.secret is not None)
@@ -144,7 +144,7 @@ class Checks:
     # ---- after every call of a process
 
     def after_call(self, process: Process) -> None:
-        """What can have changed: role and term, who serves, the commit index."""
+        """Check the state that a callback can change: role, term, serving nodes and commit index."""
         node = process.node
         seen = (node.role, node.term)
         if self._seen.get(process) != seen:
@@ -159,7 +159,8 @@ class Checks:
                 if other.node.is_serving and other.node.is_confirmed:
                     raise ViolationError(
                         "R7",
-                        f"{process.host.node_id} in term {node.term} and {host.node_id} in term {other.node.term} both serve",
+                        f"{process.host.node_id} in term {node.term} and {host.node_id} in term {other.node.term}"
+                        " both serve",
                     )
         self._calls += 1
         if self._calls % STATISTICS_EVERY == 0:
@@ -185,7 +186,7 @@ class Checks:
                 )
 
     def _elected(self, process: Process, term: int) -> None:
-        """One leader in a term (R7), which has everything committed in earlier terms."""
+        """Check that the term has one leader (R7), and that it has every entry committed in earlier terms."""
         self.election_count += 1
         self.note(f"{process.host.node_id}: leads term={term}")
         member = process.host.member
@@ -214,7 +215,7 @@ class Checks:
     # ---- what is applied
 
     def applied(self, process: Process, entry: CommittedEntry, chain: int) -> None:
-        """R6; and for the first to apply an entry, if it leads, a durable majority."""
+        """Check R6. If a leader is the first to apply the entry, also check that it is durable on a quorum."""
         index = entry.index
         while len(self.log) <= index:
             self.log.append(None)
@@ -223,7 +224,8 @@ class Checks:
             if (known.term, known.chain) != (entry.term, chain):
                 raise ViolationError(
                     "R6",
-                    f"{process.host.node_id} applies an entry of term {entry.term} at {index}, applied before was one of"
+                    f"{process.host.node_id} applies an entry of term {entry.term} at {index},"
+                    " applied before was one of"
                     f" term {known.term}" + (" with the same chain" if known.chain == chain else ""),
                 )
             return
@@ -248,7 +250,7 @@ class Checks:
     # ---- at the end
 
     def check_log(self) -> None:
-        """R1, R2, R5: every proposal that ended well is in the log, once, where it was said to be, in real-time order."""
+        """R1, R2, R5: every successful proposal is in the log once, at the reported index, in real-time order."""
         self.proposals.check([one.proposal if one is not None else None for one in self.log])
 
 

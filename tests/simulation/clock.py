@@ -1,7 +1,8 @@
-"""Virtual time: one queue of calls for the whole cluster, and for each process the part of an event loop that a node needs.
+"""Virtual time: one callback queue for the whole cluster, and a minimal event loop for each process.
 
-Calls at the same time run in the order they were made. A process that is paused gets its calls late, in the same order; one
-that was killed never gets them. The digest sums up everything that ran, so that two runs can be compared.
+Callbacks that are due at the same time run in the order they were scheduled. A paused process runs its callbacks late,
+in the same order, and a killed process never runs them. A digest covers everything that ran, so that two runs can be
+compared.
 """
 
 import asyncio
@@ -15,13 +16,13 @@ START_S: Final = 1000.0
 """Time at which a simulation begins, seconds."""
 
 TURN_S: Final = 0.00001
-"""What a turn of a process's loop takes, seconds: between two of them the process may be killed."""
+"""The duration of one loop iteration, in seconds. A process can be killed between two iterations."""
 
 _DIGEST_MASK: Final = 2**64 - 1
 
 
 class Call:
-    """A call to be made; that of nobody if `loop` is None."""
+    """A scheduled callback. It belongs to no process if `loop` is None."""
 
     __slots__ = ("args", "callback", "context", "loop")
 
@@ -38,12 +39,12 @@ class Call:
         self.context = context
 
     def cancel(self) -> None:
-        """Do not make it."""
+        """Cancel the callback."""
         self.callback = None
 
 
 class VirtualTime:
-    """The clock of the cluster. `after` is told of every call that was made for a process."""
+    """The clock of the cluster. `after` is called after every callback of a process."""
 
     def __init__(self) -> None:
         self.now = START_S
@@ -54,11 +55,11 @@ class VirtualTime:
         self._count = 0
 
     def at(self, when: float, callback: Callable[..., object], *args: object) -> Call:
-        """Make a call of the world's own at `when`."""
+        """Schedule a callback that belongs to no process for `when`."""
         return self.put(when, Call(None, callback, args))
 
     def later(self, delay_s: float, callback: Callable[..., object], *args: object) -> Call:
-        """The same, `delay_s` from now."""
+        """Schedule a callback that belongs to no process for `delay_s` from now."""
         return self.put(self.now + delay_s, Call(None, callback, args))
 
     def put(self, when: float, call: Call) -> Call:
@@ -72,7 +73,7 @@ class VirtualTime:
         self.digest = hash((self.digest, *facts)) & _DIGEST_MASK
 
     def run_until(self, is_over: Callable[[], bool], end: float) -> bool:
-        """Make calls in order of time until `is_over`, which is asked after each; False when `end` comes first."""
+        """Run callbacks in time order, checking `is_over` after each. Return False if `end` is reached first."""
         while not is_over():
             if not self._queue or self._queue[0][0] > end:
                 self.now = max(self.now, end)
@@ -108,14 +109,14 @@ class VirtualTime:
 
 
 class ProcessLoop:
-    """The loop of one process. Port: `Scheduler`; enough of an event loop for tasks, events and timeouts, too."""
+    """The event loop of one process. It implements `Scheduler`, and supports tasks, events and timeouts."""
 
     def __init__(self, time: VirtualTime, number: int) -> None:
         self.number = number
         self.is_dead = False
         self.resume_at = 0.0
         self.timers_late_s = 0.0
-        """How much later than what else waited timers ring once the process goes on."""
+        """When the process resumes, timers fire this much later than the other waiting callbacks."""
         self._time = time
         self._coroutines: list[Coroutine[object, object, object]] = []
 
@@ -126,13 +127,13 @@ class ProcessLoop:
     def call_soon(
         self, callback: Callable[..., object], *args: object, context: contextvars.Context | None = None
     ) -> Call:
-        """Call in the next turn."""
+        """Schedule a callback for the next loop iteration."""
         return self._time.put(self._time.now + TURN_S, Call(self, callback, args, context))
 
     def call_at(
         self, when: float, callback: Callable[..., object], *args: object, context: contextvars.Context | None = None
     ) -> Call:
-        """Call at `when`, or now if that is over."""
+        """Schedule a callback for `when`, or for now if that time has passed."""
         return self._time.put(max(when, self._time.now), Call(self, callback, args, context))
 
     def call_later(self, delay_s: float, callback: Callable[..., object], *args: object) -> Call:
@@ -162,10 +163,10 @@ class ProcessLoop:
         return asyncio.Future(loop=cast("asyncio.AbstractEventLoop", self))
 
     def get_debug(self) -> bool:
-        """No."""
+        """Return False: debug mode is off."""
         return False
 
     def call_exception_handler(self, context: dict[str, object]) -> None:
-        """A task was dropped with its process, or its coroutine raised: the second is a fault of the simulation."""
+        """Ignore a task that was dropped with its process. A coroutine that raised is a bug in the simulation."""
         if not self.is_dead and "exception" in context:
             raise AssertionError(str(context))

@@ -1,6 +1,6 @@
-"""Defects to plant: each switches one rule off, so that it can be shown that the checks would notice.
+"""Injectable defects. Each disables one rule, to show that the checks detect the violation.
 
-They replace methods of production classes for the time of a run; production code has no switch.
+A defect replaces methods of production classes for one run, so production code needs no switches.
 """
 
 from collections.abc import Callable, Iterator
@@ -26,21 +26,21 @@ from .faults import Faults
 from .host import Host
 
 Replacement = tuple[object, str, object]
-"""Whose attribute, its name, and what it becomes."""
+"""A patch: the owner of an attribute, its name, and its new value."""
 
 
 @dataclass(frozen=True, slots=True)
 class Defect:
-    """A rule that is switched off, what notices, and why nothing does if that is so."""
+    """A disabled rule, with either the checks that detect it or the reason why it is harmless."""
 
     text: str
     replacements: Callable[[], list[Replacement]]
     scenario: str = ""
-    """Of `scenarios`; empty: random seeds find it."""
+    """The name of a scenario in `scenarios`. It is empty if random seeds find the defect."""
     rules: tuple[str, ...] = ()
-    """What a violation may be of."""
+    """The rules that the violation may name."""
     harmless: str = ""
-    """Why the other rules make up for it."""
+    """Why the other rules compensate for the defect."""
 
 
 def _truncate_literally(log: Log, position: int) -> None:
@@ -103,7 +103,7 @@ def _send_placeholder(sender: LogSender, progress: MemberProgress, now: float, *
     log = sender._log
     if progress.next_index == log[1][1] and log[1][0] == BASE_COMMAND:
         entries = log[1:3]
-        sender._note(progress, now)
+        sender._start_round(progress, now)
         progress.next_index = entries[-1][1] + 1
         sender._send(
             progress.member,
@@ -128,7 +128,7 @@ def _ask_nobody_first(core: RaftCore) -> None:
 
 
 def _keep_incarnation(_faults: Faults, host: Host) -> None:
-    """It stays the same member."""
+    """Let a node with an empty disk keep its identity as a member."""
 
 
 def _forget_vote(image: JournalImage) -> Log:
@@ -180,7 +180,7 @@ _start_after = Kernel.start_after
 _recovered = JournalImage.recovered
 
 
-_NO_SESSIONS: Final[list[Replacement]] = [(LinkSession, "refusal", _refuse_no_data)]
+_NO_SESSIONS: Final[list[Replacement]] = [(LinkSession, "drop_reason", _refuse_no_data)]
 
 DEFECTS: Final[dict[str, Defect]] = {
     "literal_truncation": Defect(
@@ -194,7 +194,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "undurable_leader": Defect(
         "a leader counts itself before its disk has the entry",
-        lambda: [(Kernel, "_majority_index", _count_undurable)],
+        lambda: [(Kernel, "_quorum_index", _count_undurable)],
         rules=("commit not durable",),
     ),
     "term_of_answers": Defect(
@@ -206,7 +206,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     "votes_per_message": Defect(
         "a vote counts as often as it comes, on links that repeat",
         lambda: [
-            (Ballot, "admits", _count_every_vote),
+            (Ballot, "count", _count_every_vote),
             (Kernel, "set_votes", lambda kernel, count: None),
             *_NO_SESSIONS,
         ],
@@ -215,9 +215,10 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "votes_of_strangers": Defect(
         "votes of non-members count",
-        lambda: [(Ballot, "admits", _count_strangers)],
-        harmless="only members are asked, a vote goes to who asked, links deliver it to that very member, and a candidate's"
-        " members do not change while it is one; what wins is counted among the members again",
+        lambda: [(Ballot, "count", _count_strangers)],
+        harmless="only members are asked, a vote goes to who asked, links deliver it to that very member,"
+        " and a candidate's members do not change while it is one;"
+        " what wins is counted among the members again",
     ),
     "stock_resend": Defect(
         "a success lowers the next index, and the leader sends again what is under way; appends truncate",
@@ -227,7 +228,8 @@ DEFECTS: Final[dict[str, Defect]] = {
     "resend": Defect(
         "a success lowers the next index, and the leader sends again what is under way",
         lambda: [(LogSender, "answered", _lower_next_index)],
-        harmless="an append that the log has already changes nothing, as it truncates on conflict only: it costs traffic",
+        harmless="an append that the log has already changes nothing, as it truncates on conflict only:"
+        " it costs traffic",
     ),
     "snapshot_over_log": Defect(
         "a snapshot replaces a log that goes further",
@@ -298,7 +300,8 @@ DEFECTS: Final[dict[str, Defect]] = {
     "gap_ignored": Defect(
         "a gap is not probed",
         lambda: [(Peers, "on_gap", lambda peers, member: None)],
-        harmless="the next heartbeat asks for what was lost, and its answer says that it is missing: it costs a heartbeat",
+        harmless="the next heartbeat asks for what was lost, and its answer says that it is missing:"
+        " it costs a heartbeat",
     ),
     "window_freed": Defect(
         "a sign of life frees the window",
@@ -320,15 +323,15 @@ DEFECTS: Final[dict[str, Defect]] = {
     "no_sessions": Defect(
         "the link takes what is late, repeated or of an earlier session",
         lambda: [*_NO_SESSIONS],
-        harmless="answers carry term and round, votes count once, appends change nothing twice: late messages are refused or"
-        " repeat what is known",
+        harmless="answers carry term and round, votes count once, appends change nothing twice:"
+        " late messages are refused or repeat what is known",
     ),
 }
 
 
 @contextmanager
 def planted(defect: Defect) -> Iterator[None]:
-    """Production code with that defect."""
+    """Patch the defect into the production code."""
     with ExitStack() as stack:
         for owner, attribute, value in defect.replacements():
             stack.callback(setattr, owner, attribute, vars(owner)[attribute])

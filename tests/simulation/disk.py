@@ -1,7 +1,7 @@
-"""A simulated disk: a journal as a crash would leave it, and the writer that brings groups of records there.
+"""A simulated disk: the journal as a crash would leave it, and the writer that appends groups of records to it.
 
-The image is kept by decoding what the log emits and replaying it, so that the real record format and replay are part of every
-run. A group is durable as a whole or not at all, as frames make it: a crash loses or keeps the one under way.
+The disk image is maintained by decoding and replaying the log's output, so every run exercises the real record format
+and replay. Frames make a group of records atomic: a crash either loses or keeps the whole group that is being written.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,13 +22,13 @@ _FILE: Final = Path("simulated")
 
 
 def first_known_index(entries: Sequence[LogEntry]) -> int:
-    """Index of the first entry whose term is right: the first of the two placeholders of a reset stands for none."""
+    """The index of the first entry with a valid term. The first of a reset's two placeholders has none."""
     return entries[0][1] + (len(entries) > 1 and entries[1][0] == BASE_COMMAND)
 
 
 @dataclass(slots=True)
 class JournalImage:
-    """What is on stable storage of one journal."""
+    """The contents of one journal on stable storage."""
 
     log: ReplayedLog = field(default_factory=ReplayedLog)
 
@@ -48,7 +48,7 @@ class JournalImage:
         return Log(self.log.entries, term=self.log.term, voted_for=self.log.voted_for)
 
     def has(self, index: int, term: int) -> bool:
-        """Whether that entry is durable here, or what it has done already."""
+        """Whether the entry, or its effect, is durable here."""
         log = self.log
         if index >= log.next_index:
             return False
@@ -61,22 +61,22 @@ class DiskSpeed:
 
     base_s: float
     slow_s: float = 0.0
-    """Up to so much is added."""
+    """The maximum random addition to the duration of a write."""
 
     def delay(self, random: Random) -> float:
-        """Of the next write."""
+        """Return the duration of the next write."""
         return self.base_s * random.uniform(0.3, 2.0) + self.slow_s * random.random()
 
 
 class Tripwire(Protocol):
-    """Told of moments at which a process may be killed."""
+    """Called at each point at which a process may be killed."""
 
     def __call__(self, moment: str, /) -> None:
-        """The moment has come."""
+        """Report that such a point has been reached."""
 
 
 class SimulatedWriter:
-    """Port `JournalWriter`. One group at a time, durable after a random time, told in a later turn of the loop."""
+    """Implements `JournalWriter`. Each group is durable after a random time, and reported in a later iteration."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class SimulatedWriter:
         self.group_count = 0
 
     def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:
-        """Write `group`, then tell `done`."""
+        """Write `group`, then call `done`."""
         if self._under_way is not None:
             raise ViolationError("journal", "a group was submitted before the one before it was done")
         self.group_count += 1
@@ -106,17 +106,17 @@ class SimulatedWriter:
         self._under_way = (group, call)
 
     def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing, because no file is open."""
 
     def crash(self) -> None:
-        """The process dies: what is under way is lost, or was just finished."""
+        """Simulate a crash: the write in progress is either lost or just completed."""
         if self._random.random() < 0.5:
             self.finish()
         elif self._under_way is not None:
             self._under_way[1].cancel()
 
     def finish(self) -> None:
-        """The process has ended in order: what is under way is written."""
+        """Simulate an orderly exit: the write in progress is completed."""
         if self._under_way is not None:
             group, call = self._under_way
             call.cancel()

@@ -1,7 +1,7 @@
-"""Faults, drawn from the seed: what happens to hosts and network, when, and how it ends.
+"""Host and network faults. The seed determines their kind, start and end.
 
-Never more than the cluster is promised to bear: of the members at most a minority is damaged at a time, until it has again
-what it lost.
+Faults stay within the cluster's guarantees: at most a minority of the members is damaged at a time, and a member counts
+as damaged until it has recovered the data that it lost.
 """
 
 from collections.abc import Callable
@@ -16,37 +16,37 @@ from .machine import StoreImage, rolled_back
 from .profile import HARMLESS_S, Profile
 
 MOMENTS: Final = ("written", "persisted", "installed", "leading")
-"""Moments at which a process can be killed: its journal, its store or a snapshot is durable and nothing else has happened."""
+"""The points at which a process can be killed: just after its journal, its store or a snapshot became durable."""
 
 
 KEEP_RUNNING_S: Final = 1.0
-"""How often a host without process is given one once faults are over, seconds."""
+"""How often stopped hosts are restarted once the faults are over, in seconds."""
 
 
 class Faults:
-    """Makes faults until `heal`."""
+    """Injects faults until `heal` is called."""
 
     def __init__(self, world: World, profile: Profile, start: Callable[[Host], None]) -> None:
-        """`start` begins a process on a host."""
+        """`start` starts a process on a host."""
         self._world = world
         self._profile = profile
         self._start = start
         self._random: Random = world.random
         self._is_over = False
         self._removing: Process | None = None
-        """Who was told to remove a node and has not said how that ended."""
+        """The process that was asked to remove a node and has not reported the result."""
         self.crash_count = self.fault_count = 0
         self.leader_crash_s: float | None = None
 
     def begin(self) -> None:
-        """From now on."""
+        """Start injecting faults."""
         faults, profile = self._world.network.faults, self._profile
         faults.loss, faults.duplicate, faults.is_fifo = profile.loss, profile.duplicate, profile.is_fifo
         faults.spike, faults.spike_s = profile.spike, profile.spike_s
         self._next()
 
     def heal(self) -> None:
-        """Everything works, and every host runs that the operator has not removed."""
+        """End all faults, and start every host that the operator has not removed."""
         self._is_over = True
         self._world.network.heal()
         for host in self._world.hosts.values():
@@ -57,7 +57,7 @@ class Faults:
         self._keep_running()
 
     def _keep_running(self) -> None:
-        """What ends now, because its orderly stop had begun before, is started again."""
+        """Restart processes that exit after healing because their orderly shutdown had already begun."""
         for host in self._world.hosts.values():
             if host.is_wanted:
                 self._start(host)
@@ -76,7 +76,7 @@ class Faults:
         self._next()
 
     def _later(self, low_s: float, high_s: float, end: Callable[[], None]) -> None:
-        """Let a fault end, unless everything is healed before."""
+        """Schedule the end of a fault, unless everything is healed first."""
 
         def run() -> None:
             if not self._is_over:
@@ -125,27 +125,27 @@ class Faults:
             self._start(host)
 
     def crash(self) -> None:
-        """One process."""
+        """Kill one process."""
         process = self._any()
         if process is not None:
             self._kill(process)
             self._restart_later(process.host)
 
     def crash_leader(self) -> None:
-        """The one that serves."""
+        """Kill the serving leader."""
         process = self._leader()
         if process is not None:
             self._kill(process)
             self._restart_later(process.host)
 
     def crash_all(self) -> None:
-        """All at once."""
+        """Kill all processes at once."""
         for process in self._running():
             self._kill(process)
             self._restart_later(process.host, 0.01, 2.0)
 
     def crash_at_moment(self) -> None:
-        """One, as soon as its disk has done something."""
+        """Kill one process as soon as its disk completes a write."""
         process = self._any()
         if process is not None:
             process.trip = self._random.choice(MOMENTS)
@@ -154,20 +154,20 @@ class Faults:
             self._restart_later(process.host, 0.5, 5.0)
 
     def stop(self) -> None:
-        """One, in order: a leader hands over."""
+        """Stop one process in an orderly way. A leader transfers leadership first."""
         process = self._any()
         if process is not None:
             process.stop()
             self._restart_later(process.host, 0.3, 4.0)
 
     def give_way(self) -> None:
-        """The leader hands over and goes on as a follower: it cannot read a message (B238)."""
+        """Make the leader transfer leadership and continue as a follower, as if it could not read a message (B238)."""
         leader = self._leader()
         if leader is not None:
             leader.give_way()
 
     def pause(self) -> None:
-        """SIGSTOP."""
+        """Pause a process, as SIGSTOP does."""
         process = self._any()
         if process is not None:
             seconds = self._random.choice((0.4, 1.0, 3.0)) * self._random.uniform(0.5, 1.5)
@@ -175,7 +175,7 @@ class Faults:
             process.loop.pause(seconds, timers_late_s=self._random.choice((0.0, 0.002)))
 
     def starve(self) -> None:
-        """No processor for a while, again and again."""
+        """Repeatedly deny a process the CPU for a while."""
         process = self._any()
         if process is None or process.is_starved:
             return
@@ -209,7 +209,7 @@ class Faults:
         self._later(0.5, 4.0, end)
 
     def _to_damage(self) -> Process | None:
-        """A process whose host may lose something: what remains is a majority that has everything."""
+        """Choose a process whose host may lose data while a quorum still has everything."""
         leader = self._leader()
         process = self._any()
         if leader is None or process is None or leader.node.configuration is None:
@@ -230,7 +230,10 @@ class Faults:
         return host is not None and host.member == member and not host.lacks_to
 
     def _is_settled(self, leader: Process) -> bool:
-        """Every member runs and knows the leader's members: what is damaged counts nowhere as it was, and needs nobody."""
+        """Whether every member is running and has the leader's configuration.
+
+        Only then can a member be damaged without its old state still counting in another configuration.
+        """
         configuration = leader.node.configuration
         assert configuration is not None
         running = [one for one in self._running() if one.host.member in configuration.members]
@@ -243,7 +246,7 @@ class Faults:
         self._lose_store(lambda host: rolled_back(host.store, self._random.randint(1, 8)))
 
     def lost_store(self) -> None:
-        """The store is gone; the journal stays."""
+        """Delete the store and keep the journal."""
         self._lose_store(lambda _host: StoreImage())
 
     def _lose_store(self, left: Callable[[Host], StoreImage]) -> None:
@@ -259,7 +262,7 @@ class Faults:
         self._restart_later(host)
 
     def empty_directory(self) -> None:
-        """Everything is gone: the node comes back as another member."""
+        """Delete all data, so that the node returns as a different member."""
         process = self._to_damage()
         if process is None:
             return
@@ -279,13 +282,13 @@ class Faults:
         self._note(f"{host.node_id} lost everything up to {host.lacks_to}, is {host.incarnation[:6]} now")
 
     def _begin_anew(self, host: Host) -> None:
-        """What comes back with an empty disk is another member."""
+        """Give a host with an empty disk a new identity as a member."""
         host.incarnation = incarnation_of(self._random)
 
     # ---- network
 
     def lose_messages(self) -> None:
-        """What is under way between two."""
+        """Drop the messages in flight between two nodes."""
         pair = self._pair()
         if pair is not None:
             self._world.network.lose(*pair)
@@ -301,19 +304,19 @@ class Faults:
         self._later(low_s, high_s, end)
 
     def cut(self) -> None:
-        """Two do not reach each other."""
+        """Partition two nodes from each other."""
         pair = self._pair()
         if pair is not None:
             self._cut([pair, pair[::-1]], 0.2, 5.0)
 
     def one_way_cut(self) -> None:
-        """One does not reach the other."""
+        """Block the messages from one node to another."""
         pair = self._pair()
         if pair is not None:
             self._cut([pair], 0.2, 5.0)
 
     def isolate(self) -> None:
-        """One reaches nobody, or nobody reaches it, or both."""
+        """Block a node's outgoing messages, its incoming messages, or both."""
         process = self._any()
         if process is None:
             return
@@ -325,7 +328,7 @@ class Faults:
         self._cut([*out, *into], 0.5, 6.0)
 
     def bridge(self) -> None:
-        """Two halves that only one node reaches."""
+        """Split the cluster into two halves that only one node connects."""
         ids = list(self._world.hosts)
         self._random.shuffle(ids)
         middle = len(ids) // 2
@@ -334,7 +337,7 @@ class Faults:
             self._cut(pairs, 0.5, 6.0)
 
     def slow_link(self) -> None:
-        """What one sends to another, or to all, takes long."""
+        """Delay the messages from one node to another, or to all others."""
         pair = self._pair()
         if pair is None:
             return
@@ -355,7 +358,7 @@ class Faults:
         self._later(1.0, 8.0, end)
 
     def reconnect(self) -> None:
-        """A node's connection to NATS is lost and made anew."""
+        """Drop and restore a node's connection to NATS."""
         process = self._any()
         if process is None:
             return
@@ -375,7 +378,7 @@ class Faults:
     # ---- members
 
     def change_members(self) -> None:
-        """The operator removes a node, and later adds it again; or has it replaced by an empty one."""
+        """Remove a node and add it again later, or replace it with an empty one, as an operator would."""
         leader = self._leader()
         removed = [host for host in self._world.hosts.values() if not host.is_wanted]
         if leader is None or leader.node.configuration is None:
@@ -406,7 +409,7 @@ class Faults:
             host.process.stop()
 
     def _add(self, leader: Process, host: Host) -> None:
-        """With its old journal and the operator's word, or with an empty one, for which it asks itself."""
+        """Add a node: with its old journal on the operator's request, or with an empty one on its own request."""
         self._note(f"add {host.node_id}")
         host.is_wanted = True
         is_empty = self._random.random() < 0.5
@@ -420,5 +423,5 @@ class Faults:
             self._start(host)
 
     def add_again(self, leader: Process, host: Host) -> None:
-        """The operator's word."""
+        """Send the operator's request to add the node."""
         leader.loop.call_soon(leader.node.add_node, host.node_id, lambda error: self._note(f"added: {error}"))

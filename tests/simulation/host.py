@@ -1,7 +1,7 @@
-"""A host, which outlives its processes: journal, store and identity; and one process on it, which is a production node.
+"""A simulated host, whose journal, store and identity outlive its processes, and a process that runs a real node.
 
-The process does around the node what the server does: it forms the cluster or asks to join it, tells the node what the store has
-written, hands over before an orderly stop.
+The process drives the node as the server does: it forms or joins the cluster, reports the store's durable index to the
+node, and transfers leadership before an orderly shutdown.
 """
 
 import asyncio
@@ -37,23 +37,23 @@ consensus.check = functools.cache(consensus.check)
 
 
 class Observer(Protocol):
-    """What the checks are told by a process."""
+    """The events that a process reports to the checks."""
 
     def sends(self, process: "Process", data: bytes) -> None:
-        """A payload leaves."""
+        """Report an outgoing payload."""
 
     def leads(self, process: "Process", term: int) -> None:
-        """It serves."""
+        """Report that the node has started serving."""
 
     def failed(self, process: "Process", error: BaseException) -> None:
-        """The node has given up."""
+        """Report a fatal error of the node."""
 
     def note(self, text: str) -> None:
-        """Something for the trace."""
+        """Add a line to the trace."""
 
 
 class World(Protocol):
-    """What a process needs of the simulation around it."""
+    """The services that a process needs from the simulation."""
 
     time: VirtualTime
     random: Random
@@ -62,7 +62,7 @@ class World(Protocol):
     numbers: "count[int]"
     hosts: dict[str, "Host"]
     journals: dict[Member, JournalImage]
-    """Of every member that ever was: one that lost its disk stands as it was then."""
+    """The journals of all past and present members. A member that lost its disk keeps its last state here."""
     trailing: TrailingBounds
     secret: bytes | None
     payload_max_bytes: int
@@ -73,7 +73,7 @@ class World(Protocol):
 
 @dataclass(slots=True, eq=False)
 class Host:
-    """One machine of the cluster. `peers` are those a new cluster is formed of; empty: it asks to join one."""
+    """One machine of the cluster. It forms a new cluster with `peers`, or joins one if `peers` is empty."""
 
     node_id: str
     number: int
@@ -86,12 +86,12 @@ class Host:
     is_wanted: bool = True
     """The operator has not removed it."""
     lacks_to: int = 0
-    """It lost what it had up to this index, and does not have it again: it counts as damaged until then."""
+    """The host lost its data up to this index, and counts as damaged until it has recovered it."""
     start_count: int = 0
 
     @property
     def member(self) -> Member:
-        """Node id and incarnation."""
+        """The node ID and incarnation."""
         return Member(self.node_id, self.incarnation)
 
     @property
@@ -101,7 +101,7 @@ class Host:
 
 
 class Carrier:
-    """Port `Carrier`: collects payloads until it is flushed."""
+    """Implements `Carrier` by buffering payloads until they are flushed."""
 
     def __init__(self, world: World, process: "Process") -> None:
         self._world = world
@@ -114,7 +114,7 @@ class Carrier:
         self._waiting.append((node_id, b"".join(parts)))
 
     def flush(self) -> None:
-        """Send what has collected."""
+        """Send the buffered payloads."""
         waiting, self._waiting = self._waiting, []
         source = self._process.host.node_id
         for node_id, data in waiting:
@@ -122,7 +122,7 @@ class Carrier:
             self._world.network.send(source, node_id, data)
 
     def drop(self) -> None:
-        """The connection is gone, and what has collected with it."""
+        """Discard the buffered payloads, because the connection was lost."""
         self._waiting.clear()
 
 
@@ -138,7 +138,7 @@ class Process:
         self.is_starved = False
         self._step_down: asyncio.Task[object] | None = None
         self.trip: str | None = None
-        """At which moment the process is killed; None: not planned."""
+        """The point at which the process will be killed, or None."""
         host.start_count += 1
         host.process = self
         self.log: Log = host.journal.recovered()
@@ -157,8 +157,8 @@ class Process:
                 leading=self._leading,
                 lost=lambda: self.note("lost"),
                 fatal=lambda error: world.observer.failed(self, error),
-                held=lambda: self.note("held"),
-                released=lambda: self.note("released"),
+                suspended=lambda: self.note("held"),
+                resumed=lambda: self.note("released"),
                 removed=self.stop,
                 link_changed=self._found,
             ),
@@ -180,18 +180,18 @@ class Process:
 
     @property
     def is_member(self) -> bool:
-        """Whether this node believes to belong to the cluster."""
+        """Whether this node regards itself as a cluster member."""
         configuration = self.node.configuration
         return configuration is not None and self.host.member in configuration.members
 
     @property
     def takes_proposals(self) -> bool:
-        """Whether this node serves and is not about to leave that to another one."""
+        """Whether this node is serving and is not about to transfer leadership."""
         return self.node.is_serving and not self.is_stopping and not self.is_stepping_down
 
     @property
     def is_stepping_down(self) -> bool:
-        """Whether it hands leadership over, to go on as a follower."""
+        """Whether this node is transferring leadership in order to continue as a follower."""
         return self._step_down is not None and not self._step_down.done()
 
     def note(self, text: str) -> None:
@@ -207,16 +207,16 @@ class Process:
         self.node.start()
         peers = self.host.peers
         if self.node.is_new and peers:
-            self.node.listen_to(peers, formation.peers_digest(self.host.node_id, peers))
+            self.node.set_hello_targets(peers, formation.peers_digest(self.host.node_id, peers))
         self._ask_again()
 
     def kill(self) -> None:
-        """Power is lost: what was not durable is gone."""
+        """Simulate a power failure, which loses all data that is not durable."""
         self._end()
         self.writer.crash()
 
     def stop(self) -> None:
-        """Stop in order: hand leadership over, finish what is being written."""
+        """Shut down in an orderly way: transfer leadership and finish the writes in progress."""
         if not self.is_stopping:
             self.is_stopping = True
             self.note("stops")
@@ -225,10 +225,10 @@ class Process:
             self.loop.run(self._stop())
 
     def give_way(self) -> None:
-        """Hand leadership over and stay: it leads, but another could do better."""
+        """Transfer leadership and keep running as a follower."""
         if not self.is_stopping and not self.is_stepping_down:
             self.note("gives way")
-            self._step_down = self.loop.run(self.node.transfer(HAND_OVER_S, stays=True))
+            self._step_down = self.loop.run(self.node.transfer(HAND_OVER_S, keep_running=True))
 
     async def _stop(self) -> None:
         await self.node.transfer(HAND_OVER_S)
@@ -264,17 +264,17 @@ class Process:
         self.moment("leading")
 
     def lose_connection(self) -> None:
-        """The connection to NATS is lost, or made anew."""
+        """Drop or restore the connection to NATS."""
         self.carrier.drop()
         self.node.link_restarted()
 
     # ---- its way into the cluster
 
     def _found(self) -> None:
-        """Form the cluster, if that is this node's to do now."""
+        """Form the cluster if this node is now responsible for doing so."""
         if self.is_stopping or self.loop.is_dead or not self.host.peers or not self.node.is_new:
             return
-        decision = formation.decide(self.host.member, self.host.peers, self.node.infos())
+        decision = formation.decide(self.host.member, self.host.peers, self.node.peer_infos())
         if isinstance(decision, formation.Form):
             self.note("forms a cluster")
             genesis = self.world.random.randbytes(GENESIS_BYTES)
@@ -288,18 +288,18 @@ class Process:
                     if other is not self.host:
                         self._request(other)
             elif self.node.configuration is not None:
-                self.node.listen_to(())
+                self.node.set_hello_targets(())
             self.loop.call_later(ASK_S, self._ask_again)
 
     @property
     def _forms_later(self) -> bool:
         if not self.node.is_new or not self.host.peers:
             return False
-        decision = formation.decide(self.host.member, self.host.peers, self.node.infos())
+        decision = formation.decide(self.host.member, self.host.peers, self.node.peer_infos())
         return not isinstance(decision, formation.Join)
 
     def _request(self, other: Host) -> None:
-        """Ask one node to be admitted: whoever leads answers."""
+        """Send a join request to one node. The leader responds."""
         network, time = self.world.network, self.world.time
         source, destination = self.host.node_id, other.node_id
 
@@ -318,11 +318,11 @@ class Process:
 
         def accepted() -> None:
             if not self.loop.is_dead and network.reaches(destination, source):
-                self.loop.call_soon(self.node.listen_to, (destination,))
+                self.loop.call_soon(self.node.set_hello_targets, (destination,))
 
         time.later(network.delay(), ask)
 
 
 def incarnation_of(random: Random) -> str:
-    """A new journal's name."""
+    """Return the incarnation of a new journal."""
     return f"{random.getrandbits(128):032x}"

@@ -1,7 +1,7 @@
-"""The fast state machine: a hash chain over all entries, written behind, copied and installed as snapshots of several chunks.
+"""The fast state machine: a hash chain over all entries, with asynchronous writes and multi-chunk snapshots.
 
-Every machine of the cluster tells `applied` what it applies, so that equal indexes can be compared over nodes, restarts and
-snapshots (R6).
+Every state machine in the cluster reports its entries to `applied`, so that the states at equal indexes can be compared
+across nodes, restarts and snapshots (R6).
 """
 
 import struct
@@ -26,11 +26,11 @@ _CHAIN_MASK: Final = 2**63 - 1
 
 
 BEHIND_MAX: Final = 200
-"""Applied entries that are not durable, beyond which no more are taken."""
+"""The maximum number of entries that may be applied but not yet durable."""
 
 
 class State(NamedTuple):
-    """What is applied: index and term of the last entry, the chain over all, and the newest configuration."""
+    """The applied state: the last entry's index and term, the hash chain, and the newest configuration."""
 
     index: int = 0  # type: ignore[assignment]  # hides tuple.index
     term: int = 0
@@ -39,20 +39,20 @@ class State(NamedTuple):
 
 
 class Applied(Protocol):
-    """Told of every entry that a machine applies, with the chain behind it."""
+    """Called with every entry that a state machine applies, and the resulting hash chain."""
 
     def __call__(self, entry: CommittedEntry, chain: int, /) -> None:
-        """Raises ViolationError when another node has applied something else there."""
+        """Raise ViolationError if another node applied a different entry at this index."""
 
 
 @dataclass(slots=True)
 class StoreImage:
-    """What is on stable storage of one store, and some of what was there before."""
+    """The contents of one store on stable storage, and some of its earlier states."""
 
     state: State = field(default_factory=State)
     older: tuple[State, ...] = ()
     entries: list[CommittedEntry] = field(default_factory=list)
-    """What led to the state, and perhaps beyond; kept by the layer that replays it."""
+    """The entries that led to the state, and possibly later ones. The layer that replays them maintains this."""
 
     def write(self, state: State) -> None:
         """Make a state durable."""
@@ -62,19 +62,22 @@ class StoreImage:
 
 @dataclass(slots=True)
 class Pace:
-    """How long the store's work takes, seconds, and how large its copies are, bytes."""
+    """The durations of the store's operations in seconds, and the size of its snapshots in bytes."""
 
     write_s: float = 0.02
     copy_s: float = 0.05
     snapshot_bytes: int = 600_000
     failure: float = 0.0
-    """Probability that a copy cannot be made or used."""
+    """The probability that a snapshot cannot be created or used."""
     unusable_s: float = float("-inf")
-    """When a copy could not be used last."""
+    """When a snapshot was last unusable."""
 
 
 class ChainMachine:
-    """Port `StateMachine` and `SnapshotPorts` of one process. `durable` is called with an index once that is written."""
+    """Implements `StateMachine` and `SnapshotPorts` for one process.
+
+    `durable` is called with each index once it is written.
+    """
 
     def __init__(
         self,
@@ -102,7 +105,7 @@ class ChainMachine:
         self._copies: dict[Path, bytes] = {}
         self.installed_count = 0
         self.copied_index: int | None = None
-        """Up to which entry the newest copy goes that was made for others: the log keeps what is behind it for a while."""
+        """The last entry of the newest snapshot made for other nodes. The log keeps the later entries for a while."""
         self.durable: Callable[[int], None] = lambda index: None
 
     # ---- StateMachine
@@ -116,7 +119,7 @@ class ChainMachine:
         return self.state.configuration
 
     def apply(self, entries: Iterable[CommittedEntry]) -> Sequence[object]:
-        """Extend the chain; the results are the chain behind each entry."""
+        """Extend the hash chain. Each entry's result is the chain after it."""
         index, term, chain, configuration = self.state
         results: list[object] = []
         for entry in entries:
@@ -133,7 +136,7 @@ class ChainMachine:
         return results
 
     def is_full(self) -> bool:
-        """Whether too much is not durable yet."""
+        """Whether too many applied entries are not yet durable."""
         return self.state.index - self._image.state.index > BEHIND_MAX
 
     def durable_index(self) -> int:
@@ -141,11 +144,11 @@ class ChainMachine:
         return self._image.state.index
 
     def encode(self, state: State) -> bytes:
-        """A copy of what is durable."""
+        """Encode the durable state as a snapshot."""
         return encode_state(state, self._pace.snapshot_bytes)
 
     def decode(self, content: bytes) -> "PreparedState":
-        """Check a copy."""
+        """Decode and verify a snapshot."""
         return PreparedState(decode_state(content))
 
     # ---- writing behind
@@ -160,15 +163,18 @@ class ChainMachine:
         if self._loop.is_dead or generation != self._generation:
             return
         self._is_writing = False
-        self._image.write(state)
+        self._persist(state)
         self._loop.call_soon(self.durable, state.index)
         self._moment("persisted")
         self._write_behind()
 
+    def _persist(self, state: State) -> None:
+        self._image.write(state)
+
     # ---- snapshots
 
     def ports(self) -> SnapshotPorts:
-        """What the node makes snapshots with."""
+        """The ports that the node uses for snapshots."""
         return SnapshotPorts(
             create=self._create, open_sink=self._open_sink, prepare=self._prepare, install=self._install
         )
@@ -188,7 +194,7 @@ class ChainMachine:
 
         self._time.later(self._pace.copy_s * self._random.uniform(0.1, 2.0), make)
 
-    def _open_sink(self) -> "MemorySink":
+    def _open_sink(self, _size: int) -> "MemorySink":
         return MemorySink(Path(f"copy{next(self._numbers)}"), self._copies)
 
     def _prepare(self, directory: Path, key: bytes, done: Callable[[PreparedSnapshot | BaseException], None]) -> None:
@@ -218,7 +224,7 @@ class ChainMachine:
 
 
 class MemorySnapshot:
-    """A copy that is read. Port: `OpenSnapshot`."""
+    """A snapshot that is being read. Implements `OpenSnapshot`."""
 
     key = b"key"
 
@@ -234,12 +240,12 @@ class MemorySnapshot:
         return self._content[offset : offset + length]
 
     def close(self) -> None:
-        """It is not read any more."""
+        """Close the snapshot."""
         self._content = None
 
 
 class MemorySink:
-    """A copy that is received. Port: `Sink`."""
+    """A snapshot that is being received. Implements `Sink`."""
 
     def __init__(self, directory: Path, copies: dict[Path, bytes]) -> None:
         self._directory = directory
@@ -251,19 +257,19 @@ class MemorySink:
         self._pieces[offset] = bytes(data)
 
     def finish(self) -> Path:
-        """Everything is there."""
+        """Complete the snapshot once all data has arrived."""
         content = b"".join(self._pieces[offset] for offset in sorted(self._pieces))
         self._copies[self._directory] = content
         return self._directory
 
     def discard(self) -> None:
-        """It is not wanted."""
+        """Discard the received data."""
         self._pieces.clear()
 
 
 @dataclass(slots=True)
 class PreparedState:
-    """A copy that was checked. Port: `PreparedSnapshot`."""
+    """A verified snapshot. Implements `PreparedSnapshot`."""
 
     state: State
 
@@ -283,17 +289,17 @@ class PreparedState:
         return self.state.configuration
 
     def discard(self) -> None:
-        """It is not wanted."""
+        """Discard the snapshot."""
 
 
 def encode_state(state: State, size: int) -> bytes:
-    """A state as a copy of about `size` bytes."""
+    """Encode a state as a snapshot of about `size` bytes."""
     head = _HEAD.pack(state.index, state.term, state.chain, len(state.configuration)) + state.configuration
     return head + _filler(state.chain, size)
 
 
 def decode_state(content: bytes) -> State:
-    """What `encode_state` wrote; raises ViolationError unless every byte is right."""
+    """Decode the output of `encode_state`. Raises ViolationError unless every byte is correct."""
     index, term, chain, length = _HEAD.unpack_from(content)
     end = _HEAD.size + length
     if content[end:] != _filler(chain, len(content) - end):
@@ -307,7 +313,7 @@ def _filler(seed: int, size: int) -> bytes:
 
 
 def rolled_back(image: StoreImage, steps: int) -> StoreImage:
-    """The store as it was some writes before; empty when it did not live that long."""
+    """Return the store as it was some writes earlier, or an empty store if it has had fewer writes."""
     states = (*image.older, image.state)
     state = states[-1 - steps] if steps < len(states) else State()
     return replace(image, state=state, older=())

@@ -1,6 +1,7 @@
-"""A simulated NATS: it carries payloads between processes, late, and loses them as the faults want it.
+"""Simulated NATS, which carries payloads between processes with delays and with the losses that the faults inject.
 
-By default what one process sends to another arrives in order, if at all; a network that is not FIFO loses, repeats and overtakes.
+By default, the messages from one process to another arrive in order or not at all. A network that is not FIFO loses,
+duplicates and reorders them.
 """
 
 from collections.abc import Callable, Sequence
@@ -11,7 +12,7 @@ from typing import TypeAlias
 from .clock import VirtualTime
 
 Receive: TypeAlias = Callable[[bytes], None]
-"""Takes a payload in the process it is for."""
+"""Receives a payload in the destination process."""
 
 
 @dataclass(slots=True)
@@ -28,7 +29,7 @@ class NetworkFaults:
 
 
 class Network:
-    """All links. Node ids are subjects: whoever runs under one gets what is sent there."""
+    """All links. Node IDs are subjects: any process that runs under an ID receives the messages sent to it."""
 
     def __init__(self, time: VirtualTime, random: Random, faults: NetworkFaults) -> None:
         self._time = time
@@ -45,17 +46,17 @@ class Network:
     # ---- who is there
 
     def subscribe(self, node_id: str, receive: Receive) -> None:
-        """A process runs under that id now."""
+        """Register a process under the ID."""
         self._receivers[node_id] = receive
 
     def unsubscribe(self, node_id: str) -> None:
-        """It is gone, and what is under way to it and from it with it."""
+        """Unregister a process, and drop the messages in flight to and from it."""
         self._receivers.pop(node_id, None)
 
     # ---- faults
 
     def cut(self, source: str, destination: str) -> Callable[[], None]:
-        """Nothing gets from one to the other until what is returned is called."""
+        """Block one direction of a link until the returned function is called."""
         pair = (source, destination)
         self._cuts[pair] = self._cuts.get(pair, 0) + 1
 
@@ -68,16 +69,16 @@ class Network:
         return end
 
     def slow(self, source: str, destination: str, seconds: float) -> None:
-        """What gets from one to the other comes so much later; 0: as usual."""
+        """Set the extra delay of one direction of a link. 0 removes it."""
         self._slow_s[source, destination] = seconds
 
     def lose(self, first: str, second: str) -> None:
-        """Everything under way between two is lost."""
+        """Drop all messages in flight between two nodes."""
         for pair in ((first, second), (second, first)):
             self._epochs[pair] = self._epochs.get(pair, 0) + 1
 
     def set_offline(self, node_id: str, others: Sequence[str], *, is_offline: bool) -> None:
-        """A node's connection is lost, with all that was under way, or made anew."""
+        """Drop a node's connection with its messages in flight, or restore it."""
         if is_offline:
             self._offline.add(node_id)
         else:
@@ -93,7 +94,7 @@ class Network:
         self.faults = NetworkFaults()
 
     def reaches(self, source: str, destination: str) -> bool:
-        """Whether what is sent now has a chance."""
+        """Whether a message sent now can arrive."""
         return (source, destination) not in self._cuts and not {source, destination} & self._offline
 
     @property
@@ -115,7 +116,7 @@ class Network:
             self._deliver_later(source, destination, data)
 
     def delay(self) -> float:
-        """Of one payload."""
+        """Return the delay of one payload."""
         faults, random = self.faults, self._random
         delay = faults.base_s * random.uniform(0.3, 1.7)
         if faults.spike and random.random() < faults.spike:

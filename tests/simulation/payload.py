@@ -1,4 +1,4 @@
-"""Proposals of the fast layer: unique, of any size, cheap to make."""
+"""Proposal payloads for the fast layer. They are unique, can have any size, and are cheap to create."""
 
 from typing import Final
 
@@ -11,5 +11,5 @@ def parts(number: int, size: int) -> list[bytes | memoryview]:
 
 
 def number_of(data: memoryview) -> int:
-    """Which proposal an entry is."""
+    """Return the number of the proposal in an entry."""
     return int(bytes(data[:10]))

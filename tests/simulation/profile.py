@@ -1,6 +1,6 @@
-"""What a seed draws first: how many nodes, which faults are on and how strong, how large things are.
+"""The parameters that a seed draws first: the number of nodes, the enabled faults and their intensity, and sizes.
 
-All faults at once explore less than some of them: each seed has its own mix.
+Each seed has its own mix of faults, because enabling all of them at once explores fewer states.
 """
 
 from dataclasses import dataclass
@@ -32,17 +32,17 @@ FAULTS: Final = (
 """Names of `faults.Faults`'s methods."""
 
 ALONE: Final = ("crash", "crash_all", "crash_at_moment", "pause", "slow_disk", "starve", "stop", "reconnect")
-"""Those that make sense for one node."""
+"""The faults that apply to a single node."""
 
 HARMLESS: Final = ("starve", "slow_disk")
-"""Those that must not cost a leader its role, as long as they last at most `HARMLESS_S` at a time (F16)."""
+"""The faults that must not depose a leader if each lasts at most `HARMLESS_S` (F16)."""
 
 HARMLESS_S: Final = 0.3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
-    """One seed's world. Seconds, bytes, probabilities."""
+    """The parameters of one seed, in seconds, bytes and probabilities."""
 
     node_count: int
     is_grown: bool = False
@@ -71,7 +71,7 @@ class Profile:
     payload_max_bytes: int = 1_000_000
     has_secret: bool = False
     is_calm: bool = False
-    """Nothing may change the leader (F16)."""
+    """Whether the leader must stay the same (F16)."""
 
 
 def draw(random: Random, node_count: int) -> Profile:

@@ -1,4 +1,4 @@
-"""What was proposed, when, and how it ended; checked against the log at the end (R1, R2, R5)."""
+"""Records each proposal with its time and outcome, and checks them against the log at the end (R1, R2, R5)."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -26,7 +26,7 @@ class Proposal:
 
 
 class Proposals:
-    """All of a run."""
+    """All proposals of a run."""
 
     def __init__(self, number_of: Callable[[memoryview], int]) -> None:
         self._number_of = number_of
@@ -36,7 +36,7 @@ class Proposals:
         """When the last one was applied."""
 
     def new(self, now: float, parts: Sequence[bytes | memoryview]) -> Proposal:
-        """Begin one, of these parts."""
+        """Record a new proposal with these parts."""
         checksum = 0
         for part in parts:
             checksum = google_crc32c.extend(checksum, bytes(part))
@@ -45,13 +45,13 @@ class Proposals:
         return proposal
 
     def applied(self, proposal: Proposal, now: float) -> None:
-        """It ended well."""
+        """Record that a proposal succeeded."""
         proposal.applied_s = now
         self.applied_count += 1
         self.applied_s = now
 
     def number_of(self, entry: CommittedEntry) -> int | None:
-        """Which proposal an entry is; None for those of the log itself."""
+        """Return the number of the proposal in an entry, or None for Raft's own entries."""
         if entry.is_configuration or not entry.data:
             return None
         number = self._number_of(entry.data)

@@ -1,4 +1,7 @@
-"""Runs seeds from the command line: `python -m tests.simulation.run --seeds A:B`. One line for each seed that fails, then totals."""
+"""Runs seeds from the command line: `python -m tests.simulation.run --seeds A:B`.
+
+Prints one line for each failing seed, then the totals.
+"""
 
 import argparse
 import logging
@@ -21,7 +24,9 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.run", description=__doc__)
     parser.add_argument("--seeds", default="0:20", help="first and behind the last one, as in 0:20")
     parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--layer", choices=sorted(LAYERS), default="A", help="B: with the store's state machine")
+    parser.add_argument(
+        "--layer", choices=sorted(LAYERS), default="A", help="B: with the store's state machine and its file"
+    )
     parser.add_argument("--calm", action="store_true", help="only slow processors and disks: no leader may change")
     parser.add_argument(
         "--moves", action="store_true", help="channels move between two cluster groups; --calm: no faults"
@@ -66,9 +71,12 @@ def _totals(results: Sequence[Result], seconds: float) -> str:
     return (
         f"{len(results)} seeds, {sum(result.violation is not None for result in results)} failed,"
         f" {len(results) / seconds * 60:.0f} a minute;"
-        f" {sum(result.entries for result in results)} entries, {sum(result.applied for result in results)} proposals applied,"
+        f" {sum(result.entries for result in results)} entries,"
+        f" {sum(result.applied for result in results)} proposals applied,"
         f" {sum(result.elections for result in results)} elections, {sum(result.faults for result in results)} faults,"
-        f" {sum(result.crashes for result in results)} crashes, {sum(result.snapshots for result in results)} snapshots\n"
+        f" {sum(result.crashes for result in results)} crashes,"
+        f" {sum(result.snapshots for result in results)} snapshots,"
+        f" {sum(result.compactions for result in results)} compactions\n"
         f"virtual seconds until a new proposal was applied: after a leader's death {_spread(failovers)};"
         f" after healing {_spread(recoveries)}"
     )

@@ -1,4 +1,7 @@
-"""Situations that random faults hardly ever make, step by step: each must end well, and fails with the defect it is for."""
+"""Scripted scenarios that random faults rarely produce.
+
+Each must pass normally and fail when its defect is injected.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -16,7 +19,7 @@ from .simulation import Simulation
 from .violation import ViolationError
 
 WAIT_S: Final = 10.0
-"""What is waited for comes within this time, virtual seconds."""
+"""The timeout of a wait, in virtual seconds."""
 
 LATE_S: Final = 2.4
 """Delay of an answer that comes two elections too late, seconds."""
@@ -26,7 +29,7 @@ UNCUT: Final = 100_000
 
 
 class Scenario(Simulation):
-    """A cluster without faults and writers, to be moved by hand."""
+    """A cluster without faults or writers, which the scenario drives step by step."""
 
     def __init__(self, seed: int, node_count: int = 3, *, trailing_entries: int = UNCUT) -> None:
         super().__init__(seed, Profile(node_count=node_count, faults=(), spike=0.0, trailing_entries=trailing_entries))
@@ -37,7 +40,7 @@ class Scenario(Simulation):
             self.journals[host.member] = host.journal
 
     def begin(self) -> Process:
-        """Start all hosts; the one that serves once all are alike."""
+        """Start all hosts, wait for them to converge, and return the serving node."""
         for host in self.hosts.values():
             self.start(host)
         self.until(self.is_converged, "no cluster was formed")
@@ -59,7 +62,7 @@ class Scenario(Simulation):
         return leader
 
     def process(self, node_id: str) -> Process:
-        """The one that runs on a host."""
+        """Return the process that runs on a host."""
         process = self.hosts[node_id].process
         assert process is not None
         return process
@@ -69,7 +72,7 @@ class Scenario(Simulation):
         return [one for one in self.hosts if one not in node_ids]
 
     def part(self, node_id: str, others: list[str], *, both_ways: bool = True) -> Callable[[], None]:
-        """Nothing gets from a node to others, nor back; call what is returned to end it."""
+        """Partition a node from others in both directions. Call the returned function to heal the partition."""
         ends = [self.network.cut(node_id, other) for other in others]
         if both_ways:
             ends += [self.network.cut(other, node_id) for other in others]
@@ -81,18 +84,18 @@ class Scenario(Simulation):
         return end
 
     def propose(self, process: Process, count: int, size: int = 50) -> None:
-        """Entries at one node."""
+        """Propose entries at one node."""
         for _ in range(count):
             self.workload.propose(process, size)
 
     def end(self) -> None:
-        """All nodes become alike."""
+        """Wait for all nodes to converge."""
         self._await(self.is_converged, 20.0, "R19", "in the end not all nodes are alike")
         self._check_end()
 
 
 def late_answers(seed: int) -> None:
-    """A leader hears its followers late, and they hear it no more: it must not serve on what they said long ago (R7)."""
+    """A leader receives replies late and cannot reach its followers. It must not serve on stale confirmations (R7)."""
     world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
@@ -110,7 +113,7 @@ def late_answers(seed: int) -> None:
 
 
 def living_leader(seed: int) -> None:
-    """A follower that does not hear its leader finds nobody who helps it, as the others do hear it (R7)."""
+    """A follower that has lost contact with its leader gets no votes from nodes that still have contact (R7)."""
     world = Scenario(seed)
     leader = world.begin()
     first, _second = world.others(leader.host.node_id)
@@ -123,7 +126,7 @@ def living_leader(seed: int) -> None:
 
 
 def return_of_the_isolated(seed: int) -> None:
-    """A node that was cut off for long comes back: the leader stays, in its term."""
+    """A node returns from a long partition. The leader and the term must not change."""
     world = Scenario(seed)
     leader = world.begin()
     term = leader.node.term
@@ -139,9 +142,9 @@ def return_of_the_isolated(seed: int) -> None:
 
 
 def base_of_a_reset_log(seed: int) -> None:
-    """The store of the only node that can lead is ahead of its journal: the last entry is not in its log, only its effect.
+    """The only node that can lead has a store that is ahead of its journal, so its log lacks the last applied entry.
 
-    A follower that lacks just that entry must get it as a snapshot (R6).
+    A follower that lacks only that entry must receive a snapshot (R6).
     """
     world = Scenario(seed)
     leader = world.begin()
@@ -176,10 +179,11 @@ def _state_before(world: Scenario, host: Host, index: int) -> State:
 
 
 def answer_of_an_earlier_term(seed: int) -> None:
-    """An answer comes so late that its sender has lost what it acknowledged, and the leader leads again (R1).
+    """An acknowledgement arrives after its sender has lost the entries and the leader has been re-elected (R1).
 
-    Of five: n1 leads and reaches n2 only, whose answers are slow. The others elect a leader, which cuts off what n2 had.
-    Then n1 leads again, and n4 alone gets its new entries: with the late answer there would seem to be three.
+    There are five nodes. n1 leads and reaches only n2, whose replies are delayed. The others elect a leader, which
+    truncates n2's log. Then n1 leads again and only n4 receives its new entries. Counting the late reply would give a
+    false quorum of three.
     """
     world = Scenario(seed, 5)
     leader = world.begin()
@@ -230,7 +234,7 @@ def answer_of_an_earlier_term(seed: int) -> None:
 
 
 def two_removals(seed: int) -> None:
-    """A leader that is cut off is told to remove the others, one after the other: it must not remain alone (R6)."""
+    """A partitioned leader is asked to remove the others one by one. It must not become the only member (R6)."""
     world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
@@ -246,7 +250,7 @@ def two_removals(seed: int) -> None:
 
 
 def configuration_cut_off(seed: int) -> None:
-    """A leader that is cut off removes a node in vain: when it leads again, that node gets entries as before (R19)."""
+    """A partitioned leader fails to remove a node. When it leads again, that node must receive entries (R19)."""
     world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
@@ -263,7 +267,10 @@ def configuration_cut_off(seed: int) -> None:
 
 
 def snapshot_up_to_the_log(seed: int) -> None:
-    """A snapshot ends with the first entry of a log whose node had lost its store: what follows was acknowledged and stays (R1)."""
+    """A node has lost its store, and its snapshot ends at the first entry of its log.
+
+    The later entries were acknowledged and must be kept (R1).
+    """
     world = Scenario(seed)
     world.begin()
     world.propose(world.serving(), 20)
@@ -297,7 +304,7 @@ def snapshot_up_to_the_log(seed: int) -> None:
 
 
 def wiped_node(seed: int) -> None:
-    """A node that acknowledged loses its disk: it must not make a majority with one that never had the entries (R1)."""
+    """A node loses its disk after acknowledging entries. It must not form a quorum with a node that lacks them (R1)."""
     world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
@@ -319,7 +326,10 @@ def wiped_node(seed: int) -> None:
 
 
 def unheard_candidate(seed: int) -> None:
-    """A candidate is cut off before anybody hears of its term: when it comes back its term must end the leader's (R19)."""
+    """A candidate is partitioned before any node sees its term.
+
+    When it returns, its term must depose the leader (R19).
+    """
     world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
@@ -342,7 +352,7 @@ def _candidate(world: Scenario) -> Process | None:
 
 
 def repeated_votes(seed: int) -> None:
-    """Of five the leader hands over; its heir is cut off with one other node, whose vote comes twice (R7)."""
+    """In a leadership transfer among five, the successor reaches one node, whose vote arrives twice (R7)."""
     world = Scenario(seed, 5)
     leader = world.begin()
     me = leader.host.node_id
@@ -365,7 +375,7 @@ def repeated_votes(seed: int) -> None:
 
 
 def restarted_voter(seed: int) -> None:
-    """A node votes and is killed before it hears of the leader it made: it votes for nobody else in that term (R7)."""
+    """A node votes and is killed before it hears from the winner. It must not vote again in that term (R7)."""
     world = Scenario(seed)
     old = world.begin()
     me = old.host.node_id
@@ -393,7 +403,7 @@ def _raft_leader(world: Scenario) -> Process | None:
 
 
 def late_pre_vote(seed: int) -> None:
-    """A node has asked for pre-votes, then hears its leader, and confirms it, before the answer comes (R7)."""
+    """A node requests pre-votes, and confirms its leader's lease before the reply arrives (R7)."""
     world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
@@ -423,7 +433,7 @@ def late_pre_vote(seed: int) -> None:
 
 
 def lost_acknowledgement(seed: int) -> None:
-    """One acknowledgement is lost: its entry is sent again, alone, when those behind it are committed (R1)."""
+    """An acknowledgement is lost, and its entry is resent alone after later ones are committed (R1)."""
     world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
@@ -448,7 +458,7 @@ def lost_acknowledgement(seed: int) -> None:
 
 
 def stuck_disk(seed: int) -> None:
-    """A follower's disk hangs while the others go on: what it must keep in memory is bounded by the leader's window (R20)."""
+    """A follower's disk hangs while the others continue. The leader's window bounds the follower's memory (R20)."""
     world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
@@ -469,7 +479,7 @@ def stuck_disk(seed: int) -> None:
 
 
 def offer_over_a_foreign_tail(seed: int) -> None:
-    """A leader that was cut off has entries of its own where another's snapshot begins: it must not apply them (R6)."""
+    """A deposed leader is offered a snapshot that overlaps its own divergent entries. It must not apply them (R6)."""
     world = Scenario(seed, trailing_entries=0)
     leader = world.begin()
     me = leader.host.node_id

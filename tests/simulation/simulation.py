@@ -1,7 +1,7 @@
-"""One seed: a cluster with its profile, faults for a while, then healing, one failover, and the end, where all must agree.
+"""Runs one seed: a period of faults, then healing, one failover, and a final check that all nodes agree.
 
-After healing a new proposal must be applied within RECOVERY_S, after the death of a healthy cluster's leader within
-FAILOVER_S, and all nodes must be equal within CONVERGENCE_S (R19). What the nodes keep is bounded (R20).
+After healing, a new proposal must be applied within RECOVERY_S, and after the leader of a healthy cluster dies, within
+FAILOVER_S. All nodes must converge within CONVERGENCE_S (R19). The data that the nodes retain is bounded (R20).
 """
 
 import logging
@@ -35,7 +35,7 @@ RECOVERY_S: Final = 10.0
 FAILOVER_S: Final = 5.0
 CONVERGENCE_S: Final = 40.0
 MEMBERS_S: Final = 3.0
-"""How often the operator looks whether all wanted nodes are members once everything works."""
+"""How often the operator checks, after healing, that all wanted nodes are members."""
 
 
 M = TypeVar("M", bound=ChainMachine)
@@ -43,7 +43,7 @@ M = TypeVar("M", bound=ChainMachine)
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What a seed did. Times in virtual seconds."""
+    """The result of one seed. Times are in virtual seconds."""
 
     seed: int
     digest: int
@@ -53,6 +53,7 @@ class Result:
     elections: int
     crashes: int
     snapshots: int
+    compactions: int
     faults: int
     failover_s: float | None
     recovery_s: float | None
@@ -60,7 +61,7 @@ class Result:
 
 
 class Simulation:
-    """The world of one seed. Also the `World` that its parts know."""
+    """The simulation of one seed. It also implements `World` for its components."""
 
     def __init__(self, seed: int, profile: Profile, *, is_traced: bool = False) -> None:
         self.seed = seed
@@ -90,6 +91,7 @@ class Simulation:
         self.recovery_s: float | None = None
         self.failover_s: float | None = None
         self.began_s = self.time.now
+        self.compaction_count = 0
 
     # ---- what another layer makes otherwise
 
@@ -123,7 +125,7 @@ class Simulation:
     # ---- the run
 
     def run(self) -> None:
-        """All of it. Raises ViolationError."""
+        """Run the whole simulation. Raises ViolationError."""
         profile = self.profile
         ids = [f"n{number + 1}" for number in range(profile.node_count)]
         for number, node_id in enumerate(ids):
@@ -187,7 +189,7 @@ class Simulation:
         self.start(host)
 
     def _await_new(self, within_s: float, when: str) -> None:
-        """Wait for the end of a proposal made from now on."""
+        """Wait until a proposal made from now on completes."""
         begin, known = self.time.now, len(self.proposals.all)
 
         def is_new() -> bool:
@@ -211,15 +213,15 @@ class Simulation:
                 continue
             one = process.node.statistics()
             lines.append(
-                f"{host.node_id} {one.role.name} term={one.term} members={','.join(one.members)} applied={one.last_applied}"
-                f" commit={one.commit_index} last={one.last_index} leader={one.leader_id}"
+                f"{host.node_id} {one.role.name} term={one.term} members={','.join(one.members)}"
+                f" applied={one.last_applied} commit={one.commit_index} last={one.last_index} leader={one.leader_id}"
             )
         return "; ".join(lines)
 
     # ---- processes
 
     def start(self, host: Host) -> None:
-        """Begin a process on a host, unless one runs."""
+        """Start a process on a host, unless one is running."""
         if host.is_alive:
             return
         process = Process(self, host)
@@ -250,7 +252,7 @@ class Simulation:
     # ---- the end
 
     def _restore_members(self) -> None:
-        """The operator adds again what was removed, and looks whether that was done."""
+        """Add the removed nodes again, as an operator would, and check the result."""
         if self._is_restored:
             return
         leader = self.leader()
@@ -282,7 +284,7 @@ class Simulation:
         )
 
     def is_converged(self) -> bool:
-        """Everybody has applied everything, durably."""
+        """Whether every node has durably applied every entry."""
         leader = self.leader()
         if leader is None or not self.is_whole():
             return False
@@ -313,7 +315,7 @@ class Simulation:
 
 
 def profile_of(seed: int, node_count: int, *, is_calm: bool = False) -> Profile:
-    """What a seed draws."""
+    """Return the profile of a seed."""
     random = Random(f"{seed}/{node_count}")
     return calm(random, node_count) if is_calm else draw(random, node_count)
 
@@ -346,6 +348,7 @@ def run_seed(
             elections=checks.election_count,
             crashes=simulation.faults.crash_count,
             snapshots=simulation.snapshot_count,
+            compactions=simulation.compaction_count,
             faults=simulation.faults.fault_count,
             failover_s=simulation.failover_s,
             recovery_s=simulation.recovery_s,
@@ -357,7 +360,7 @@ def run_seed(
 
 @contextmanager
 def quiet_logs() -> Iterator[None]:
-    """What the nodes log is of no interest: faults are many."""
+    """Suppress the nodes' logging, which the many faults would make noisy."""
     logger = logging.getLogger("raft")
     level = logger.level
     logger.setLevel(logging.CRITICAL + 1)

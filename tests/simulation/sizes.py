@@ -1,15 +1,15 @@
-"""Sizes of what the writers propose, bytes, and how much of it may wait."""
+"""The sizes of the writers' proposals and the limits on their backlog, in bytes."""
 
 from typing import Final
 
 OUTSTANDING_MAX: Final = 64
-"""Proposals of one leadership that may wait."""
+"""The maximum number of outstanding proposals in one leadership."""
 
 OUTSTANDING_MAX_BYTES: Final = 8 * 1024 * 1024
-"""No further one is made while so many bytes wait."""
+"""No further proposal is made while this many bytes are outstanding."""
 
 BIG_BYTES: Final = 300_000
-"""The largest of the big ones."""
+"""The maximum size of a large proposal."""
 
 HUGE_BYTES: Final = 3_000_000
-"""So large that it takes many messages of the carrier."""
+"""A size that takes many messages of the carrier."""

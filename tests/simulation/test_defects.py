@@ -1,4 +1,4 @@
-"""The checks bite: each rule that is switched off is noticed, or there is a reason why it need not be."""
+"""The checks detect every injected defect, except those with a stated reason for being harmless."""
 
 import pytest
 
@@ -32,7 +32,7 @@ def test_scenario_ends_well(name: str) -> None:
 
 @pytest.mark.parametrize("name", [name for name, defect in DEFECTS.items() if defect.scenario])
 def test_scenario_finds_the_defect(name: str) -> None:
-    """The same situation without the rule breaks the invariant that is named."""
+    """With the defect planted, its scenario violates one of the invariants that the defect names."""
     defect = DEFECTS[name]
     with planted(DEFECTS[name]):
         found = violation(defect.scenario)

@@ -1,4 +1,4 @@
-"""The same seed does the same in every process, whatever the hash seed."""
+"""A seed produces the same run in every process, regardless of the hash seed."""
 
 import os
 import subprocess

@@ -1,4 +1,7 @@
-"""Random seeds: a cluster under faults keeps every promise, and comes back when they end. More of them: tools/check_random."""
+"""Random seeds: a cluster keeps every guarantee under faults, and recovers when they end.
+
+Run tools/check_random for more seeds.
+"""
 
 import pytest
 
@@ -33,13 +36,16 @@ def run(seeds: range, node_count: int, kind: type[Simulation] = Simulation, *, i
 
 @pytest.mark.parametrize(("node_count", "first", "behind"), GROUPS)
 def test_no_seed_breaks_an_invariant(node_count: int, first: int, behind: int) -> None:
-    """R1, R2, R5 to R8, R19 and R20 hold under crashes, partitions, slow disks, lost disks and changes of the members."""
+    """R1, R2, R5 to R8, R19 and R20 hold under crashes, partitions, slow disks, lost disks and membership changes."""
     run(range(first, behind), node_count)
 
 
 def test_the_store_is_the_same_on_all_nodes() -> None:
-    """R6, O428: equal digests of the store at equal indexes, over restarts and snapshots, whatever was removed meanwhile."""
-    run(range(2), 3, StoreSimulation)
+    """R6, O428: store digests are equal at equal indexes, across restarts, snapshots and removals.
+
+    O540: the files are compacted continuously, and a crash leaves them intact.
+    """
+    assert all(result.compactions for result in run(range(2), 3, StoreSimulation))
 
 
 def test_slow_processors_and_disks_change_no_leader() -> None:
@@ -48,8 +54,8 @@ def test_slow_processors_and_disks_change_no_leader() -> None:
 
 
 def test_seeds_explore() -> None:
-    """The same for three nodes; and these seeds elect, crash, lose disks, fetch snapshots and change members."""
-    results = run(range(6, 12), 3)
+    """The invariants hold for three nodes, with seeds that cause elections, crashes and snapshot transfers."""
+    results = run(range(6, 13), 3)
     assert sum(result.elections for result in results) > 30
     assert sum(result.crashes for result in results) > 30
     assert sum(result.snapshots for result in results) > 4

@@ -1,8 +1,8 @@
-"""What a check raises. The invariants are numbered as in the specification of reliability: R1 to R20."""
+"""The exception that a failed check raises. Invariants have their numbers from the specification: R1 to R20."""
 
 
 class ViolationError(Exception):
-    """An invariant is broken. `rule` names it: an R number, or what of Raft it belongs to."""
+    """An invariant is broken. `rule` is an R number or the name of a Raft property."""
 
     def __init__(self, rule: str, text: str) -> None:
         super().__init__(f"{rule}: {text}")

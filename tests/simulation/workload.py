@@ -1,4 +1,4 @@
-"""Writers: bursts of proposals at whoever serves, pipelined, of all sizes; bounded as the server bounds them."""
+"""Writers that send pipelined bursts of proposals of all sizes to the serving node, within the server's limits."""
 
 from random import Random
 
@@ -23,16 +23,16 @@ class Workload:
         self._random: Random = world.random
         self._is_over = False
         self.is_steady = False
-        """No pauses between bursts any more."""
+        """Whether the pauses between bursts are disabled."""
         self._waiting: dict[Process, int] = {}
         self._waiting_bytes: dict[Process, int] = {}
 
     def begin(self) -> None:
-        """From now on."""
+        """Start proposing."""
         self._next()
 
     def stop(self) -> None:
-        """No more."""
+        """Stop proposing."""
         self._is_over = True
 
     def _next(self) -> None:
@@ -71,7 +71,7 @@ class Workload:
         return self._random.choice((10, 20, 150, 2000))
 
     def propose(self, process: Process, size: int) -> None:
-        """One proposal at that node, and now and then another one from inside its end."""
+        """Make one proposal at the node, and occasionally another from its completion callback."""
         node, time = process.node, self._world.time
         parts = payload.parts(len(self._proposals.all), size)
         proposal = self._proposals.new(time.now, parts)

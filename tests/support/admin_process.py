@@ -25,7 +25,7 @@ COMMAND = (sys.executable, "-P", "-m", "server.admin")
 
 
 class Done(NamedTuple):
-    """What an ended command has left."""
+    """The result of a finished command."""
 
     status: int
     out: str
@@ -33,32 +33,32 @@ class Done(NamedTuple):
 
     @property
     def document(self) -> Any:
-        """Its JSON."""
+        """The output, parsed as JSON."""
         assert self.status == 0, self
         return json.loads(self.out)
 
 
 def environment(**more: str) -> Mapping[str, str]:
-    """Ours without what would change the answers."""
+    """The current environment without the variables that would change the command's output."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("STAN_") and name != "COLUMNS"}
     return {**kept, "TERM": "xterm", **more}
 
 
 def stan_admin(*arguments: str, **variables: str) -> Done:
-    """Run a command to its end, without terminal."""
+    """Run a command to completion, without a terminal."""
     done = run("server.admin", arguments, environment=environment(**variables), timeout_s=TIMEOUT_S)
     return Done(done.returncode, done.stdout, done.stderr)
 
 
 def in_process(*arguments: str, **variables: str) -> Done:
-    """The same within this process, which takes a tenth of the time: for what does not depend on the process."""
+    """Run a command in this process, which is ten times faster, for tests that do not need a separate process."""
     done = CliRunner().invoke(app, arguments, env={"STAN_MONITOR": None, "STAN_SERVER": None, **variables})
     assert done.exception is None or isinstance(done.exception, SystemExit), done.exception
     return Done(done.exit_code, done.stdout, done.stderr)
 
 
 class Terminal:
-    """A command with a terminal of its own, of which all output is kept; use as a context manager."""
+    """A command that runs on its own terminal, with all output recorded. Use it as a context manager."""
 
     def __init__(self, *arguments: str, columns: int = 80, lines: int = 24) -> None:
         self._ours, self._its = os.openpty()
@@ -86,15 +86,15 @@ class Terminal:
         os.close(self._ours)
 
     def press(self, keys: str) -> None:
-        """As if typed."""
+        """Send keys as if they were typed."""
         os.write(self._ours, keys.encode())
 
     def signal(self, number: int) -> None:
-        """Send it to the process."""
+        """Send a signal to the process."""
         self._process.send_signal(number)
 
     def wait_for(self, pattern: str) -> str:
-        """All that was printed, once `pattern` is in it."""
+        """Wait until the output matches `pattern`, and return all of the output."""
         deadline = time.monotonic() + TIMEOUT_S
         while not re.search(pattern, self.text):
             assert time.monotonic() < deadline, self.text
@@ -102,7 +102,7 @@ class Terminal:
         return self.text
 
     def wait_end(self) -> int:
-        """The exit status."""
+        """Wait for the command to exit, and return its exit status."""
         deadline = time.monotonic() + TIMEOUT_S
         while self._process.poll() is None:
             assert time.monotonic() < deadline, self.text
@@ -113,7 +113,7 @@ class Terminal:
 
     @property
     def is_restored(self) -> bool:
-        """Whether keys are handled as before, and the screen is the one of before, with a cursor."""
+        """Whether the terminal's input mode, screen and cursor have been restored."""
         is_left = self.text.rfind("\x1b[?1049l") > self.text.rfind("\x1b[?1049h")
         has_cursor = self.text.rfind("\x1b[?25h") > self.text.rfind("\x1b[?25l")
         return termios.tcgetattr(self._its) == self.modes and is_left and has_cursor

@@ -1,6 +1,6 @@
-"""Drives a headless Chromium over its DevTools protocol: opens pages, looks at them, presses keys.
+"""Drives a headless Chromium over its DevTools protocol: opens pages, inspects them and presses keys.
 
-Everything a page logs and asks for is kept, so that a test can say what must not happen.
+All console messages and requests of a page are recorded, so that a test can assert that something did not happen.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from typing import Any, Final, Self
 import aiohttp
 
 PROGRAM: Final = shutil.which("chromium")
-"""None where it is not installed."""
+"""The path of the browser, or None if it is not installed."""
 
 DEADLINE_S: Final = 60.0
 POLL_S: Final = 0.05
@@ -41,7 +41,7 @@ _KEYS: Final = {"Tab": 9, "Enter": 13, " ": 32}
 
 
 class PageError(Exception):
-    """What ran in the page failed, or did not become true in time."""
+    """A script in the page failed, or a condition did not become true in time."""
 
 
 class Browser:
@@ -84,7 +84,7 @@ class Browser:
     async def open(
         self, url: str, *, width: int = 1280, height: int = 900, features: Mapping[str, str] | None = None
     ) -> "Page":
-        """A new tab that has loaded `url`. `features`: of media queries, such as prefers-color-scheme."""
+        """Open `url` in a new tab. `features` sets media features, such as prefers-color-scheme."""
         async with self._session.put(f"http://{self._address}/json/new?about:blank") as answer:
             target = await answer.json()
         socket = await self._session.ws_connect(target["webSocketDebuggerUrl"], max_msg_size=0)
@@ -103,7 +103,7 @@ class Browser:
         return page
 
     async def _port(self) -> int:
-        """The one it chose. The file is there when it listens."""
+        """The port that the browser chose. It writes the port to a file once it is listening."""
         told = self._profile / "DevToolsActivePort"
         async with asyncio.timeout(DEADLINE_S):
             while True:
@@ -132,11 +132,11 @@ class Page:
         self.complaints: list[str] = []
         """Errors and warnings of the console, uncaught exceptions, and violations of the page's policy."""
         self.requests: list[str] = []
-        """URLs that were asked for, in order."""
+        """The URLs that the page requested, in order."""
         self._reading = asyncio.create_task(self._read(), name="browser page")
 
     async def call(self, method: str, **arguments: object) -> dict[str, Any]:
-        """One command of the protocol, and its result. Raises PageError."""
+        """Send one DevTools command and return its result. Raises PageError."""
         number = next(self._numbers)
         answer = self._waiting[number] = asyncio.get_running_loop().create_future()
         await self._socket.send_json({"id": number, "method": method, "params": arguments})
@@ -147,7 +147,7 @@ class Page:
         return reply["result"]
 
     async def run(self, script: str) -> Any:
-        """The value of an expression in the page; of a promise, what it becomes."""
+        """Evaluate an expression in the page and return its value. A promise is awaited."""
         reply = await self.call("Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True)
         if "exceptionDetails" in reply:
             raise PageError(f"{script}: {reply['exceptionDetails']['exception'].get('description')}")
@@ -163,18 +163,18 @@ class Page:
         return found
 
     async def press(self, key: str) -> None:
-        """One key: Tab, Enter, a blank."""
+        """Press one key, such as Tab, Enter or space."""
         text = {"Enter": "\r", " ": " "}.get(key, "")
         event = {"key": key, "windowsVirtualKeyCode": _KEYS[key], "text": text}
         await self.call("Input.dispatchKeyEvent", type="keyDown" if text else "rawKeyDown", **event)
         await self.call("Input.dispatchKeyEvent", type="keyUp", **event)
 
     async def type(self, text: str) -> None:
-        """Text into what has the focus."""
+        """Type text into the focused element."""
         await self.call("Input.insertText", text=text)
 
     async def screenshot(self, path: Path, *, whole: bool = False) -> None:
-        """A PNG of what is seen, or of the whole page."""
+        """Take a PNG screenshot of the viewport or of the whole page."""
         reply = await self.call("Page.captureScreenshot", captureBeyondViewport=whole)
         path.write_bytes(base64.b64decode(reply["data"]))
 
@@ -185,7 +185,7 @@ class Page:
         await self._socket.close()
 
     async def _read(self) -> None:
-        """Task: answers, and what the page does by itself."""
+        """The task that reads command responses and page events."""
         async for message in self._socket:
             told = json.loads(message.data)
             if "id" in told:

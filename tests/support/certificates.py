@@ -1,9 +1,12 @@
-"""Writes certificates of a test's own authority as files, the way an operator has them."""
+"""Writes certificates signed by a test CA to files, in the form in which an operator would have them."""
 
 import datetime as dt
+import shutil
+import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
 import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -14,14 +17,14 @@ _SHA1_WITH_RSA = bytes.fromhex("2a864886f70d010105")
 
 
 class CertificateFiles(NamedTuple):
-    """Names of a file with a certificate, those of its issuers behind it, and of one with its key."""
+    """The names of a certificate file, which also contains the issuer chain, and of its key file."""
 
     cert: str
     key: str
 
 
 def write_authority(authority: trustme.CA, path: Path) -> str:
-    """The file with the certificate of `authority`."""
+    """Write the certificate of the CA `authority` to a file."""
     authority.cert_pem.write_to_path(path)
     return str(path)
 
@@ -29,7 +32,7 @@ def write_authority(authority: trustme.CA, path: Path) -> str:
 def write_certificate(
     authority: trustme.CA, folder: Path, stem: str, *names: str, not_after: dt.datetime | None = None
 ) -> CertificateFiles:
-    """A certificate for `names`, in files that begin with `stem`. What was there before is replaced."""
+    """Write a certificate for `names` to files whose names begin with `stem`, replacing existing files."""
     issued = authority.issue_cert(*names, not_after=not_after)
     cert, key = folder / f"{stem}.crt", folder / f"{stem}.key"
     cert.write_bytes(b"".join(blob.bytes() for blob in issued.cert_chain_pems))
@@ -38,7 +41,7 @@ def write_certificate(
 
 
 def write_weak_certificate(folder: Path, *names: str) -> CertificateFiles:
-    """An old one for `names`: an RSA key of 1024 bits, signed by an authority with SHA-1."""
+    """Write an outdated certificate for `names`: a 1024-bit RSA key, signed by a CA with SHA-1."""
     key, issuer = (rsa.generate_private_key(65537, bits) for bits in (1024, 2048))
     subject, authority = (
         x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)]) for name in (names[0], "authority")
@@ -64,3 +67,20 @@ def write_weak_certificate(folder: Path, *names: str) -> CertificateFiles:
         )
     )
     return paths
+
+
+def write_openssl_certificate(folder: Path, address: str, *, bits: int = 2048) -> tuple[str, CertificateFiles]:
+    """Write a CA file and a certificate for an IP address with the usual `openssl` commands.
+
+    The CA has no key usage extension.
+    """
+    if shutil.which("openssl") is None:
+        pytest.skip("openssl is not installed")
+    (folder / "names").write_text(f"subjectAltName=IP:{address}\n")
+    for arguments in (
+        "req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -keyout ca.key -out ca.pem",
+        f"req -newkey rsa:{bits} -nodes -subj /CN=server -keyout server.key -out server.csr",
+        "x509 -req -in server.csr -CA ca.pem -CAkey ca.key -CAcreateserial -extfile names -out server.crt",
+    ):
+        subprocess.run(["openssl", *arguments.split()], cwd=folder, capture_output=True, check=True)
+    return str(folder / "ca.pem"), CertificateFiles(str(folder / "server.crt"), str(folder / "server.key"))

@@ -1,7 +1,7 @@
-"""Installs or builds the client programs of tests/integration/clients, and what else is in C, into a cache outside the repository.
+"""Installs or builds the programs of tests/integration/clients and other C code in a cache outside the repository.
 
-The cache folder is named by a hash of everything that goes in, so a changed source gets a new one. A missing tool raises
-ToolMissingError, for the test to skip; a tool that is there and fails is an error.
+The cache directory is named after a hash of all inputs, so a changed source gets a new directory. A missing tool raises
+ToolMissingError, so that the test can skip. A tool that is installed but fails is an error.
 """
 
 import fcntl
@@ -25,7 +25,7 @@ C_HEADERS = Path("/usr/include/nats")
 GO_LIBRARIES = Path("/usr/share/gocode")
 BUILD_TIMEOUT_S = 300
 CACHE_VARIABLE = "STREAMING_TEST_CACHE"
-"""Environment variable with the cache folder; default: a folder of this user in the system's temporary one."""
+"""The environment variable that names the cache directory. The default is a per-user temporary directory."""
 
 
 class ToolMissingError(Exception):
@@ -38,14 +38,14 @@ class ToolMissingError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ClientProgram:
-    """How to run one client program: the command line and what the environment needs beyond ours."""
+    """The command line of a client program, and the additional environment variables that it needs."""
 
     command: tuple[str, ...]
     environment: dict[str, str] = field(default_factory=dict)
 
 
 def python_client() -> ClientProgram:
-    """asyncio-nats-streaming, installed beside nothing else: its dependency asyncio-nats-client is ours already."""
+    """asyncio-nats-streaming, installed alone, because the server already depends on asyncio-nats-client."""
     if importlib.util.find_spec("pip") is None:
         raise ToolMissingError("pip")
 
@@ -60,7 +60,7 @@ def python_client() -> ClientProgram:
 
 
 def stan_client() -> ClientProgram:
-    """The library of clients/python, on nats-py, which has the same package name as our asyncio-nats-client."""
+    """The client in clients/python, with nats-py, whose import name clashes with the server's asyncio-nats-client."""
     if importlib.util.find_spec("pip") is None:
         raise ToolMissingError("pip")
 
@@ -73,7 +73,7 @@ def stan_client() -> ClientProgram:
 
 
 def installed_stan_client(python: str) -> str:
-    """An interpreter of the release `python` with that library and pytest, installed as users would."""
+    """An interpreter of the version `python`, with the Python client and pytest installed as a user would."""
     sources = sorted(path for path in STAN_CLIENT.glob("stan/**/*") if path.suffix in (".py", ".pyi"))
     content = b"".join(path.read_bytes() for path in (STAN_CLIENT / "pyproject.toml", *sources))
 
@@ -139,7 +139,7 @@ def c_client() -> ClientProgram:
 
 
 def _compiled(compiler: str, sources: Sequence[Path], content: bytes) -> Path:
-    """The folder with a program for each of `sources`, which are made of `content`."""
+    """Return the directory with a compiled program for each of `sources`. `content` identifies the build inputs."""
 
     def build(target: Path) -> None:
         flags = ["-O1", "-Wall", "-Wextra", "-Werror", "-DNATS_HAS_STREAMING", f"-I{C_HEADERS}"]
@@ -150,7 +150,7 @@ def _compiled(compiler: str, sources: Sequence[Path], content: bytes) -> Path:
 
 
 def shared_library(source: Path) -> Path:
-    """A library for LD_PRELOAD, made of one file in C."""
+    """Build a library for LD_PRELOAD from one C file."""
     compiler = _tool("gcc")
     name = f"{source.stem}.so"
 
@@ -192,7 +192,7 @@ def _tool(name: str) -> str:
 
 
 def _cached(name: str, content: bytes, build: Callable[[Path], None]) -> Path:
-    """The folder built from `content`; built once, also when several test processes ask at the same time."""
+    """Return the directory built from `content`. It is built once, even if several test processes request it."""
     default = Path(tempfile.gettempdir()) / f"streaming-test-clients-{os.getuid()}"
     cache = Path(os.environ.get(CACHE_VARIABLE, default))
     cache.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -20,14 +20,14 @@ Event = dict[str, object]
 
 
 class ClientEventError(Exception):
-    """The awaited event did not come; the text has the last events and what the program printed to its error stream."""
+    """The awaited event did not arrive. The message contains the last events and the program's stderr."""
 
 
 class ClientWorker:
     """One client process.
 
-    `events` are in the order the program printed them; `received_ns` in each is when we read it. `acked` has the data of
-    a load's acked publishes.
+    `events` are in the order in which the program printed them, and the `received_ns` of each is the time at which the
+    test read it. `acked` holds the payloads of a load's acked publishes.
     """
 
     def __init__(self, program: ClientProgram, label: str) -> None:
@@ -38,7 +38,7 @@ class ClientWorker:
         self._changed = threading.Condition()
         self._errors: list[str] = []
         self._end = ""
-        """Why nothing more is to be expected of the program."""
+        """The reason why the program will produce no more events."""
         self._process = subprocess.Popen(
             program.command,
             env={**os.environ, **program.environment},
@@ -69,6 +69,11 @@ class ClientWorker:
         """Whether the process lives."""
         return self._process.poll() is None
 
+    @property
+    def exit_code(self) -> int | None:
+        """The exit code, which is negative after a signal, or None while the process runs."""
+        return self._process.poll()
+
     def send(self, *words: object) -> None:
         """Sends one command without waiting for its event."""
         assert self._process.stdin is not None
@@ -86,7 +91,7 @@ class ClientWorker:
         self.call("connected", "connect", url, cluster_id, client_id)
 
     def publish(self, channel: str, data: str) -> str:
-        """Publishes and waits; the error text, empty when acked."""
+        """Publish and wait for the reply. Return the error message, which is empty if the publish was acked."""
         return str(self.call("published", "publish", channel, data)["error"])
 
     def subscribe(
@@ -115,6 +120,11 @@ class ClientWorker:
         self.wait_until(lambda: len(self._messages[name]) >= count, f"{count} messages for {name!r}")
         return self.messages(name)
 
+    def survives_until(self, condition: Callable[[], bool], what: str) -> bool:
+        """Waits until `condition` holds or the program exits. Returns whether the condition holds."""
+        self.wait_until(lambda: condition() or bool(self._end), what)
+        return condition()
+
     def wait_acked(self, count: int) -> None:
         """Returns when `count` publishes of loads were acked in total."""
         self.wait_until(lambda: len(self.acked) >= count, f"{count} acked publishes")
@@ -122,7 +132,7 @@ class ClientWorker:
     def wait(
         self, wanted: Callable[[Event], bool], what: str, *, start: int = 0, timeout_s: float = EVENT_TIMEOUT_S
     ) -> Event:
-        """The first event from number `start` on that is wanted; an `error` event before it raises."""
+        """Wait for the first wanted event from index `start` onwards. An earlier `error` event raises an exception."""
         found: list[Event] = []
         position = start
 
@@ -142,7 +152,7 @@ class ClientWorker:
         return found[0]
 
     def wait_until(self, condition: Callable[[], bool], what: str, *, timeout_s: float = EVENT_TIMEOUT_S) -> None:
-        """Returns when `condition` holds; it is looked at after each event."""
+        """Wait until `condition` holds. It is evaluated after each event."""
         deadline = time.monotonic() + timeout_s
         with self._changed:
             while not condition():
@@ -154,8 +164,13 @@ class ClientWorker:
                     raise ClientEventError(f"{self.label}: no {what}: {reason}\n{last}\n{errors}")
                 self._changed.wait(remaining_s)
 
+    def kill(self) -> None:
+        """Kills the program with SIGKILL and waits for it to exit."""
+        self._process.kill()
+        self.end()
+
     def end(self) -> None:
-        """Closes the program's input and waits; kills it if it stays."""
+        """Close the program's input and wait for it to exit. Kill it if it does not."""
         if self._process.stdin is not None and not self._process.stdin.closed:
             with suppress(BrokenPipeError):  # it ended before: whoever waited for its events was told
                 self._process.stdin.close()
@@ -198,7 +213,7 @@ def data_of(events: list[Event]) -> list[object]:
 
 
 def publish_all(client: ClientWorker, channel: str, *payloads: str) -> None:
-    """Publishes one after the other; each must be acked."""
+    """Publish the messages one at a time. Each must be acked."""
     for payload in payloads:
         error = client.publish(channel, payload)
         assert not error, f"{payload} was not acked: {error}"

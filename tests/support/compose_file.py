@@ -1,7 +1,7 @@
-"""Reads docker-compose.yml: the part of YAML that it keeps to, and nothing else, so that no YAML library is needed.
+"""Parses the subset of YAML that docker-compose.yml uses, so that no YAML library is needed.
 
-Maps and lists by indentation, texts plain or in double quotes, texts of several lines behind `>-`, comments on lines of
-their own. Anything else raises ComposeError: an anchor, a flow list or a tab would be YAML, too, but is not understood here.
+The subset consists of indented maps and lists, plain and double-quoted strings, multi-line strings after `>-`, and
+comments on their own lines. Anything else raises ComposeError, even valid YAML such as an anchor, a flow list or a tab.
 """
 
 import json
@@ -16,7 +16,7 @@ _PLAIN = re.compile(r"[A-Za-z0-9./$][^#\"'\t]*(?<!:)")
 
 
 class ComposeError(Exception):
-    """A line is not of the part of YAML that is understood."""
+    """A line is outside the supported subset of YAML."""
 
     def __init__(self, line: str) -> None:
         super().__init__(f"not understood: {line!r}")
@@ -42,7 +42,7 @@ def read_nodes(path: Path) -> dict[str, dict[str, Node]]:
 
 
 def parse_compose(text: str) -> dict[str, Node]:
-    """The content of such a text."""
+    """Parse the text of a compose file."""
     lines = [
         _Line(len(line) - len(line.lstrip(" ")), line.strip(" "))
         for line in text.splitlines()
@@ -55,7 +55,7 @@ def parse_compose(text: str) -> dict[str, Node]:
 
 
 def _block(lines: list[_Line], indent: int) -> Node:
-    """Takes the lines of one map or list, indented by `indent`."""
+    """Consume the lines of one map or list that is indented by `indent`."""
     if lines[0].text.startswith("- "):
         items = []
         while lines and lines[0].indent == indent and lines[0].text.startswith("- "):

@@ -1,26 +1,26 @@
-"""Asks a leader of the harness for stored data, and changes of it, as `stan-admin` does."""
+"""Sends data API requests, which read or change stored data, to the harness's leader as `stan-admin` does."""
 
 import json
 from typing import Any
 
-from server.changes.subjects import subject
+from server.extensions.data_api.subjects import subject
 from tests.support.leader_harness import CLUSTER_ID, Leader
 
 REPLY = "r.data"
 
 
 def send(leader: Leader, verb: str, /, *, runs: bool = True, **fields: object) -> None:
-    """One request, whose answer is in `answers`. `runs`: as for `Leader.feed`."""
+    """Send one request, whose response `answers` returns. See `Leader.feed` for `runs`."""
     send_bytes(leader, verb, json.dumps(fields).encode(), runs=runs)
 
 
 def send_bytes(leader: Leader, verb: str, payload: bytes, *, runs: bool = True) -> None:
-    """The same with any content."""
+    """Send a request with an arbitrary payload."""
     leader.feed(leader.message(subject(CLUSTER_ID, verb), payload, REPLY), runs=runs)
 
 
 def answers(leader: Leader) -> list[dict[str, Any]]:
-    """What was answered since the last call."""
+    """The responses since the last call."""
     return [json.loads(frame.payload) for frame in leader.take(REPLY)]
 
 
@@ -33,7 +33,7 @@ def ask(leader: Leader, verb: str, /, **fields: object) -> Any:
 
 
 def refusal(leader: Leader, verb: str, /, **fields: object) -> str:
-    """Why a request is refused."""
+    """Send a request that must be refused, and return the reason."""
     send(leader, verb, **fields)
     (answer,) = answers(leader)
     return str(answer["error"])

@@ -1,9 +1,10 @@
-"""Runs real PostgreSQL and MariaDB servers of our own, and makes databases with the tables of the SQL store on them.
+"""Runs private PostgreSQL and MariaDB servers, and creates databases with the SQL store's tables on them.
 
-`created("postgres")` is all that most tests need. The servers are started at their first use and end with the tests.
-With the path of MySQL's `mysqld` in the environment variable TEST_MYSQLD that server takes the place of MariaDB.
-They do not sync to the disk: what was committed survives `kill()`, not a power failure.
-They demand what the strictest do by default: a primary key of each table, and isolation that knows conflicts.
+Most tests need only `created("postgres")`. The servers start on first use and stop when the tests finish. If the
+environment variable TEST_MYSQLD holds the path of MySQL's `mysqld`, that server replaces MariaDB.
+
+The servers do not fsync, so committed data survives `kill()` but not a power failure. They use the strictest defaults
+found in practice: every table needs a primary key, and the isolation level detects conflicts.
 """
 
 import atexit
@@ -32,11 +33,11 @@ DRIVERS: Final = ("postgres", "mysql")
 MYSQLD: Final = os.environ.get("TEST_MYSQLD", "")
 USER: Final = "nss"
 PASSWORD: Final = "p@ss:w/rd?"
-"""With everything that means something in a data source."""
+"""A password with every character that is special in a data source string."""
 SCHEMA: Final = Path(__file__).resolve().parents[2] / "store" / "sql" / "schema"
 
 POOL_SIZE: Final = 4
-"""Sessions that a pooler has with a database."""
+"""The number of sessions that a pooler opens to a database."""
 
 START_TIMEOUT_S: Final = 60.0
 STOP_TIMEOUT_S: Final = 30.0
@@ -45,12 +46,12 @@ _PLACES: Final = (*map(str, sorted(Path("/usr/lib/postgresql").glob("*/bin"), re
 
 
 class DatabaseServer:
-    """A server on a port that stays the same over restarts. Its processes run as `account` if we are root."""
+    """A database server whose port stays the same across restarts. If the tests run as root, it runs as `account`."""
 
     programs: tuple[str, ...]
     account: str
     impatience: str
-    """End of a data source: a transaction that is idle for a second is ended."""
+    """A data source suffix that makes the server abort a transaction that is idle for one second."""
 
     def __init__(self, *options: str) -> None:
         self.port = free_port()
@@ -71,7 +72,7 @@ class DatabaseServer:
         return self._process is not None
 
     def initialize(self) -> None:
-        """Make the data directory."""
+        """Create the data directory."""
         raise NotImplementedError
 
     def command(self) -> list[str]:
@@ -79,11 +80,11 @@ class DatabaseServer:
         raise NotImplementedError
 
     def ping(self) -> None:
-        """Log in once; raises what the driver raises."""
+        """Connect and authenticate once. The driver's exceptions propagate."""
         raise NotImplementedError
 
     def prepare(self) -> None:
-        """Make the account of the tests."""
+        """Create the account that the tests use."""
         raise NotImplementedError
 
     def created(self, *, has_tables: bool = True) -> str:
@@ -91,7 +92,7 @@ class DatabaseServer:
         raise NotImplementedError
 
     def start(self) -> None:
-        """Starts the server and returns when one can log in."""
+        """Start the server and wait until it accepts connections."""
         assert self._process is None
         log = self.folder / "log"
         with log.open("ab") as output:
@@ -106,7 +107,7 @@ class DatabaseServer:
             threading.Event().wait(_POLL_S)
 
     def stop(self) -> None:
-        """Ends the server in order."""
+        """Shut the server down gracefully."""
         self._end(signal.SIGINT if self.account == "postgres" else signal.SIGTERM)
 
     def kill(self) -> None:
@@ -115,7 +116,7 @@ class DatabaseServer:
 
     @contextlib.contextmanager
     def with_options(self, *options: str) -> Iterator[None]:
-        """The server runs with these options for a while. It is restarted before and after."""
+        """Run the server with these options during the block. It is restarted before and after."""
         self.stop()
         before, self.options = self.options, options
         try:
@@ -128,14 +129,14 @@ class DatabaseServer:
                 self.start()
 
     def give(self, path: Path) -> None:
-        """Let the server read that file, and nobody else."""
+        """Make the file readable only by the server."""
         path.chmod(0o600)
         if os.geteuid() == 0:
             shutil.chown(path, self.account)
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
-        """The server hangs: connections stay, nothing is answered."""
+        """Pause the server: connections stay open, but get no response."""
         assert self._process is not None
         stopped = [self._process.pid]
         try:
@@ -149,7 +150,7 @@ class DatabaseServer:
                 os.kill(pid, signal.SIGCONT)
 
     def remove(self) -> None:
-        """Ends the server for good."""
+        """Stop the server permanently."""
         if self._process is not None:
             self.kill()
         shutil.rmtree(self.folder, ignore_errors=True)
@@ -160,7 +161,7 @@ class DatabaseServer:
         assert process.returncode == 0, output.decode()
 
     def _popen(self, command: list[str], stdout: object) -> "subprocess.Popen[bytes]":
-        """As the account that the program accepts, and never longer than we live."""
+        """Start a process under an account that the program accepts. It never outlives the test process."""
         account = ["--reuid", self.account, "--regid", self.account, "--clear-groups"] if os.geteuid() == 0 else []
         return subprocess.Popen(
             ["setpriv", *account, "--pdeathsig", "KILL", program(command[0]), *command[1:]],
@@ -186,7 +187,7 @@ class DatabaseServer:
 
 
 def _pause(pid: int) -> None:
-    """Return when no thread of the process runs any more: on a busy machine they go on for a while after the signal."""
+    """Wait until all threads of the process have stopped. On a busy machine they run for a while after the signal."""
     os.kill(pid, signal.SIGSTOP)
     deadline = time.monotonic() + STOP_TIMEOUT_S
     while not all(_is_stopped(task) for task in Path(f"/proc/{pid}/task").iterdir()):
@@ -242,7 +243,7 @@ class PostgresServer(DatabaseServer):
         return f"host={HOST} port={self.port} user={USER} password={PASSWORD} dbname={name} sslmode=disable"
 
     def follow(self, other: "PostgresServer") -> None:
-        """Start again, as a standby of the other one."""
+        """Restart as a standby of the other server."""
         signal_file = self.folder / "data" / "standby.signal"
         signal_file.touch()
         self.give(signal_file)
@@ -251,7 +252,7 @@ class PostgresServer(DatabaseServer):
 
     @property
     def address(self) -> str:
-        """How a standby finds it."""
+        """The address at which a standby connects to this server."""
         return make_conninfo("", host=HOST, port=self.port, user=USER, password=PASSWORD)
 
     def _connect(self, database: str) -> "psycopg.Connection[tuple[object, ...]]":
@@ -261,7 +262,7 @@ class PostgresServer(DatabaseServer):
 
 
 class PostgresStandby(PostgresServer):
-    """A copy that follows another server, and can take its place."""
+    """A replica that follows a primary server and can be promoted."""
 
     programs = ("pg_basebackup",)
 
@@ -282,10 +283,10 @@ class PostgresStandby(PostgresServer):
         )
 
     def prepare(self) -> None:
-        """Everything is there."""
+        """Do nothing, because a replica already has the primary's accounts."""
 
     def wait_until_equal(self) -> None:
-        """Return when it has what is committed on the other one."""
+        """Wait until the replica has everything that is committed on the primary."""
         with self._primary._connect("postgres") as primary, self._connect("postgres") as connection:
             position = primary.execute("SELECT pg_current_wal_lsn()").fetchall()[0][0]
             deadline = time.monotonic() + START_TIMEOUT_S
@@ -296,13 +297,13 @@ class PostgresStandby(PostgresServer):
                 threading.Event().wait(_POLL_S)
 
     def hold_commits(self) -> None:
-        """From now on the other one commits nothing that is not here, too."""
+        """Make replication synchronous: the primary commits only what the replica also has."""
         with self._primary._connect("postgres") as primary:
             primary.execute("ALTER SYSTEM SET synchronous_standby_names='*'")
             primary.execute("SELECT pg_reload_conf()")
 
     def fall_behind(self) -> None:
-        """Follow no more."""
+        """Stop replicating."""
         with self._connect("postgres") as connection:
             connection.execute("ALTER SYSTEM SET primary_conninfo=''")
             connection.execute("SELECT pg_reload_conf()")
@@ -312,13 +313,13 @@ class PostgresStandby(PostgresServer):
                 threading.Event().wait(_POLL_S)
 
     def promote(self) -> None:
-        """Take writes."""
+        """Promote the replica, so that it accepts writes."""
         with self._connect("postgres") as connection:
             assert connection.execute("SELECT pg_promote()").fetchall() == [(True,)]
 
 
 class Pooler(DatabaseServer):
-    """PgBouncer in front of a PostgreSQL server: each transaction gets any of its few sessions there."""
+    """PgBouncer in front of a PostgreSQL server. Each transaction runs on any one of a few pooled sessions."""
 
     programs = ("pgbouncer",)
     account = "postgres"
@@ -347,7 +348,7 @@ class Pooler(DatabaseServer):
         psycopg.connect(self.of_pooler("dbname=postgres"), connect_timeout=5).close()
 
     def prepare(self) -> None:
-        """The accounts are the server's."""
+        """The pooler uses the accounts of the database server."""
 
     def created(self, *, has_tables: bool = True) -> str:
         return self.of_pooler(self.server.created(has_tables=has_tables))
@@ -431,7 +432,7 @@ _SERVERS: Final = {"postgres": PostgresServer, "mysql": MysqlServer if MYSQLD el
 
 
 def new_server(driver: str, *options: str) -> DatabaseServer:
-    """A server for one test, which may harm it. Skips the test where the programs are not installed."""
+    """A private server that the test may damage. Skips the test if the programs are not installed."""
     kind = _SERVERS[driver]
     for name in kind.programs:
         if program(name) is None:
@@ -440,7 +441,7 @@ def new_server(driver: str, *options: str) -> DatabaseServer:
 
 
 def new_pooler(*options: str) -> Pooler:
-    """A pooler for one test, before the shared PostgreSQL server."""
+    """A private pooler in front of the shared PostgreSQL server."""
     server = shared_server("postgres")
     assert isinstance(server, PostgresServer)
     if program("pgbouncer") is None:

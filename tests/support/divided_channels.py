@@ -1,4 +1,4 @@
-"""Tries whether one client reaches channels that servers have divided among them."""
+"""Checks whether one client can reach channels that are partitioned among several servers."""
 
 import asyncio
 import itertools
@@ -13,7 +13,10 @@ PAUSE_S: Final = 0.1
 
 
 async def publish_to_all(url: str, cluster_id: str, channels: Sequence[str]) -> None:
-    """Return when one client has published to each channel. New ones try: who came before a server was there is unknown to it."""
+    """Wait until a single client has published to every channel.
+
+    Each attempt uses a new client, because a server does not know clients that connected before it started.
+    """
     for number in itertools.count():
         with suppress(NoRespondersError, OSError):
             async with await RawClient.connect(url, f"client-{number}", cluster_id=cluster_id) as client:

@@ -1,8 +1,8 @@
-"""How many random inputs tests draw. `tools/check_random` asks for more of them, by the environment variable TEST_EFFORT."""
+"""The number of random inputs that tests draw. `tools/check_random` raises it with the variable TEST_EFFORT."""
 
 import os
 
 
 def examples(count: int) -> int:
-    """For `max_examples`: `count` in a usual run."""
+    """The value for `max_examples`, which is `count` in a normal run."""
     return count * int(os.environ.get("TEST_EFFORT", "1"))

@@ -1,10 +1,10 @@
-"""Writes what a stopped server of ours has as one of the original would have left it, while its clients stay connected."""
+"""Rewrites the data of this server, once stopped, as the original would have left it. Clients stay connected."""
 
 import asyncio
 from pathlib import Path
 
 from server.config.model import Options
-from server.data.opening import open_data
+from server.storage.opening import open_data
 from store.machine.state import State, Subscription
 from tests.support.original_store import OriginalStore
 from tests.support.original_tables import OriginalTables
@@ -14,7 +14,7 @@ READ_MAX_BYTES = 1 << 20
 
 
 def leave_as_original(directory: Path, original: OriginalStore | OriginalTables) -> None:
-    """Write everything in the data folder `directory` into `original`."""
+    """Convert the whole data directory `directory` into `original`."""
     loop = asyncio.new_event_loop()
     options = Options(cluster_id="test-cluster", store="FILE", dir=str(directory))
     data = open_data(options, loop=loop, on_durable=lambda _: None, on_fatal=lambda _: None)
@@ -39,7 +39,7 @@ def leave_as_original(directory: Path, original: OriginalStore | OriginalTables)
 
 
 def _progress(state: State, one: Subscription) -> tuple[int, list[int]]:
-    """Last sequence that was sent, and those that wait for an acknowledgement of this subscription."""
+    """The last sequence number sent to this subscription, and its pending sequence numbers."""
     if one.queue_group:
         holders = state.groups[one.group_id].holders
         return holders.last, [seq for seq in holders.held() if holders.at(seq) == one.slot]

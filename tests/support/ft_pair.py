@@ -1,20 +1,20 @@
-"""Runs two servers of a fault tolerance group on one store: one serves, the other stands by."""
+"""Runs an FT group of two servers on one store: one is active and the other is a standby."""
 
 from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from server.ft.group import STANDBY_LINE
+from server.cluster.ft.group import STANDBY_LINE
 from tests.support.server_process import ServerProcess
 
 GROUP: Final = "pair"
 
 
 class FtPair:
-    """`active` and `standby` change places with every takeover. Both use the NATS server at `nats_url`.
+    """An FT group on the NATS server at `nats_url`. `active` and `standby` swap with every takeover.
 
-    `places`: where the one and the other see a FILE store. An SQL store is in `options`.
+    `places` are the paths at which the two servers see a FILE store. An SQL store is configured in `options`.
     """
 
     def __init__(self, nats_url: str, *places: Path, cluster_id: str = "pair", options: Sequence[str] = ()) -> None:
@@ -45,7 +45,7 @@ class FtPair:
         self.kill()
 
     def take_over(self, *, is_killed: bool = True) -> None:
-        """End the active server, by kill -9 or in order. Returns when the other serves, and the ended one stands by."""
+        """Kill or shut down the active server. Wait until the other is active and the first is back as a standby."""
         ended = self.active
         if is_killed:
             ended.kill()
@@ -56,14 +56,14 @@ class FtPair:
         stand_by(ended)
 
     def kill(self) -> None:
-        """Kill -9 of both."""
+        """Kill both servers with SIGKILL."""
         try:
             self.standby.kill()
         finally:
             self.active.kill()
 
     def renew(self) -> None:
-        """Kill both, whatever state they are in, and begin again on the same store."""
+        """Kill both servers, whatever their state, and restart them on the same store."""
         try:
             self.kill()
         finally:
@@ -71,6 +71,6 @@ class FtPair:
 
 
 def stand_by(server: ServerProcess) -> None:
-    """Start a server, and return when it stands by."""
+    """Start a server and wait until it is a standby."""
     server.spawn()
     server.wait_for_log(STANDBY_LINE)

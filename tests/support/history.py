@@ -1,7 +1,7 @@
-"""Decides whether what readers saw agrees with what publishers did: R1 to R5, by sorting. Pure.
+"""Checks that the messages that readers saw are consistent with the publishes (R1 to R5), by sorting. Pure.
 
-Every publish has a unique id, its payload. Its result is ok, error or unknown; a timeout is unknown, never error
-(the message may be in the log, B214, B402). Times are nanoseconds of one monotonic clock.
+The payload of each publish is its unique ID. Its result is ok, error or unknown. A timeout is always unknown, because
+the message may be in the log (B214, B402). Times are nanoseconds of one monotonic clock.
 """
 
 from collections import Counter, defaultdict
@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 SHOWN_EXAMPLES = 5
-"""Ids or sequences named in one violation's text; its count is always exact."""
+"""The number of IDs or sequence numbers listed in a violation's message. The count is always exact."""
 
 
 class Outcome(StrEnum):
-    """What the publisher knows about one publish."""
+    """The outcome of a publish, as seen by the publisher."""
 
     OK = "ok"
     ERROR = "error"
@@ -35,7 +35,7 @@ class Publish:
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """A broken promise: the invariant's id and what was seen."""
+    """A violated guarantee: the ID of the invariant, and the observation."""
 
     invariant: str
     channel: str
@@ -52,12 +52,12 @@ class History:
     publishes: dict[str, Publish] = field(default_factory=dict)
 
     def invoke(self, worker: str, channel: str, unique_id: str, now_ns: int) -> None:
-        """Notes a publish at the moment before it is sent."""
+        """Record a publish immediately before it is sent."""
         assert unique_id not in self.publishes, f"id {unique_id!r} is used twice"
         self.publishes[unique_id] = Publish(worker, channel, unique_id, now_ns)
 
     def returned(self, unique_id: str, outcome: Outcome, now_ns: int) -> None:
-        """Notes the answer; without this call the outcome stays unknown."""
+        """Record the reply. Without this call, the outcome stays unknown."""
         publish = self.publishes[unique_id]
         publish.outcome = outcome
         publish.returned_ns = now_ns
@@ -72,9 +72,9 @@ class History:
 
 
 def check(history: History, read: Mapping[str, Iterable[tuple[int, str]]]) -> list[Violation]:
-    """Violations of R1 to R5 by `read`: per channel what a fresh reader got from the first message on.
+    """Return the violations of R1 to R5. `read` holds, for each channel, everything that a new reader received.
 
-    A pair is (sequence, unique id); pairs may repeat (redelivery) and come in any order.
+    Each item is a pair (sequence number, unique ID). Pairs may repeat (redelivery) and may be in any order.
     """
     found: list[Violation] = []
     published: dict[str, dict[str, Publish]] = defaultdict(dict)
@@ -90,7 +90,7 @@ def check(history: History, read: Mapping[str, Iterable[tuple[int, str]]]) -> li
 
 
 def compare_readers(channel: str, readers: Iterable[Iterable[tuple[int, str]]]) -> list[Violation]:
-    """Violations of R4: two readers (or nodes, or runs before and after a restart) see another id at one sequence."""
+    """Return the violations of R4: two readers, nodes or runs see different IDs at the same sequence number."""
     agreed: dict[int, str] = {}
     differing: set[int] = set()
     for pairs in readers:
@@ -131,7 +131,7 @@ def _check_sets(channel: str, invoked: Mapping[str, Publish], read_ids: list[str
 
 
 def _check_order(channel: str, invoked: Mapping[str, Publish], by_sequence: Mapping[int, str]) -> list[Violation]:
-    """R5: nothing is stored before a message that was acked before it was sent; a worker's publishes keep their order."""
+    """R5: no message is stored ahead of one that was acked before it was sent; a worker's publishes stay in order."""
     found = []
     smallest_return_ns: int | None = None
     stale = set()

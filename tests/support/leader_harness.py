@@ -1,13 +1,14 @@
-"""A leadership on a real store, with a network and a log that do what the test says.
+"""Runs a leadership on a real store, with a network and a Raft log that the test controls.
 
-The log applies an entry when the test (or `is_applying_at_once`) says so, so that a test can look between sealing and
-applying. What the leadership writes is parsed back into frames, in order.
+The log applies an entry only on the test's request, unless `is_applying_at_once` is set, so a test can inspect the
+state between sealing and applying. The leadership's output is parsed back into frames, in order.
 """
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from queue import SimpleQueue
 from types import MappingProxyType
 from typing import NamedTuple, TypeVar
@@ -16,12 +17,13 @@ from google.protobuf.message import Message
 
 from raft.errors import NotLeaderError
 from raft.node.proposals import Applied, Outcome, Unknown
+from server.broker.delivery.engine import DeliveryStatistics
+from server.broker.ingest.callbacks import admit_nothing, handle_nothing
+from server.broker.ingest.core import WORK_BUDGET, Core
 from server.config.model import Options, StoreLimits
-from server.delivery.engine import DeliveryStatistics
 from server.errors import NatsUnavailableError
-from server.hot.core import EFFORT_MAX, Core, admit_nothing, handle_nothing
-from server.hot.outbox import Outbox
-from server.leader.leadership import Leadership, Ports
+from server.nats.outbox import Outbox
+from server.node.leader.leadership import Leadership, NodeServices
 from server.protocol import stan_pb2 as pb
 from store.entries import entry
 from store.entries.operations import Operation
@@ -29,6 +31,7 @@ from store.errors import CorruptionError
 from store.machine.state import Channel, Refusal, Subscription
 from store.store import Store, open_store
 from tests.support.moved_loop import NS, MovedLoop
+from tests.support.probe_answers import Frame, answer_probes
 
 CLUSTER_ID = "test-cluster"
 EPOCH_NS = 1_700_000_000 * NS
@@ -38,14 +41,6 @@ DEADLINE_S = 20.0
 _M = TypeVar("_M", bound=Message)
 
 
-class Frame(NamedTuple):
-    """A message the server sent."""
-
-    subject: str
-    reply: str
-    payload: bytes
-
-
 class LogEntry(NamedTuple):
     """A committed entry."""
 
@@ -53,13 +48,13 @@ class LogEntry(NamedTuple):
     term: int
     data: memoryview
     is_configuration: bool = False
-    made_of: object = None
+    encoded_from: object = None
 
 
 class FakeNats:
-    """The server's connection: subscriptions, what was written, and whether anybody can be reached.
+    """A fake NATS connection that records subscriptions and writes, and simulates whether recipients are reachable.
 
-    Barriers wait for `answer_barriers` while `is_answering` is false or nothing is read, as one without its PONG does.
+    While `is_answering` is false or reading is paused, barriers wait for `answer_barriers`, as if the PONG were late.
     """
 
     def __init__(self, events: list[str]) -> None:
@@ -73,6 +68,7 @@ class FakeNats:
         self.ended: list[str] = []
         self.on_barrier: Callable[[], None] = lambda: None
         self.on_write: Callable[[], None] = lambda: None
+        self.intercept: Callable[[bytes], bytes] = lambda data: data
         self.writes: list[bytes] = []
         self.barriers: list[asyncio.Future[None]] = []
         self._sids = 0
@@ -95,12 +91,12 @@ class FakeNats:
             await waiter
 
     def answer_barriers(self) -> None:
-        """The PONGs that are waited for arrive."""
+        """Deliver the PONGs that barriers are waiting for."""
         for waiter in self._waiting():
             waiter.set_result(None)
 
     def disconnect(self) -> None:
-        """The connection is gone, and with it what was on its way."""
+        """Drop the connection, including any data in flight."""
         self.is_connected = False
         for waiter in self._waiting():
             waiter.set_exception(NatsUnavailableError("down"))
@@ -116,10 +112,12 @@ class FakeNats:
         self.is_reading = True
 
     def write(self, parts: Sequence[bytes]) -> bool:
-        self.events.append("write")
-        self.on_write()
-        if self.is_connected:
-            self.writes.append(b"".join(parts))
+        data = self.intercept(b"".join(parts)) if self.is_connected else None
+        if data != b"":
+            self.events.append("write")
+            self.on_write()
+        if data and self.is_connected:
+            self.writes.append(data)
         return self.is_connected
 
     def sid_of(self, subject: str) -> int:
@@ -132,15 +130,15 @@ class FakeNats:
 
 
 class SentEntry(NamedTuple):
-    """An entry that was proposed and is not applied."""
+    """An entry that has been proposed but not applied."""
 
     data: bytes
     done: Callable[[Outcome], None]
-    made_of: object
+    encoded_from: object
 
     @property
     def operations(self) -> list[Operation]:
-        """What is in it."""
+        """The operations in the entry."""
         return entry.decode(memoryview(self.data)).operations
 
 
@@ -151,41 +149,47 @@ class FakeLog:
     loop: MovedLoop
     store: Store
     events: list[str]
+    deliver: Callable[[], None] = lambda: None
+    """Runs one time slice of the leader's scheduler."""
     term: int = 1
     is_applying_at_once: bool = True
     is_leader: bool = True
     proposed: list[SentEntry] = field(default_factory=list)
     applied: list[list[Operation]] = field(default_factory=list)
 
-    def propose(self, parts: Sequence[bytes], done: Callable[[Outcome], None], made_of: object) -> int:
+    def propose(self, parts: Sequence[bytes], done: Callable[[Outcome], None], encoded_from: object) -> int:
         if not self.is_leader:
             raise NotLeaderError(None)
         self.events.append("propose")
-        self.proposed.append(SentEntry(b"".join(parts), done, made_of))
+        self.proposed.append(SentEntry(b"".join(parts), done, encoded_from))
         if self.is_applying_at_once:
             self.loop.call_soon(self._apply_if_any)
         return 0
 
-    def apply_next(self) -> None:
-        """Apply the oldest entry and tell its proposer."""
+    def apply_next(self, *, runs: bool = True) -> None:
+        """Apply the oldest entry and notify its proposer. With `runs`, also send its deliveries and replies."""
         sent = self.proposed.pop(0)
         sent.done(Applied(self._commit(sent)))
+        if runs:
+            self.deliver()
 
     def crash(self, *, committed: int) -> None:
-        """The process is gone: the oldest `committed` entries are in the log although nobody heard of it, others are not."""
+        """Simulate a crash. The oldest `committed` entries reach the log without notification; the rest are lost."""
         for sent in self.proposed[:committed]:
             self._commit(sent)
         self.proposed.clear()
 
     def _commit(self, sent: SentEntry) -> object:
-        assert sent.operations == sent.made_of  # what other nodes apply
+        assert sent.operations == sent.encoded_from  # what other nodes apply
         self.applied.append(sent.operations)
-        one = LogEntry(self.store.last_applied()[0] + 1, self.term, memoryview(sent.data), made_of=sent.made_of)
+        one = LogEntry(
+            self.store.last_applied()[0] + 1, self.term, memoryview(sent.data), encoded_from=sent.encoded_from
+        )
         (results,) = self.store.apply([one])
         return results
 
     def lose_all(self, *, committed: int = 0) -> None:
-        """Leadership ends: the outcome of what is not applied is unknown. The oldest `committed` are in the log after all."""
+        """End the leadership with unapplied entries' outcomes unknown. The oldest `committed` still reach the log."""
         lost, self.proposed[:] = list(self.proposed), []
         for sent in lost:
             sent.done(Unknown())
@@ -199,11 +203,11 @@ class FakeLog:
 
     def _apply_if_any(self) -> None:
         if self.proposed and self.is_applying_at_once:
-            self.apply_next()
+            self.apply_next(runs=False)
 
 
 class Client:
-    """A STAN client by hand. Every method is one message to the server, fed at once."""
+    """A manually driven STAN client. Each method immediately feeds one message to the server."""
 
     def __init__(self, leader: "Leader", client_id: str, inbox: str = "") -> None:
         self.leader = leader
@@ -254,7 +258,7 @@ class Client:
         return self.leader.message(f"_STAN.sub.{CLUSTER_ID}", request, f"r.sub.{inbox}")
 
     def end_bytes(self, verb: str, channel: str, inbox: str) -> bytes:
-        """`verb`: unsub or subclose."""
+        """Encode a request that ends a subscription. `verb` is unsub or subclose."""
         request = pb.UnsubscribeRequest(clientID=self.client_id, subject=channel, inbox=inbox)
         return self.leader.message(f"_STAN.{verb}.{CLUSTER_ID}", request, f"r.{verb}.{inbox}")
 
@@ -284,7 +288,7 @@ class Client:
         self.leader.feed(b"".join(self.publish_bytes(channel, data, f"g{i:06d}") for i in range(count)))
 
     def subscribe(self, channel: str, inbox: str, **options: object) -> Subscription:
-        """Subscribe and be answered; the replicated record."""
+        """Subscribe, take the response and return the replicated record."""
         self.leader.feed(self.subscribe_bytes(channel, inbox, **options))  # type: ignore[arg-type]
         answer = self.leader.answer(f"r.sub.{inbox}", pb.SubscriptionResponse)
         assert not answer.error, answer.error
@@ -303,21 +307,32 @@ class Client:
 
 
 class Leader:
-    """One node that leads. `restart` makes the next leadership as a new process does, `regain` in the same one."""
+    """A leader node. `restart` begins the next leadership as a new process would, `regain` in the same process."""
 
     def __init__(self, *, limits: StoreLimits | None = None, **options: object) -> None:
         self.loop = MovedLoop()  # type: ignore[abstract]  # it has what our code calls
         self.events: list[str] = []
         """Each `propose` to the log and `write` to NATS, in order."""
         self.nats = FakeNats(self.events)
-        self.options = Options(cluster_id=CLUSTER_ID, limits=limits or StoreLimits(), **options)  # type: ignore[arg-type]
+        self.nats.intercept = partial(answer_probes, self)
+        self.probes: list[Frame] = []
+        """Every probe sent (`take` omits them). Each is answered at once unless the client fails its heartbeats."""
+        self.absent: set[str] = set()
+        """Inboxes for which NATS reports no responders. Deliveries to them are still recorded."""
+        self.silent: set[str] = set()
+        """Heartbeat inboxes of clients that ignore probes."""
+        self.options = Options(
+            cluster_id=CLUSTER_ID,
+            limits=limits or StoreLimits(),
+            **options,  # type: ignore[arg-type]
+        )
         self.fatal: list[BaseException] = []
         self.wall_offset_ns = EPOCH_NS
         self.refusal = ""
         self.is_clustered = False
         self.is_confirmed = True
         self.confirm_count = 0
-        """How often it was asked whether this node may speak."""
+        """The number of times that this node's permission to send was checked."""
         self.posted: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self.store = open_store(
             None,
@@ -330,23 +345,23 @@ class Leader:
         )
         self.core = _idle_core(MAX_PAYLOAD)
         self.outbox = Outbox(self.nats.write, self.loop)
-        self.log = FakeLog(self.loop, self.store, self.events)
+        self.log = FakeLog(self.loop, self.store, self.events, self._deliver)
         self.frames_read: list[Frame] = []
         self.leadership: Leadership
         self.unreadable: list[int] = []
-        """When a message could not be read."""
+        """The times at which a message could not be read."""
 
     def begin(self) -> "Leader":
-        """Take the role."""
+        """Begin the leadership."""
         self.build()
         self.loop.run_task(self.leadership.begin())
         return self
 
     def build(self) -> Leadership:
-        """The no-op of a new leader is applied, its roles are made."""
+        """Apply the new leader's no-op entry and create its roles."""
         self.store.apply([LogEntry(self.store.last_applied()[0] + 1, self.log.term, memoryview(b""))])
         self.leadership = Leadership(
-            Ports(
+            NodeServices(
                 options=self.options,
                 core=self.core,
                 store=self.store,
@@ -363,12 +378,13 @@ class Leader:
                 is_confirmed=self._confirm,
             )
         )
+
         return self.leadership
 
     def lose(self, *, committed: int = 0, is_told_first: bool = True) -> None:
-        """Leadership is lost as the node tells it: first the role ends, then every proposal; or the other way round.
+        """Lose the leadership as the node reports it: the role ends before the proposals do, or the reverse.
 
-        The oldest `committed` of the travelling entries turn out to be in the log.
+        The oldest `committed` entries in flight turn out to be in the log.
         """
         if is_told_first:
             self.leadership.end()
@@ -376,58 +392,61 @@ class Leader:
         self.leadership.end()
 
     def regain(self) -> None:
-        """The next leadership of the same process."""
+        """Begin the next leadership in the same process."""
         self.log.term += 1
         self.log.is_leader = True
         self.begin()
 
     def begun(self) -> "asyncio.Task[None]":
-        """The task of a leadership that begins, up to its first wait."""
+        """The task of a new leadership, run up to its first wait."""
         task = asyncio.Task(self.build().begin(), loop=self.loop)
         self.loop.run()
         return task
 
     def crash(self) -> None:
-        """The process is gone without a word, and so is what it had not committed."""
+        """Simulate a crash of the process, which loses everything uncommitted."""
         self.leadership.end()
         self.log.crash(committed=0)
         self.loop.run()
         self.take()
 
     def restart(self) -> None:
-        """The next leadership on what is applied."""
+        """Begin the next leadership from the applied state."""
         self.log.term += 1
         self.nats.subjects.clear()
         self.core = _idle_core(self.nats.max_payload)
         self.begin()
 
     def other_node(self) -> tuple[Core, FakeNats, Outbox]:
-        """What another node of the cluster has for itself; its store and log are as this node's."""
+        """Create the private state of another cluster node. Its store and log are the same as this node's."""
         nats = FakeNats(self.events)
         return _idle_core(MAX_PAYLOAD), nats, Outbox(nats.write, self.loop)
 
     def swap(self, other: tuple[Core, FakeNats, Outbox]) -> tuple[Core, FakeNats, Outbox]:
-        """From now on `other` is the node that leads; what this one had is returned."""
+        """Make `other` the leader, and return the private state of the previous leader."""
         mine = (self.core, self.nats, self.outbox)
         self.core, self.nats, self.outbox = other
         return mine
 
     def stop(self) -> None:
-        """Orderly stop."""
+        """Shut down gracefully."""
         self.loop.run_task(self.leadership.stop())
 
     def let_store_write(self) -> None:
-        """Until now what was applied is only in memory: let all of it become durable."""
+        """Make all applied state durable. Until this call it is only in memory."""
         while self.store.durable_index() < self.store.last_applied()[0]:
             self.posted.get(timeout=DEADLINE_S)()
         self.loop.run()
+
+    def _deliver(self) -> None:
+        self.leadership.components.delivery.scheduler.run()
 
     def _confirm(self) -> bool:
         self.confirm_count += 1
         return self.is_confirmed
 
     def monotonic_ns(self) -> int:
-        """Of the moved loop. A test may let it go on with each look, as on a slow machine."""
+        """The simulated loop's clock. A test can make it advance on every read, to simulate a slow machine."""
         return self.loop.now_ns
 
     def wall_ns(self) -> int:
@@ -443,16 +462,20 @@ class Leader:
         return f"MSG {subject} {self.nats.sid_of(subject)}{middle} {len(data)}\r\n".encode() + data + b"\r\n"
 
     def feed(self, data: bytes, *, runs: bool = True) -> None:
-        """One socket read, and what follows from it at once; of a long one the rest comes in the next turns."""
-        self.core.feed(data, self.wall_ns())
-        self.leadership.take_turn()
+        """Feed one socket read and run its immediate effects. A long read continues in later loop iterations."""
+        self.feed_once(data)
         if runs:
             self.loop.run()
-        if self.core.effort_left <= 0:
+        if self.core.work_left <= 0:
             self.feed(b"", runs=runs)
 
+    def feed_once(self, data: bytes) -> None:
+        """Feed as much of one socket read as fits into one loop iteration."""
+        self.core.feed(data, self.wall_ns())
+        self.leadership.finish_iteration()
+
     def answer_request(self, frame: Frame, payload: bytes = b"", *, status: str = "") -> None:
-        """A client answers a request of the server, or NATS says that there is none."""
+        """Simulate a client's reply to a server request, or a no-responders status from NATS."""
         if status:
             headers = f"NATS/1.0 {status}\r\n\r\n".encode()
             size = len(headers)
@@ -464,7 +487,7 @@ class Leader:
     # ---- frames out
 
     def take(self, subject: str = "") -> list[Frame]:
-        """Frames since the last call, to `subject` or all. The others stay."""
+        """Remove and return the frames sent since the last call: all of them, or only those to `subject`."""
         written, self.nats.writes = self.nats.writes, []
         self.frames_read += parse_frames(b"".join(written))
         if not subject:
@@ -508,12 +531,12 @@ class Leader:
         return self.store.state.channels[name]
 
     def delivery(self) -> DeliveryStatistics:
-        """Figures of the engine."""
-        return self.leadership.roles.engine.statistics()
+        """The statistics of the delivery engine."""
+        return self.leadership.components.engine.statistics()
 
 
 def parse_frames(data: bytes) -> list[Frame]:
-    """What NATS would read."""
+    """Parse the server's output into frames, as NATS would."""
     frames: list[Frame] = []
     while data:
         line, _, data = data.partition(b"\r\n")
@@ -527,7 +550,7 @@ def parse_frames(data: bytes) -> list[Frame]:
 
 
 def damage(leader: Leader, seqs: Sequence[int] = (1,), name: str = "foo") -> tuple[list[int], Callable[[], None]]:
-    """Reads of these sequences of a channel fail from now on; returns the sequences asked for, and how to repair."""
+    """Make reads of these sequence numbers fail. Return the requested sequence numbers and a repair function."""
     read, calls = leader.store.read_messages, list[int]()
 
     def read_messages(channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
@@ -543,7 +566,7 @@ def damage(leader: Leader, seqs: Sequence[int] = (1,), name: str = "foo") -> tup
 
 
 def assert_ended(leader: Leader) -> None:
-    """B395, B396: nobody listens, no timer runs, nothing waits for anything, and the connection reads."""
+    """B395, B396: no subscription, timer or waiter is left, and the connection is reading."""
     core = leader.core
     assert leader.nats.subjects == {}
     assert leader.loop.timers() == []
@@ -557,18 +580,18 @@ def assert_ended(leader: Leader) -> None:
 
 @contextmanager
 def leading(*, limits: StoreLimits | None = None, **options: object) -> Iterator[Leader]:
-    """A leader that serves; at the end no callback may have failed."""
+    """Provide a serving leader, and check at the end that no callback has failed."""
     leader = Leader(limits=limits, **options)
     try:
         leader.begin().take()
         yield leader
         assert leader.loop.errors == []
-        assert leader.leadership.roles.watchdog.found == 0, "a subscription was silent"
+        assert leader.leadership.components.watchdog.found == 0, "a subscription was silent"
     finally:
         leader.store.close()
 
 
 def _idle_core(max_payload: int) -> Core:
     core = Core(admit_nothing, handle_nothing, max_payload)
-    core.effort_max = EFFORT_MAX
+    core.work_budget = WORK_BUDGET
     return core

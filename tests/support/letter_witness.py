@@ -1,4 +1,4 @@
-"""Looks after each log entry at what a failover would find there: each message that was given up is in one channel or in the other."""
+"""Checks after each log entry that a failover would find every dead letter in one of its two channels."""
 
 from collections import Counter, defaultdict
 from typing import NamedTuple
@@ -10,11 +10,11 @@ from store.machine.state import Group, Subscription
 from store.store import Store
 
 PREFIX = "dead."
-"""Of the channels of dead letters."""
+"""The name prefix of dead-letter channels."""
 
 
 class Owner(NamedTuple):
-    """What a dead letter says of whose it was. Several subscriptions may have the same."""
+    """The subscriber named in a dead letter. Several subscriptions may have the same owner."""
 
     channel: str
     durable: str
@@ -22,28 +22,28 @@ class Owner(NamedTuple):
 
 
 class LetterWitness:
-    """Of a store whose channels lose nothing to limits, and whose subscribers say what they ack."""
+    """Watches a store whose limits discard no messages, and whose subscribers report their acks."""
 
     def __init__(self) -> None:
         self.faults: list[str] = []
         self.moved: Counter[tuple[Owner, int]] = Counter()
         """Dead letters, by owner and sequence."""
         self.acked: defaultdict[int, set[int]] = defaultdict(set)
-        """What subscribers may have acked, by id of the subscription or queue group."""
+        """The messages that subscribers may have acked, by ID of the subscription or queue group."""
         self.firmly_acked: defaultdict[int, set[int]] = defaultdict(set)
-        """Those of them that were acked while nothing was on its way to the log: they are in it before anything else."""
+        """The messages that were acked while no entry was in flight. These acks reach the log before anything else."""
         self._given_up: defaultdict[tuple[Owner, int], set[int]] = defaultdict(set)
-        """Ids of those for whom a message counts as acked although they did not ack it."""
+        """The IDs of the subscriptions for which a message counts as acked although they did not ack it."""
         self._late: defaultdict[tuple[Owner, int], set[int]] = defaultdict(set)
-        """Ids of those who acked a message, or ended, perhaps when it was on its way already."""
+        """The IDs of the subscriptions that acked a message, or ended, possibly while its dead letter was in flight."""
         self._pending: dict[int, tuple[Owner, set[int]]] = {}
-        """By id, of those that exist."""
+        """The owner and pending messages of each existing subscription, by ID."""
         self._starts: dict[int, int] = {}
-        """By id: the last sequence that was none of theirs when they began."""
+        """The last sequence number before each subscription's start position, by ID."""
         self._read: Counter[str] = Counter()
 
     def look(self, store: Store) -> None:
-        """An entry is applied: B277."""
+        """Check B277 after an entry has been applied."""
         state = store.state
         for name, channel in state.channels.items():
             while name.startswith(PREFIX) and channel.last_seq > self._read[name]:

@@ -1,4 +1,4 @@
-"""Publishes unique messages and keeps their history; reads channels back. For runs that kill the server underneath."""
+"""Publishes unique messages, records their history and reads channels back, for tests that kill the server."""
 
 import asyncio
 import time
@@ -18,20 +18,20 @@ READ_MAX_IN_FLIGHT = 4096
 
 
 def payload_of(unique_id: str) -> bytes:
-    """The only right payload for an id: the id, a bar, and padding whose length and letter follow from the id."""
+    """The payload for an ID: the ID, a vertical bar, and padding whose length and letter are derived from the ID."""
     checksum = zlib.crc32(unique_id.encode())
     return f"{unique_id}|".encode() + bytes([97 + checksum % 26]) * (checksum % PADDING_MAX)
 
 
 def id_of(payload: bytes) -> str:
-    """The id in a payload; for one that is not byte-equal to what was published, an id that nobody published."""
+    """The ID in a payload. A payload that differs from the published one yields an ID that was never published."""
     text = payload.partition(b"|")[0].decode(errors="replace")
     return text if payload == payload_of(text) else f"damaged payload of {text!r}"
 
 
 @dataclass(slots=True)
 class Worker:
-    """One publisher: takes the channels in turn, with up to `window` publishes outstanding (1 = waits for each).
+    """A publisher that cycles through the channels, with up to `window` publishes outstanding (1 = synchronous).
 
     Invariant: outstanding <= window.
     """
@@ -48,7 +48,7 @@ class Worker:
     _wake: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def run(self, client: RawClient) -> None:
-        """Publishes until `stop`; what is outstanding then stays unknown unless its answer still comes."""
+        """Publish until `stop`. Publishes that are then outstanding stay unknown unless their replies still arrive."""
         self._stopped = False
         self._runs += 1
         self.outstanding = 0

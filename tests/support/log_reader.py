@@ -6,7 +6,7 @@ from typing import IO
 
 
 class LogWaitError(Exception):
-    """The awaited text did not appear: `text` is what was awaited, `log` all that was printed."""
+    """The awaited string did not appear. `text` is the string, and `log` is the complete output."""
 
     def __init__(self, text: str, reason: str, log: str) -> None:
         super().__init__(f"no line with {text!r} in the log: {reason}\n--- log ---\n{log}")

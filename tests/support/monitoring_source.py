@@ -1,12 +1,12 @@
-"""A node as monitoring sees it, with figures of the test's choice."""
+"""A fake node for the monitoring code, with statistics that the test chooses."""
 
 from dataclasses import dataclass, field
 
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
-from server.monitoring.losses import Streams
-from server.monitoring.source import Health, Internals, ServerFigures, ServerState, Traffic
+from server.monitoring.losses import Dispatchers
+from server.monitoring.source import Health, Internals, ServerState, ServerSummary, Traffic
 from store.machine.state import State
 
 NOW_NS = 1_932_452_430_500_000_000
@@ -15,7 +15,7 @@ NOW_NS = 1_932_452_430_500_000_000
 STARTED_NS = NOW_NS - 90_010_500_000_000
 """1d1h0m10s before, and half a second."""
 
-STANDALONE = ServerFigures(
+STANDALONE = ServerSummary(
     server_id="k3Jd81Lw0ZQpVx7RtYb2Nc",
     state=ServerState.STANDALONE,
     role="",
@@ -24,7 +24,7 @@ STANDALONE = ServerFigures(
     started_ns=STARTED_NS,
 )
 
-CLUSTERED = ServerFigures(
+CLUSTERED = ServerSummary(
     server_id="k3Jd81Lw0ZQpVx7RtYb2Nc",
     state=ServerState.CLUSTERED,
     role="Leader",
@@ -41,7 +41,7 @@ GROUPED = Options(
     limits=StoreLimits(channels={"audit.*": ChannelLimits(max_msgs=50)}),
     cluster=ClusterOptions(node_id="b", group="eu"),
 )
-"""Those of a cluster that shares its id with others (O474)."""
+"""The options of a node in a cluster group (O474)."""
 
 TRAFFIC = Traffic(
     in_msgs=400,
@@ -63,7 +63,7 @@ NO_INTERNALS = Internals(
     nats_reconnects=0,
     silent_subscriptions=0,
     last_loop_lag_ns=0,
-    longest_turn_s=0.0,
+    longest_iteration_s=0.0,
     loop_load=0.0,
 )
 
@@ -80,31 +80,31 @@ HEALTHY = Health(
 
 @dataclass(slots=True)
 class MonitoringSource:
-    """Implements the port in `server/monitoring/source.py`. Change an attribute, and the next call tells."""
+    """Implements the interface in `server/monitoring/source.py`. Each call returns the attributes' current values."""
 
     known: State | None
-    """None = not recovered."""
+    """None until the state has been recovered."""
     current: Options = field(default_factory=Options)
-    process: ServerFigures = STANDALONE
+    process: ServerSummary = STANDALONE
     counters: Traffic = TRAFFIC
     rest: Internals = NO_INTERNALS
     probed: Health = HEALTHY
-    served: Streams = field(default_factory=dict)
+    served: Dispatchers = field(default_factory=dict)
 
     def options(self) -> Options:
-        """What counts now."""
+        """The options that are currently in effect."""
         return self.current
 
-    def server(self) -> ServerFigures:
-        """The process."""
+    def server(self) -> ServerSummary:
+        """Information about the process."""
         return self.process
 
     def state(self) -> State | None:
         """The replicated state."""
         return self.known
 
-    def streams(self) -> Streams:
-        """What it sends."""
+    def dispatchers(self) -> Dispatchers:
+        """The dispatchers that deliver messages."""
         return self.served
 
     def traffic(self) -> Traffic:
@@ -112,9 +112,9 @@ class MonitoringSource:
         return self.counters
 
     def internals(self) -> Internals:
-        """The rest."""
+        """The remaining internal statistics."""
         return self.rest
 
     def health(self) -> Health:
-        """For probes."""
+        """The state that health checks report."""
         return self.probed

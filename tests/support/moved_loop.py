@@ -1,4 +1,4 @@
-"""An event loop whose time the test moves: nothing sleeps, callbacks run in the order asyncio would run them."""
+"""An event loop with a clock that the test advances. Nothing sleeps, and callbacks run in asyncio's order."""
 
 import asyncio
 import heapq
@@ -13,7 +13,10 @@ _T = TypeVar("_T")
 
 
 class MovedLoop(asyncio.AbstractEventLoop):
-    """Time is an int of nanoseconds and moves only by `move` and `run_task`. Errors of callbacks are kept in `errors`."""
+    """An event loop whose time, in integer nanoseconds, advances only through `move` and `run_task`.
+
+    Exceptions from callbacks are collected in `errors`.
+    """
 
     def __init__(self, start_ns: int = 1000 * NS) -> None:
         self.now_ns = start_ns
@@ -25,30 +28,32 @@ class MovedLoop(asyncio.AbstractEventLoop):
     # ---- what the test does
 
     def run(self) -> None:
-        """Run what is ready, and what that makes ready, at the present time."""
-        asyncio.events._set_running_loop(self)
-        try:
-            while True:
-                while self._timers and self._timers[0][0] <= self.now_ns:
-                    self._ready.append(heapq.heappop(self._timers)[2])
-                if not self._ready:
-                    return
-                for _ in range(len(self._ready)):
-                    handle = self._ready.popleft()
-                    if not handle.cancelled():
-                        handle._run()
-        finally:
-            asyncio.events._set_running_loop(None)
+        """Run the ready callbacks, and those that they schedule, without advancing the clock."""
+        while self.iterate():
+            pass
 
     def turn(self) -> None:
-        """Run what is ready now, but not what that makes ready."""
+        """Run the callbacks that are ready now, but not those that they schedule."""
         ready, self._ready = self._ready, deque()
         for handle in ready:
             if not handle.cancelled():
                 handle._run()
 
+    def iterate(self) -> bool:
+        """Run one loop iteration: the ready callbacks and the timers that are due. Return whether anything ran."""
+        while self._timers and self._timers[0][0] <= self.now_ns:
+            self._ready.append(heapq.heappop(self._timers)[2])
+        is_busy = bool(self._ready)
+        outer = asyncio.events._get_running_loop()
+        asyncio.events._set_running_loop(self)
+        try:
+            self.turn()
+        finally:
+            asyncio.events._set_running_loop(outer)
+        return is_busy
+
     def move(self, seconds: float) -> None:
-        """Let time pass; every timer on the way runs at its time."""
+        """Advance the clock, running each timer at its due time."""
         end_ns = self.now_ns + round(seconds * NS)
         self.run()
         while self._timers and self._timers[0][0] <= end_ns:
@@ -89,7 +94,7 @@ class MovedLoop(asyncio.AbstractEventLoop):
     def call_soon_threadsafe(  # type: ignore[override]  # *args of any types
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
-        """For what is done already: there are no threads here."""
+        """Schedule a callback for work that is already complete. This loop has no threads."""
         return self.call_soon(callback, *args, context=context)
 
     def is_closed(self) -> bool:
@@ -107,6 +112,9 @@ class MovedLoop(asyncio.AbstractEventLoop):
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
+
+    def create_task(self, coro: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:  # type: ignore[override]  # no options
+        return asyncio.Task(coro, loop=self)
 
     def get_debug(self) -> bool:
         return False

@@ -1,4 +1,4 @@
-"""Makes what NATS's own tools make for a server in operator mode: keys, JWTs of operator, account and user, credentials."""
+"""Creates keys, credentials and operator, account and user JWTs for a NATS server in operator mode."""
 
 import base64
 import json
@@ -34,7 +34,7 @@ class Operator:
 
     @property
     def configuration(self) -> str:
-        """What a nats-server needs to let the account's users in."""
+        """The nats-server configuration that admits the account's users."""
         own = self._operator.sign(self._operator.public, "operator", {"type": "operator", "version": 2})
         claims: dict[str, object] = {"type": "account", "version": 2, "limits": _UNLIMITED}
         account = self._operator.sign(self._account.public, "account", claims)
@@ -42,7 +42,7 @@ class Operator:
         return f"operator: {own}\nresolver: MEMORY\n{preload}\n"
 
     def credentials(self, name: str, *, subjects: list[str] | None = None) -> str:
-        """The credentials file of a new user, who may publish and subscribe to `subjects` only; None = to all."""
+        """The credentials file of a new user who may publish and subscribe only to `subjects` (None = all subjects)."""
         user = Key(nkeys.PREFIX_BYTE_USER)
         allowed: dict[str, object] = {} if subjects is None else {"allow": subjects}
         claims = {"type": "user", "version": 2, "subs": -1, "data": -1, "payload": -1, "pub": allowed, "sub": allowed}

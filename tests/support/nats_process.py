@@ -1,4 +1,4 @@
-"""Runs a real nats-server of its own for a test, on a free loopback port."""
+"""Runs a private nats-server for a test, on a free loopback port."""
 
 import importlib.metadata
 import shutil
@@ -91,7 +91,7 @@ class NatsProcess:
                 raise
 
     def stop(self) -> None:
-        """Ends the server in order; kills it if it does not end in time. Nothing happens when it is not running."""
+        """Shut the server down, and kill it if it does not exit in time. Does nothing if it is not running."""
         if self._process is None:
             return
         self._process.terminate()

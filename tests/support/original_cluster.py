@@ -1,6 +1,6 @@
-"""Writes what a clustered server of the original keeps beside its messages, byte by byte: snapshots, and the log behind them.
+"""Writes the Raft files of a clustered original server byte by byte: snapshots and the log that follows them.
 
-The log is a BoltDB file with MessagePack values; both are written here in the simplest form that is valid.
+The log is a BoltDB file with MessagePack values. Both formats are written in their simplest valid form.
 """
 
 import json
@@ -16,13 +16,13 @@ PUBLISH, SUBSCRIBE, REMOVE, CLOSE, PROGRESS, CONNECT, DISCONNECT, DELETE = 0, 1,
 
 
 def snapshot(clients: list[bytes], channels: list[bytes]) -> bytes:
-    """Content of state.bin, of encoded ClientInfo and ChannelSnapshot."""
+    """The content of state.bin, built from encoded ClientInfo and ChannelSnapshot messages."""
     content = b"".join(field(1, one) for one in clients) + b"".join(field(2, one) for one in channels)
     return struct.pack("<I", len(content)) + content
 
 
 def field(number: int, payload: bytes) -> bytes:
-    """One field of protobuf that may come several times."""
+    """Encode a repeated protobuf field."""
     return protobuf(*[b""] * (number - 1), payload)
 
 
@@ -36,7 +36,7 @@ def operation(kind: int, number: int, *payloads: bytes, channel: str = "") -> by
 
 
 def servers(node_ids: str) -> dict[str, object]:
-    """A configuration of the cluster, with nodes of one letter."""
+    """Encode a cluster configuration whose nodes have one-letter names."""
     return {"Servers": [{"Suffrage": 0, "ID": one, "Address": f"test-cluster.{one}.test-cluster"} for one in node_ids]}
 
 
@@ -58,7 +58,7 @@ class OriginalLog:
         return self
 
     def entry(self, data: bytes, kind: int = 0, *, term: int = 2) -> Self:
-        """The next entry of the log; kinds but 0 are Raft's own."""
+        """Append an entry to the log. Kinds other than 0 are internal to Raft."""
         self.entries.append((len(self.entries) + 1, term, kind, data))
         return self
 
@@ -118,7 +118,7 @@ def leaf(number: int, items: list[tuple[int, bytes, bytes]]) -> bytes:
 
 
 def branch(number: int, children: list[tuple[bytes, int]]) -> bytes:
-    """A page that names others and their first keys."""
+    """A branch page, which lists its child pages and their first keys."""
     head = b""
     tail = b""
     for place, (key, page) in enumerate(children):
@@ -128,7 +128,7 @@ def branch(number: int, children: list[tuple[bytes, int]]) -> bytes:
 
 
 def msgpack(value: object) -> bytes:
-    """As the original's library: a map of texts, numbers of the shortest form, bytes like texts."""
+    """Encode as the original's library does: maps with string keys, integers in the shortest form, bytes as strings."""
     match value:
         case None:
             return b"\xc0"

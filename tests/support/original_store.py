@@ -1,7 +1,8 @@
-"""Writes files as the original server leaves them, byte by byte and without our own code: what the importer has to read.
+"""Writes the original's store files byte by byte, without this project's encoders, as input for the importer.
 
-Little-endian. A file is `u32 version = 1` and records `u32 head | u32 CRC-32 of the payload | payload`. The head is the size, in
-clients.dat and subs.dat with the type in its highest byte. Payloads are protobuf, encoded here by hand in the order of the fields.
+Integers are little-endian. A file consists of `u32 version = 1` followed by records of the form `u32 head | u32 CRC-32
+of the payload | payload`. The head is the payload size; in clients.dat and subs.dat its highest byte is the record
+type. Payloads are protobuf messages, encoded by hand in field order.
 """
 
 import struct
@@ -18,7 +19,7 @@ NEW_SUB, UPDATE_SUB, DELETE_SUB, ACK, SENT = 1, 2, 3, 4, 5
 
 
 def varint(number: int) -> bytes:
-    """Seven bits a byte, the lowest first; a negative number as the 64 bits it has in Go."""
+    """Encode a varint: seven bits per byte, lowest first. A negative number is encoded as 64 bits, as in Go."""
     number &= (1 << 64) - 1
     out = b""
     while number >= 128:
@@ -28,7 +29,7 @@ def varint(number: int) -> bytes:
 
 
 def protobuf(*values: int | str | bytes) -> bytes:
-    """Fields 1, 2, … with these values; what is 0 or empty is left out. Surrogates stand for bytes that are no UTF-8."""
+    """Encode the values as fields 1, 2, …, omitting zero and empty ones. Surrogates represent non-UTF-8 bytes."""
     out = b""
     for number, value in enumerate(values, 1):
         if not value:
@@ -47,7 +48,7 @@ def record(payload: bytes, kind: int = 0, crc: Callable[[bytes], int] = zlib.crc
 
 
 def message(seq: int, channel: str, data: bytes = b"data", *, reply: str = "", time_ns: int = 0) -> bytes:
-    """MsgProto. By default a message a millisecond."""
+    """Encode a MsgProto. By default, timestamps are one millisecond apart."""
     return protobuf(seq, channel, reply, data, time_ns or EPOCH_NS + seq * 1_000_000)
 
 
@@ -71,7 +72,10 @@ def sub_state(
     max_in_flight: int = 1024,
     ack_wait_s: int = 30,
 ) -> bytes:
-    """SubState. The ack inbox is `_INBOX.ack.<inbox>` unless given; durable queue groups have the group `durable:group`."""
+    """Encode a SubState. The ack inbox defaults to `_INBOX.ack.<inbox>`.
+
+    A durable queue group has the group name `durable:group`.
+    """
     durability = bool(durable) if is_durable is None else is_durable
     numbers = (max_in_flight, ack_wait_s)
     inboxes = (inbox, ack_inbox or f"_INBOX.ack.{inbox}")
@@ -79,7 +83,7 @@ def sub_state(
 
 
 class OriginalStore:
-    """A data folder of the original, of a server that was stopped."""
+    """The data directory of a stopped original server."""
 
     def __init__(
         self,
@@ -90,7 +94,7 @@ class OriginalStore:
         node_id: str = "",
         crc: Callable[[bytes], int] = zlib.crc32,
     ) -> None:
-        """`subject_id` is in the subjects for clients: the cluster id, or what an old standalone server drew."""
+        """`subject_id` appears in the client subjects: the cluster ID, or an old standalone server's random ID."""
         self.directory = directory
         self.crc = crc
         directory.mkdir(parents=True, exist_ok=True)
@@ -115,7 +119,7 @@ class OriginalStore:
         return self._append("clients.dat", DELETE_CLIENT, protobuf(client_id))
 
     def channel(self, name: str) -> "OriginalChannel":
-        """The channel, which is made if it is new."""
+        """Return the channel, creating it if necessary."""
         return OriginalChannel(self, name)
 
     def _append(self, file: str, kind: int, payload: bytes) -> Self:
@@ -125,7 +129,7 @@ class OriginalStore:
 
 
 class OriginalChannel:
-    """One channel's folder: `subs.dat`, and slices `msgs.<n>.dat` with their indexes."""
+    """One channel's directory: `subs.dat`, and the slices `msgs.<n>.dat` with their indexes."""
 
     def __init__(self, store: OriginalStore, name: str) -> None:
         self.name = name
@@ -155,7 +159,7 @@ class OriginalChannel:
         return self
 
     def unindexed(self, number: int, content: bytes) -> Self:
-        """What a server that was killed leaves at the end of slice `number`, and the next one writes behind."""
+        """Append unindexed data to slice `number`, as a killed server leaves it. The next server writes after it."""
         with (self.directory / f"msgs.{number}.dat").open("ab") as output:
             output.write(content)
         return self

@@ -1,4 +1,4 @@
-"""Writes rows as the original server writes them, without any of our encoders (O561)."""
+"""Writes SQL rows as the original writes them, without this project's encoders (O561)."""
 
 import json
 from collections.abc import Iterator
@@ -14,11 +14,11 @@ from store.sql.source import parse_source
 from tests.support.original_store import protobuf, sub_state
 
 STATEMENTS: Final = 52
-"""Prepared by the original when it starts."""
+"""The number of statements that the original prepares at startup."""
 
 
 def record(**fields: int | bytes) -> bytes:
-    """Protobuf by hand: `f3=b"x"` is field 3. Numbers are varints, the rest has its length."""
+    """Encode a protobuf message: `f3=b"x"` is field 3. Numbers are varints, and other values are length-delimited."""
     data = bytearray()
     for name, value in fields.items():
         number = int(name[1:])
@@ -32,7 +32,7 @@ def record(**fields: int | bytes) -> bytes:
 
 
 def varint(value: int) -> bytes:
-    """A number of protobuf."""
+    """Encode a protobuf varint."""
     data = bytearray()
     while value > 127:
         data.append(value & 127 | 128)
@@ -47,10 +47,15 @@ def message(seq: int, cipher: PayloadCipher | None = None) -> bytes:
 
 
 INFO = record(
-    f1=b"test-cluster", f2=b"_STAN.discover.test-cluster", f3=b"_STAN.pub.Xy", f4=b"_STAN.sub.Xy", f5=b"_STAN.unsub.Xy", f6=b"_STAN.close.Xy",
+    f1=b"test-cluster",
+    f2=b"_STAN.discover.test-cluster",
+    f3=b"_STAN.pub.Xy",
+    f4=b"_STAN.sub.Xy",
+    f5=b"_STAN.unsub.Xy",
+    f6=b"_STAN.close.Xy",
     f7=b"_STAN.subclose.Xy",
-)  # fmt: skip
-"""Of a server that was not clustered, before the cluster id was in the subjects."""
+)
+"""The server info of a standalone server, from a version whose subjects did not contain the cluster ID."""
 
 
 def sub(
@@ -66,20 +71,29 @@ def sub(
 ) -> bytes:
     """A subscription's record."""
     return record(
-        f1=number, f2=client, f3=group, f4=f"_INBOX.messages{inboxes or number}".encode(), f5=f"_INBOX.acks{inboxes or number}".encode(), f6=10, f7=30, f8=durable, f9=last_sent,
-        f10=is_durable, f11=is_closed,
-    )  # fmt: skip
+        f1=number,
+        f2=client,
+        f3=group,
+        f4=f"_INBOX.messages{inboxes or number}".encode(),
+        f5=f"_INBOX.acks{inboxes or number}".encode(),
+        f6=10,
+        f7=30,
+        f8=durable,
+        f9=last_sent,
+        f10=is_durable,
+        f11=is_closed,
+    )
 
 
 def array(*seqs: int) -> bytes:
-    """As in the columns pending and acks."""
+    """Encode an array as stored in the columns `pending` and `acks`."""
     return json.dumps(seqs).encode()
 
 
 def fill_as_original(database: Database, key: str = "") -> None:
-    """Write what a server of the original leaves: clients connected, both ways to write pending messages.
+    """Fill the database as the original leaves it, with connected clients and both encodings of pending messages.
 
-    With `key` it has encrypted them.
+    With `key`, the messages are encrypted.
     """
     cipher = PayloadCipher(key) if key else None
     if cipher is not None:
@@ -124,9 +138,9 @@ def fill_as_original(database: Database, key: str = "") -> None:
 
 @contextmanager
 def original_at_work(driver: str, source: str, statement: str = "COMMIT") -> Iterator[None]:
-    """A server of the original works on the database: seen from there, a session with many prepared statements.
+    """Simulate a running original server, which the database sees as a session with many prepared statements.
 
-    `statement` is what it did last, for PostgreSQL.
+    For PostgreSQL, `statement` is the last statement that the session ran.
     """
     if driver == "postgres":
         with psycopg.connect(source, autocommit=True) as session:
@@ -134,7 +148,10 @@ def original_at_work(driver: str, source: str, statement: str = "COMMIT") -> Ite
             yield
         return
     arguments = {**parse_source(driver, source).arguments}
-    with pymysql.connect(**arguments, ssl_disabled=True) as connection, connection.cursor() as cursor:  # type: ignore[arg-type]
+    with (
+        pymysql.connect(**arguments, ssl_disabled=True) as connection,  # type: ignore[arg-type]
+        connection.cursor() as cursor,
+    ):
         for number in range(STATEMENTS):
             cursor.execute(f"PREPARE s{number} FROM 'SELECT COALESCE(MAX(seq), 0) FROM Messages WHERE id=?'")
         yield
@@ -144,7 +161,7 @@ def original_at_work(driver: str, source: str, statement: str = "COMMIT") -> Ite
 
 
 class OriginalTables:
-    """The database of a server of the original that was stopped, written as `OriginalStore` is."""
+    """The database of a stopped original server. It has the same interface as `OriginalStore`."""
 
     def __init__(self, database: Database, cluster_id: str = "test-cluster", *, node_id: str = "") -> None:
         self._database = database

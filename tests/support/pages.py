@@ -1,4 +1,4 @@
-"""Asks a running server for its monitoring pages, over real HTTP."""
+"""Queries the monitoring endpoints of a running server over real HTTP."""
 
 import json
 import ssl
@@ -13,7 +13,7 @@ POLL_S = 0.05
 
 
 class Reply(NamedTuple):
-    """What came back."""
+    """An HTTP response."""
 
     status: int
     headers: Mapping[str, str]
@@ -21,7 +21,7 @@ class Reply(NamedTuple):
 
 
 def fetch(url: str, *, method: str = "GET", context: ssl.SSLContext | None = None) -> Reply:
-    """One request; errors of HTTP are replies, too."""
+    """Send one request. HTTP errors are returned as responses."""
     request = urllib.request.Request(url, method=method)
     try:
         with urllib.request.urlopen(request, timeout=TIMEOUT_S, context=context) as answer:
@@ -32,14 +32,14 @@ def fetch(url: str, *, method: str = "GET", context: ssl.SSLContext | None = Non
 
 
 def page(url: str) -> dict:
-    """The JSON document of a page that is there."""
+    """The JSON document of an endpoint that must exist."""
     reply = fetch(url)
     assert reply.status == 200, reply
     return json.loads(reply.text)
 
 
 def wait_page(url: str, condition: Callable[[dict], bool], *, timeout_s: float = 20.0) -> dict:
-    """The document once `condition` is true of it: what a page shows follows what was done."""
+    """Poll until `condition` holds for the document, and return it. An endpoint may lag behind an operation."""
     deadline = time.monotonic() + timeout_s
     while True:
         reply = fetch(url)

@@ -1,4 +1,4 @@
-"""Finds free loopback ports at run time and waits until a port is served or given up, with a deadline."""
+"""Finds free loopback ports at run time, and waits with a deadline until a port is open or closed."""
 
 import fcntl
 import os
@@ -15,13 +15,13 @@ POLL_S = 0.01
 """Pause between two connection attempts while waiting for a port, seconds."""
 
 FIRST_PORT, LAST_PORT = 10_000, 32_000
-"""Bounds of the ports that are given out. Linux gives those above to outgoing connections, perhaps before the port's use."""
+"""The range of ports to allocate. Linux may assign a higher port to an outgoing connection before the test binds it."""
 
 _given: set[int] = set()
 
 
 def free_port() -> int:
-    """A TCP port that nobody listens on now, and that no test of any process gets as long as this process runs."""
+    """Return a free TCP port, and reserve it against all other tests for the lifetime of this process."""
     while True:
         port = random.randint(FIRST_PORT, LAST_PORT)
         if port not in _given and _reserve(port) and _is_free(port):
@@ -30,7 +30,7 @@ def free_port() -> int:
 
 
 def _reserve(port: int) -> bool:
-    """Lock the byte of `port`, for as long as this process runs; False when another one has it."""
+    """Lock the byte for `port` for the lifetime of this process. Return False if another process holds the lock."""
     try:
         fcntl.lockf(_reservations(), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
     except OSError:
@@ -40,7 +40,7 @@ def _reserve(port: int) -> bool:
 
 @cache
 def _reservations() -> int:
-    """The file with a byte for each port. It stays open: closing it would end the locks."""
+    """The lock file, which has one byte per port. It stays open, because closing it would release the locks."""
     path = Path(tempfile.gettempdir()) / f"streaming-test-ports-{os.getuid()}"
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
@@ -56,14 +56,14 @@ def _is_free(port: int) -> bool:
 
 
 def is_served(port: int) -> bool:
-    """Whether somebody accepts connections on `port`."""
+    """Whether a process accepts connections on `port`."""
     with socket.socket() as probe:
         probe.settimeout(1)
         return probe.connect_ex((HOST, port)) == 0
 
 
 def wait_served(port: int, *, served: bool, timeout_s: float) -> None:
-    """Returns when `port` is served (or no longer, by `served`); raises TimeoutError at the deadline."""
+    """Wait until `port` is open, or closed if `served` is false. Raises TimeoutError at the deadline."""
     deadline = time.monotonic() + timeout_s
     pause = threading.Event()
     while is_served(port) is not served:

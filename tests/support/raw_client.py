@@ -1,6 +1,6 @@
-"""A STAN client that sends what a test wants, also what no library would: any field, any payload, any order.
+"""A STAN client that can send any field and any payload in any order, including requests that no library sends.
 
-Requests return the decoded answer; an `error` in it is for the test to look at and raises nothing.
+Requests return the decoded response. An `error` in the response raises no exception; the test must check it.
 """
 
 import asyncio
@@ -54,7 +54,7 @@ class RawSubscription:
         await self.wait_until(lambda: len(self.received) >= count, timeout_s=timeout_s)
 
     async def wait_until(self, condition: Callable[[], bool], *, timeout_s: float = DEFAULT_TIMEOUT_S) -> None:
-        """Returns when `condition` holds; it is looked at after each received message."""
+        """Wait until `condition` holds. It is evaluated after each received message."""
         try:
             async with asyncio.timeout(timeout_s):
                 while not condition():
@@ -71,7 +71,7 @@ class RawSubscription:
         self._nats.publish(self.ack_inbox, payload.SerializeToString())
 
     def accepted(self, ack_inbox: str) -> None:
-        """Notes the answer's ack inbox and acks what arrived before the answer was read."""
+        """Record the response's ack inbox, and ack the messages that arrived before the response was read."""
         self.ack_inbox = ack_inbox
         if self.auto_ack:
             for message in self._early:
@@ -90,7 +90,7 @@ class RawSubscription:
 
 @dataclass(slots=True)
 class ClientIdentity:
-    """What a client tells the server about itself."""
+    """The identity that a client sends to the server."""
 
     client_id: str
     conn_id: bytes = field(default_factory=lambda: secrets.token_hex(11).encode())
@@ -180,7 +180,7 @@ class RawClient:
         return pb.CloseResponse.FromString(message.data)
 
     async def ping(self, *, timeout_s: float = DEFAULT_TIMEOUT_S) -> pb.PingResponse:
-        """Pings with the own connection id (B70)."""
+        """Send a ping with this client's connection ID (B70)."""
         request = pb.Ping(connID=self.identity.conn_id)
         message = await self.nats.request(self.subjects.pingRequests, request.SerializeToString(), timeout_s=timeout_s)
         return pb.PingResponse.FromString(message.data)
@@ -197,7 +197,7 @@ class RawClient:
         )
 
     def publish_nowait(self, channel: str, data: bytes, *, reply: str = "") -> asyncio.Future[pb.PubAck]:
-        """Sends a publish; the future gets its PubAck whenever that comes, and never anything else."""
+        """Send a publish. The future resolves only with its PubAck, whenever that arrives."""
         message = self.publish_message(channel, data, reply=reply)
         waiter: asyncio.Future[pb.PubAck] = asyncio.get_running_loop().create_future()
         self._waiting[message.guid] = waiter
@@ -259,13 +259,13 @@ class RawClient:
     async def unsubscribe(
         self, subscription: RawSubscription, *, timeout_s: float = DEFAULT_TIMEOUT_S
     ) -> pb.SubscriptionResponse:
-        """Ends a subscription for good, a durable too (B5)."""
+        """Unsubscribe, which also deletes a durable (B5)."""
         return await self._end(self.subjects.unsubRequests, subscription, timeout_s)
 
     async def close_subscription(
         self, subscription: RawSubscription, *, timeout_s: float = DEFAULT_TIMEOUT_S
     ) -> pb.SubscriptionResponse:
-        """Ends a subscription; a durable goes offline (B6)."""
+        """Close a subscription. A durable goes offline (B6)."""
         return await self._end(self.subjects.subCloseRequests, subscription, timeout_s)
 
     async def _end(self, subject: str, subscription: RawSubscription, timeout_s: float) -> pb.SubscriptionResponse:

@@ -1,6 +1,7 @@
-"""A plain NATS connection on asyncio streams: every byte of a request is the test's own choice.
+"""A plain NATS connection on asyncio streams, on which the test controls every byte of a request.
 
-Not a client library: no reconnect, no TLS. It asks for headers and no-responders as current clients do.
+It is not a client library, and supports neither reconnects nor TLS. Like current clients, it enables headers and
+no-responders.
 """
 
 import asyncio
@@ -29,12 +30,12 @@ class NatsMessage:
 
     @property
     def is_no_responders(self) -> bool:
-        """Whether the NATS server says that nobody listens on the requested subject."""
+        """Whether this is the NATS server's no-responders status for a request."""
         return self.headers.startswith(b"NATS/1.0 503")
 
 
 class NoRespondersError(Exception):
-    """Nobody listens on `subject`."""
+    """`subject` has no subscribers."""
 
     def __init__(self, subject: str) -> None:
         super().__init__(f"no responders on {subject!r}")
@@ -132,7 +133,7 @@ class RawNats:
         return f"_INBOX.{secrets.token_hex(11)}"
 
     def write(self, data: bytes) -> None:
-        """Sends bytes as they are, without looking at them; on a lost connection they are dropped like on a dead line."""
+        """Send the bytes unchecked. If the connection is lost, they are silently dropped."""
         if not self._writer.is_closing():
             self._writer.write(data)
 
@@ -149,7 +150,7 @@ class RawNats:
         return sid
 
     def unsubscribe(self, sid: str) -> None:
-        """Ends a subscription; messages under way are dropped."""
+        """Unsubscribe. Messages in flight are dropped."""
         self._handlers.pop(sid, None)
         self.write(f"UNSUB {sid}\r\n".encode())
 

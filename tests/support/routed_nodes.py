@@ -1,6 +1,6 @@
-"""Runs the nodes of a cluster as an operator starts them: each with its own NATS server, joined by `-cluster` and `-routes`.
+"""Runs cluster nodes as an operator would: each has its own NATS server, joined by `-cluster` and `-routes`.
 
-What a command line says of hosts, ports and directories is replaced by free loopback ports and a temporary directory.
+The hosts, ports and directories on a command line are replaced by free loopback ports and a temporary directory.
 """
 
 import re
@@ -16,16 +16,16 @@ from tests.support.ports import HOST, free_port
 from tests.support.server_process import START_TIMEOUT_S, ServerProcess
 
 POLL_S = 0.01
-"""Pause between two looks at the logs while waiting for a leader, seconds."""
+"""The interval in seconds at which the logs are polled while waiting for a leader."""
 
 _LEADERSHIP = re.compile(rf"{LEADS_TEXT} term=(\d+)|{LOST_TEXT}")
 _ROUTE = re.compile(r"(?<=[/@])(?P<host>[\w.-]+):(?P<port>\d+)")
 
 
 class RoutedNodes:
-    """Nodes by id, with their command lines. `data` is the directory in these under which each node keeps everything.
+    """Nodes by ID, with their command lines. `data` is the directory in the command lines that holds all node data.
 
-    Addresses in `-cluster` and `-routes` must name nodes by their id; the one in a node's `-cluster` is its own.
+    Addresses in `-cluster` and `-routes` must name nodes by their ID. A node's `-cluster` address is its own.
     """
 
     def __init__(self, commands: Mapping[str, Sequence[str]], directory: Path, *, data: str) -> None:
@@ -62,7 +62,7 @@ class RoutedNodes:
             server.kill()
 
     def stop(self) -> list[int | None]:
-        """SIGTERM of one node after the other; their exit statuses."""
+        """Send SIGTERM to the nodes one at a time, and return their exit statuses."""
         return [server.stop() for server in self.servers.values()]
 
     def wait_leader(self, *, after_term: int = 0, timeout_s: float = START_TIMEOUT_S) -> tuple[str, int]:

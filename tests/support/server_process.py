@@ -1,4 +1,4 @@
-"""Runs our server as a real process on free ports: start, kill -9, restart on the same directory, orderly stop."""
+"""Runs this server as a real process on free ports: start, kill -9, restart on the same directory, and shutdown."""
 
 import shutil
 import subprocess
@@ -10,8 +10,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Literal, Self
 
-from server.delivery.watchdog import SILENT_TEXT
-from server.process.loop_turn import COMPUTED_TEXT
+from server.broker.delivery.watchdog import STUCK_TEXT
+from server.runtime.loop_timing import BLOCKED_TEXT
 from tests.support.log_reader import LogReader
 from tests.support.ports import HOST, free_port, wait_served
 from tests.support.warm_python import WarmProcess
@@ -20,7 +20,7 @@ READY_TEXT = "Streaming Server is ready"
 """O211: the line at the end of a start."""
 
 SIGTERM_STATUS = 143
-"""O225: exit status of an orderly stop by SIGTERM."""
+"""O225: the exit status of a graceful shutdown by SIGTERM."""
 
 START_TIMEOUT_S = 30.0
 STOP_TIMEOUT_S = 20.0
@@ -33,11 +33,12 @@ StoreType = Literal["FILE", "MEMORY", "SQL"]
 
 
 class ServerProcess:
-    """One server; cluster id, directory and ports stay the same over restarts.
+    """One server, whose cluster ID, directory and ports stay the same across restarts.
 
-    Without `nats_url` the server starts its own nats-server on `port`; with it (option -ns) it uses that one.
-    The directory is a temporary one, removed at the end, unless given. `options` are appended to the command line.
-    Where the start of the interpreter matters, `command` is INTERPRETER or what starts it; else `WarmProcess` saves that.
+    Without `nats_url`, the server starts its own nats-server on `port`. With it, the server uses that NATS server
+    (option -ns). Unless a directory is given, a temporary one is created and removed at the end. `options` are appended
+    to the command line. If interpreter startup matters to the test, set `command` to INTERPRETER or to a command that
+    starts it; otherwise `WarmProcess` avoids the startup time.
     """
 
     def __init__(
@@ -101,17 +102,17 @@ class ServerProcess:
 
     @property
     def is_running(self) -> bool:
-        """Whether the process lives; False too after it ended by itself."""
+        """Whether the process is running. It is also False after the process has exited by itself."""
         return self._process is not None and self._process.poll() is None
 
     @property
     def log(self) -> str:
-        """Everything printed, by the processes before a restart too."""
+        """All output, including that of the processes before a restart."""
         current = self._log.text if self._log is not None else ""
         return "\n".join([*self._earlier_logs, current])
 
     def mark(self) -> int:
-        """Where the log of the current process ends now."""
+        """The current end position of the running process's log."""
         assert self._log is not None
         return len(self._log.lines)
 
@@ -126,7 +127,7 @@ class ServerProcess:
         self.wait_ready()
 
     def arguments(self) -> list[str]:
-        """What stands on the command line ahead of `options`."""
+        """The command-line arguments that precede `options`."""
         arguments = ["-a", HOST, "-p", str(self.port), "-cid", self.cluster_id, "-st", self.store]
         if self.store == "FILE":
             arguments += ["-dir", str(self.directory)]
@@ -158,7 +159,7 @@ class ServerProcess:
 
     @contextmanager
     def spawned(self) -> Iterator[Self]:
-        """A process that need not get ready, and must end in order all the same."""
+        """Run a process that need not become ready, but must still shut down gracefully."""
         self.spawn()
         try:
             yield self
@@ -177,14 +178,14 @@ class ServerProcess:
             raise
 
     def wait_end(self, timeout_s: float = START_TIMEOUT_S) -> int:
-        """The exit status of a process that ends by itself; raises TimeoutExpired."""
+        """Wait for the process to exit by itself, and return its exit status. Raises TimeoutExpired."""
         assert self._process is not None
         status = self._process.wait(timeout_s)
         self._finish()
         return status
 
     def kill(self) -> None:
-        """Kill -9; returns when the process is gone and its nats-server has left the port (O119)."""
+        """Send SIGKILL, and wait until the process has exited and its nats-server has released the port (O119)."""
         if self._process is None:
             return
         self._process.kill()
@@ -194,7 +195,11 @@ class ServerProcess:
         self._finish()
 
     def stop(self) -> int | None:
-        """SIGTERM; the exit status (SIGTERM_STATUS if in order), None when it was not running. Raises TimeoutExpired (after a kill) if it hangs."""
+        """Send SIGTERM and return the exit status, or None if the server was not running.
+
+        The status is SIGTERM_STATUS after a graceful shutdown. A server that hangs is killed, and TimeoutExpired is
+        raised.
+        """
         if self._process is None:
             return None
         self._process.terminate()
@@ -218,11 +223,11 @@ class ServerProcess:
             shutil.rmtree(self.directory, ignore_errors=True)
 
     def _finish(self) -> None:
-        """Keeps the log of the ended process; its child may hold the pipe a moment longer, hence the bounded join."""
+        """Save the exited process's log. The join has a timeout, because a child may briefly keep the pipe open."""
         assert self._log is not None
         self._log.join(STOP_TIMEOUT_S)
         text = self._log.text
         self._earlier_logs.append(text)
         self._log = None
         self._process = None
-        assert [line for line in text.splitlines() if SILENT_TEXT in line or COMPUTED_TEXT in line] == []
+        assert [line for line in text.splitlines() if STUCK_TEXT in line or BLOCKED_TEXT in line] == []

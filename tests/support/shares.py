@@ -1,6 +1,6 @@
-"""Shows a directory as another machine sees a shared one: through a file system of its own, with its own cache.
+"""Presents a directory as another machine would see a network share: through a separate file system and cache.
 
-It is bindfs, which hands locks on to the directory itself.
+The file system is bindfs, which forwards locks to the underlying directory.
 """
 
 import os
@@ -17,7 +17,7 @@ MOUNT_TIMEOUT_S = 20
 
 @contextmanager
 def mounted(directory: Path, point: Path) -> Iterator[Path]:
-    """`directory`, as it is seen at `point`. Skips the test where that cannot be done."""
+    """Mount `directory` at `point`. Skips the test if that is not possible."""
     if shutil.which("bindfs") is None:
         pytest.skip("bindfs is not installed")
     if os.geteuid() != 0 or not Path("/dev/fuse").exists():

@@ -1,4 +1,4 @@
-"""One hash over the logical content, to show that two stores are equal however their entries came and were stored. Pure."""
+"""Hashes the logical content of a store, to compare stores however their entries were batched and stored. Pure."""
 
 import hashlib
 from dataclasses import asdict
@@ -70,7 +70,8 @@ def _subscription(subscription: Subscription) -> tuple[object, ...]:
         (subscription.inbox, subscription.ack_inbox, subscription.durable_name, subscription.queue_group),
         (subscription.max_in_flight, subscription.ack_wait_s, subscription.is_online),
         (subscription.last_sent, subscription.floor, subscription.acked.encode(), subscription.suspect_to),
-        (subscription.group_id, subscription.slot),
+        (subscription.group_id, subscription.slot, subscription.offline_since_ns),
+        (subscription.lost, subscription.tallies.encode()),
     )
 
 
@@ -80,4 +81,5 @@ def _group(group: Group) -> tuple[object, ...]:
         (group.holders.floor, group.holders.encode(), group.suspect_to),
         [(slot, member.subscription_id) for slot, member in group.members.items()],
         asdict(group.last_member),
+        (group.lost, group.tallies.encode()),
     )

@@ -1,4 +1,4 @@
-"""Leads connections to a server by way of another port, where a test can have what the server says get lost, and cut them."""
+"""A TCP proxy in front of a server. A test can drop the server's responses and cut the connections."""
 
 import socket
 import threading
@@ -12,7 +12,7 @@ READ_BYTES = 65536
 
 
 class TcpLine:
-    """To `port`. Clients connect to `entrance`."""
+    """A proxy to `port`. Clients connect to `entrance`."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -20,7 +20,7 @@ class TcpLine:
         self.entrance = int(self._listener.getsockname()[1])
         self._sockets: list[socket.socket] = []
         self._lost: bytes | None = None
-        """What the server has said since `lose`; None: nothing gets lost."""
+        """The data that the server has sent since `lose`, or None if data is being forwarded."""
         self._changed = threading.Condition()
         self._threads = [threading.Thread(target=self._accept)]
 
@@ -40,17 +40,17 @@ class TcpLine:
             one.close()
 
     def lose(self) -> None:
-        """From now on clients get nothing of what the server says."""
+        """Drop everything that the server sends from now on."""
         with self._changed:
             self._lost = b""
 
     def wait_lost(self, text: bytes, timeout_s: float) -> None:
-        """Return when `text` got lost."""
+        """Wait until the dropped data contains `text`."""
         with self._changed:
             assert self._changed.wait_for(lambda: text in (self._lost or b""), timeout_s), self._lost
 
     def cut(self) -> None:
-        """End all connections. New ones lose nothing."""
+        """Close all connections. New connections forward data normally."""
         for one in self._sockets:
             _end(one)
         with self._changed:

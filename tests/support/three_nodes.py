@@ -1,6 +1,6 @@
-"""Runs the nodes of a cluster as processes on one nats-server: start, kill, pause, stop, wipe, and who leads.
+"""Runs cluster nodes as processes on one nats-server: starts, kills, pauses, stops and wipes them.
 
-Everything known about a node comes from its log, as an operator would see it.
+All information about a node, including whether it leads, comes from its log, as an operator would see it.
 """
 
 import re
@@ -25,7 +25,7 @@ STEPPED_DOWN_TEXT: Final = "finished leader stepdown actions"
 PROMOTED: Final = re.compile(r"finished leader promotion actions term=(\d+)")
 
 BAD_LINE: Final = re.compile(r"\[(WRN|ERR|FTL)\]|Traceback")
-"""What no log of a healthy cluster has."""
+"""Matches lines that a healthy cluster never logs."""
 
 EXPECTED_LINES: Final = (
     "Options without effect together with --nats_server: -a -p",  # ServerProcess gives them
@@ -33,16 +33,19 @@ EXPECTED_LINES: Final = (
     " request for missing ",
     '" in close request',
 )
-"""What is said in any case: clients here ask again when a leader did not answer, and are refused when it had done it."""
+"""Log lines that are always allowed.
+
+Test clients retry a request that the leader did not answer, and the retry is refused if the request had succeeded.
+"""
 
 POLL_S: Final = 0.01
-"""Pause between two looks at the logs, seconds."""
+"""The interval in seconds at which the logs are polled."""
 
 _poll: Final = threading.Event()
 
 
 class ClusterTimeoutError(Exception):
-    """The nodes did not do what was awaited; the text has the end of each node's log."""
+    """The nodes did not reach the awaited state. The message contains the end of each node's log."""
 
 
 class ClusterNode(ServerProcess):
@@ -62,7 +65,7 @@ class ClusterNode(ServerProcess):
 
     @property
     def lines(self) -> list[str]:
-        """What the current process has printed; what the last one had, when none runs."""
+        """The output of the current process, or of the last one if none is running."""
         return self._log.lines if self._log is not None else (self._earlier_logs or [""])[-1].split("\n")
 
     @property
@@ -77,7 +80,7 @@ class ClusterNode(ServerProcess):
         return 0
 
     def mark(self) -> int:
-        """Where the log of the current process ends now."""
+        """The current end position of the running process's log."""
         return len(self.lines)
 
     def wait_for(self, text: str, *, since: int = 0, timeout_s: float = START_TIMEOUT_S) -> str:
@@ -115,9 +118,10 @@ class ClusterNode(ServerProcess):
 
 
 class ThreeNodes:
-    """Nodes by name on one nats-server, or on one that is given; use as a context manager, which starts them all.
+    """Nodes by name, on one private or given nats-server. Entering the context manager starts them all.
 
-    `peers`: they form a cluster by --cluster_peers. Without, each node's own `extra` options say how it comes into one.
+    With `peers`, the nodes form a cluster through --cluster_peers. Otherwise, each node's `extra` options determine how
+    it joins one.
     """
 
     def __init__(
@@ -161,7 +165,7 @@ class ThreeNodes:
 
     @property
     def url(self) -> str:
-        """Where clients find NATS."""
+        """The NATS URL for clients."""
         return self.nats.url
 
     @property
@@ -170,7 +174,7 @@ class ThreeNodes:
         return [node for node in self.nodes.values() if node.is_running and not node.is_paused]
 
     def make(self, node_id: str, *, extra: Sequence[str] = (), name: str = "") -> ClusterNode:
-        """A node with directories of its own, not started. `name`: for one that has the id of another one."""
+        """Create a node with its own directories, without starting it. Use `name` if it shares another node's ID."""
         node = ClusterNode(
             node_id,
             self.nats.url,
@@ -182,7 +186,7 @@ class ThreeNodes:
         return node
 
     def find_leader(self) -> ClusterNode | None:
-        """The node that leads, by the logs; of two that believe so the one in the later term."""
+        """The leader according to the logs. If two nodes claim to lead, the one with the later term is returned."""
         leads = {name: term for name, node in self.nodes.items() if (term := node.leads_in)}
         return self.nodes[max(leads, key=lambda name: leads[name])] if leads else None
 
@@ -202,7 +206,7 @@ class ThreeNodes:
         return [node for node in self.nodes.values() if node is not leader]
 
     def wait_until(self, condition: Callable[[], bool], what: str, *, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Returns when `condition`, which looks at logs, holds; raises ClusterTimeoutError."""
+        """Wait until `condition`, which inspects the logs, holds. Raises ClusterTimeoutError."""
         deadline = time.monotonic() + timeout_s
         while not condition():
             if time.monotonic() > deadline:
@@ -220,7 +224,10 @@ class ThreeNodes:
 
 
 def bad_lines(nodes: Iterable[ClusterNode], *, allowed: Sequence[str] = ()) -> list[str]:
-    """Warnings, errors and tracebacks in all logs so far that have none of the `allowed` texts, with the node's name."""
+    """Return the warnings, errors and tracebacks logged so far that contain none of the `allowed` strings.
+
+    Each line includes the name of its node.
+    """
     return [
         f"{node.node_id}: {line}"
         for node in nodes

@@ -1,4 +1,4 @@
-"""Writes down at which moment a leader of the harness sends which message to which inbox."""
+"""Records when the harness's leader sends each message, and to which inbox."""
 
 from server.protocol import stan_pb2 as pb
 from tests.support.leader_harness import Frame, Leader, parse_frames
@@ -11,7 +11,7 @@ Name = int | str
 
 
 class Timeline:
-    """Everything sent from its making on; moments are whole milliseconds since then. `leader.take` works beside it."""
+    """Records everything sent since its creation, with times in whole milliseconds. `leader.take` still works."""
 
     def __init__(self, leader: Leader) -> None:
         self._leader = leader
@@ -25,13 +25,13 @@ class Timeline:
         leader.nats.on_write = self._note_time
 
     def move(self, moment: float) -> None:
-        """Let time pass up to this moment."""
+        """Advance the clock to this time."""
         now = (self._leader.loop.now_ns - self._start_ns) / _MS
         assert moment >= now, (moment, now)
         self._leader.loop.move((moment - now) / 1000)
 
     def sent(self, inbox: str) -> list[tuple[int | Name, ...]]:
-        """(moment, names…) for each moment at which something went to `inbox`, since the last call for that inbox."""
+        """Return (time, names…) for each time at which messages were sent to `inbox` since the last call for it."""
         self._collect()
         found: dict[int, list[Name]] = {}
         for moment, frame in self._frames:
@@ -43,7 +43,7 @@ class Timeline:
         return [(moment, *names) for moment, names in found.items()]
 
     def moments(self, subject: str) -> list[int]:
-        """When something went to `subject`, one for each message, since the last call for that subject."""
+        """The time of each message sent to `subject` since the last call for that subject."""
         self._collect()
         found = [moment for moment, frame in self._frames if frame.subject == subject]
         self._forget(subject)

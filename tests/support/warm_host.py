@@ -1,7 +1,8 @@
-"""The process behind `warm_python`: has the server imported, forks for each request, and tells ids and exit statuses."""
+"""The fork server of `warm_python`. It imports the server, forks per request, and reports PIDs and exit statuses."""
 
 import atexit
 import contextlib
+import ctypes
 import gc
 import io
 import json
@@ -16,38 +17,35 @@ import time
 from collections.abc import Sequence
 from typing import Final, NoReturn
 
+import server.admin.listings
+import server.monitoring.http.handler
+import server.node.launch
+import server.storage.backup.create
+import server.storage.backup.reencryption
+import server.storage.backup.restore
+import server.storage.backup.salvage
+import server.storage.backup.verify
+import server.storage.database_lock
+import server.storage.migrate.nodes
+import server.storage.migrate.source  # noqa: F401
+
 # Not used here, but by the processes.
-import server.admin.cluster_requests
-import server.admin.main
-import server.admin.nodes
-import server.admin.streams
-import server.app
-import server.backup.making
-import server.backup.reencryption
-import server.backup.restoring
-import server.backup.survivor
-import server.backup.verifying
-import server.cli.import_command
-import server.cli.serve_command
-import server.data.database_lock
-import server.migrate.nodes
-import server.migrate.source
-import server.monitoring.service
-import server.monitoring.site  # noqa: F401
 import store.sql.mysql
 import store.sql.postgres  # noqa: F401
 from raft.journal import writer
 from tests.support.cluster.namespaces import enter_namespace
 
 REQUEST_MAX_BYTES: Final = 1 << 20
+SYS_PIDFD_OPEN: Final = 434
+"""Number of the system call on x86-64 and ARM64."""
 DESCRIPTORS_END: Final = 1 << 16
-"""Above all that may be open."""
+"""An upper bound for open file descriptors."""
 
 
 def serve(number: int) -> tuple[str, list[str]]:
-    """Forks for each request on the socket; returns in the forks, with module and arguments.
+    """Fork for each request on the socket. Only the children return, with the module and its arguments.
 
-    Ends with all that it has started when nobody can ask any more.
+    When no more requests can arrive, the host exits together with all processes that it started.
     """
     requests = socket.socket(fileno=number)
     poller = select.poll()
@@ -74,20 +72,28 @@ def serve(number: int) -> tuple[str, list[str]]:
             output, errors, answers = descriptors
             os.close(output)
             os.close(errors)
-            process = os.pidfd_open(pid)
+            process = pidfd_open(pid)
             living[process] = (pid, answers)
             poller.register(process, select.POLLIN)
             tell(answers, pid)
 
 
+def pidfd_open(pid: int) -> int:
+    """`os.pidfd_open`, which conda's builds of Python do not have."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(SYS_PIDFD_OPEN, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open")
+    return descriptor
+
+
 def tell(answers: int, value: int) -> None:
-    """One line; nobody may be interested any more."""
+    """Send one line. The recipient may have disconnected already."""
     with contextlib.suppress(BrokenPipeError):
         os.write(answers, b"%d\n" % value)
 
 
 def become(request: dict, descriptors: Sequence[int]) -> tuple[str, list[str]]:
-    """Gives a fork its streams and environment; nothing else stays open."""
+    """Set up a child's standard streams and environment, and close all other descriptors."""
     os.dup2(descriptors[0], 1)
     os.dup2(descriptors[1], 2)
     os.closerange(3, DESCRIPTORS_END)
@@ -101,7 +107,7 @@ def become(request: dict, descriptors: Sequence[int]) -> tuple[str, list[str]]:
 
 
 def stream(number: int, before: io.TextIOWrapper) -> io.TextIOWrapper:
-    """As `before`, which believes that it still writes to a file."""
+    """Create a replacement for the stream `before`, which still assumes that it writes to a file."""
     is_raw = isinstance(before.buffer, io.FileIO)
     return io.TextIOWrapper(
         open(number, "wb", buffering=0 if is_raw else -1, closefd=False),
@@ -113,7 +119,7 @@ def stream(number: int, before: io.TextIOWrapper) -> io.TextIOWrapper:
 
 
 def leave(status: int) -> NoReturn:
-    """End as an interpreter does, but let the kernel free the memory: all of it is shared until somebody writes to it."""
+    """Exit as an interpreter does, but leave the memory for the kernel to free, because it is shared copy-on-write."""
     threading._shutdown()
     atexit._run_exitfuncs()
     sys.stdout.flush()

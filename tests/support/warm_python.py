@@ -1,8 +1,10 @@
 """Starts `python -m MODULE` without the second of CPU time that an interpreter needs to import the server.
 
-One process beside the tests has it imported, and forks for each start. The fork has arguments, environment and streams of its
-own, runs the module, and is a process like any other: signals reach it, `kill -9` ends it, its threads and exit functions end in order.
-Not for tests of what comes before the module's first line or after its last one, nor of /proc/PID/cmdline: those use `subprocess`.
+A helper process imports the server once and forks for each start. The child runs the module with its own arguments,
+environment and standard streams, and behaves like any other process: it receives signals, `kill -9` kills it, and its
+threads and exit functions finish normally.
+
+Use `subprocess` instead to test /proc/PID/cmdline, or anything before the module's first line or after its last.
 """
 
 import atexit
@@ -24,13 +26,14 @@ from typing import IO, Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 READ_AT_START: Final = ("PYTHON", "LD_", "MALLOC_", "LC_", "LANG")
-"""Beginnings of the variables that a fork would read too late."""
+"""Prefixes of environment variables that are read at startup, and would have no effect in a forked child."""
 
 
 class WarmProcess:
-    """A process with those members of `subprocess.Popen` that tests use. `stdout` is text, with stderr in it unless that is given.
+    """A forked process with the subset of the `subprocess.Popen` interface that tests use.
 
-    `namespace`: of the network; empty: ours.
+    `stdout` is a text stream, which includes stderr unless that is redirected. `namespace` names a network namespace;
+    if it is empty, the process runs in that of the tests.
     """
 
     def __init__(
@@ -50,7 +53,8 @@ class WarmProcess:
         self._answers, its_answers = os.pipe()
         weakref.finalize(self, os.close, self._answers)
         self._reading = threading.Lock()
-        self.stdout: IO[str] = open(output, errors="replace")  # noqa: PTH123, SIM115  a descriptor, closed by whoever reads it
+        # `output` is a file descriptor, and the reader of `stdout` closes it.
+        self.stdout: IO[str] = open(output, errors="replace")  # noqa: PTH123, SIM115
         try:
             request = {"module": module, "words": list(words), "environment": variables, "namespace": namespace}
             _host().send(request, [its_output, its_output if stderr is None else stderr, its_answers])
@@ -87,7 +91,7 @@ class WarmProcess:
         return int(text)
 
     def send_signal(self, number: int) -> None:
-        """One that has ended gets none."""
+        """Send a signal, unless the process has exited."""
         if self.poll() is None:
             with contextlib.suppress(ProcessLookupError):  # it ended just now
                 os.kill(self.pid, number)
@@ -118,7 +122,7 @@ def run(
 
 
 class _Host:
-    """The process that forks; it ends with the one that has this object."""
+    """The fork server. It exits with the process that owns this object."""
 
     def __init__(self) -> None:
         self._requests, its_requests = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -133,7 +137,7 @@ class _Host:
         atexit.register(self._close)
 
     def send(self, request: object, descriptors: Sequence[int]) -> None:
-        """Ask for a process."""
+        """Request a new process."""
         socket.send_fds(self._requests, [json.dumps(request).encode()], descriptors)
 
     def _close(self) -> None:

@@ -1,5 +1,18 @@
-"""What holds for tests within one process."""
+"""Fixtures for tests that run within one process."""
+
+from collections.abc import Iterator
+
+import pytest
 
 from store.encryption import operator_key
 
-operator_key.SCRYPT_COST = 2  # 50 ms for each of the thousand keys would be a tenth of the time
+
+@pytest.fixture(scope="module", autouse=True)
+def _cheap_key_derivation() -> Iterator[None]:
+    """Make key derivation cheap, which saves 50 ms for each of a thousand keys.
+
+    The setting is restored for other tests, which open data that real servers encrypted.
+    """
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(operator_key, "SCRYPT_COST", 2)
+        yield

@@ -1,1 +1,1 @@
-"""The generated reference pages, a module for each, and what they are made with."""
+"""Generators for the reference pages (one module per page) and their shared helpers."""

@@ -1,17 +1,17 @@
-"""Writes the page of configuration files from the tables of keys, the parser and the rules of a reload."""
+"""Generates the configuration file reference from the key tables, the parser and the reload rules."""
 
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from server.assembly.reload_plan import plan
 from server.cli.flag_table import FLAGS
-from server.config import grammar, nats_section
+from server.config import grammar, nats_keys
 from server.config.client_tls import ClientTls
 from server.config.cluster import ClusterOptions
 from server.config.file_keys import CHANNEL_KEYS, CHANNELS_NAMES, CLUSTER, KEYS, SECTIONS, Key, KeyType, Section
 from server.config.jetstream import JetStreamOptions
 from server.config.model import Options, StoreLimits
 from server.config.units import format_duration
+from server.node.reload_plan import plan
 
 from .markdown import block, check_described, code, codes, head, table
 from .options import names
@@ -19,8 +19,8 @@ from .options import names
 NAME: Final = "configuration.md"
 
 EXAMPLE: Final = """\
-http: 8222                                  # monitoring: a NATS key that acts on us
-max_payload: 2MB                            # any other NATS key goes to the NATS server
+http: 8222                                  # monitoring: a NATS key that this server uses
+max_payload: 2MB                            # any other NATS key is passed to the NATS server
 streaming {
   cluster_id: orders
   store: file
@@ -37,46 +37,52 @@ streaming {
   }
 }
 """
-"""A whole file, whose limits the page explains."""
+"""A complete configuration file, which the page uses to explain how limits are inherited."""
 
 _FILES: Final = """\
-## Which file is read for what
+## Where settings are read from
 
 | options | NATS server, monitoring, log | streaming |
 |---|---|---|
 | `-c FILE` or `-sc FILE` | FILE | FILE |
 | `-c FILE -sc OTHER` | FILE | OTHER |
 
-Streaming settings are in the map `streaming`. Everything outside it is for the NATS server. In a file without that map, all keys
-are read for both; `cluster` and `tls` then count for streaming only if they contain keys of the tables below.
+Streaming settings belong in the `streaming` map, and all keys outside it configure the NATS server. If a file has no
+`streaming` map, its keys are read as both kinds of settings. In that case, `cluster` and `tls` are treated as streaming
+settings only if they contain keys from the tables below.
 
-The command line wins over the file. Test a file with `nats-streaming-server -c FILE -t`. An unknown key is a warning, a value of
-the wrong type ends the start. Both name file, line and column.
+Command line options take precedence over the file. To validate a file, run `nats-streaming-server -c FILE -t`. An
+unknown key causes a warning that suggests the closest key or the correct block. A value of the wrong type prevents the
+server from starting. Both messages include the file, line and column.
 """
 
 _GRAMMAR: Final = f"""\
 ## Grammar
 
-The grammar is that of NATS:
+Files use the NATS configuration syntax:
 
-- Write `key value`, `key: value` or `key = value`. An entry ends with its line, `,` or `;`. Maps are `{{ … }}`. Keys are not
-  case-sensitive, and the last of two equal keys wins.
+- Write `key value`, `key: value` or `key = value`. An entry ends at a line break, `,` or `;`. Maps are written as
+  `{{ … }}`. Keys are case-insensitive. If a key is repeated, the last value is used.
 - Comments begin with `#` or `//`.
-- Arrays are `[a, b]`, or one item per line.
-- Text needs no quotes. `"…"` allows the escapes `\\t \\n \\r \\" \\\\ \\xHH`, `'…'` none. A block is `(`, lines, and a line with
-  `)` alone.
-- Numbers take a unit: `k m g t p e` for powers of 1000, `KB MB GB TB PB EB` (or `Ki`, `KiB`) for powers of 1024. Case does not
-  matter. Digits stand together: `10000`, not `10,000`.
-- **Quote durations.** Otherwise `10m` is ten million. Units are `ns us ms s m h d`.
-- Where a number or boolean is needed, it may be in quotes.
-- Paths are not completed as in a shell: `~/data` is refused. `./~/data` is a folder called `~`.
-- Text copied from web pages is read as it looks. Inside of straight quotes invisible characters and curly quotation marks are refused, except
-  in logins, keys and names of channels.
-- `$NAME` is the value of the key `NAME` above it, in the same map or one around it, or else of the environment variable. It is
-  read like a value of the file: to keep a number as text, quote it inside, `NAME='"0123"'`. Quoted text has no variables.
-- `include PATH` inserts another file. The path is relative to the including file. The other file sees only its own variables and
-  the environment's.
-- Limits: {grammar.NESTING_MAX} nested maps and arrays, {grammar.INCLUDES_MAX} nested files, {grammar.TEXT_MAX >> 20} MiB of text.
+- Arrays are written as `[a, b]`, or with one item per line.
+- Strings do not need quotes. `"…"` supports the escapes `\\t \\n \\r \\" \\\\ \\xHH`, and `'…'` supports none. A
+  multi-line string begins with `(` and ends at a line that contains only `)`.
+- Numbers may have a case-insensitive suffix: `k m g t p e` for powers of 1000, and `KB MB GB TB PB EB` (or `Ki`, `KiB`)
+  for powers of 1024. Digit separators are not allowed: write `10000`, not `10,000`.
+- **Quote durations**, because an unquoted `10m` means ten million. The units are `ns us ms s m h d`.
+- A number or boolean may be quoted.
+- Paths are not expanded as in a shell, so `~/data` is rejected. For a directory that is really named `~`, write
+  `./~/data`.
+- Typographic characters in text pasted from a web page, such as curly quotes and non-breaking spaces, are read as their
+  plain equivalents. Inside straight quotes, invisible characters and curly quotes are rejected, except in credentials,
+  keys and channel names.
+- `$NAME` expands to the value of an earlier key `NAME` in the same map or an enclosing map, or else to the environment
+  variable `NAME`. The result is parsed like any value in the file. To keep a number as a string, include quotes in the
+  variable: `NAME='"0123"'`. Variables are not expanded inside quotes.
+- `include PATH` inserts another file. The path is relative to the including file. The included file can use only its
+  own variables and environment variables.
+- A configuration is limited to {grammar.NESTING_MAX} levels of maps and arrays, {grammar.INCLUDES_MAX} levels of
+  includes and {grammar.TEXT_MAX >> 20} MiB of text.
 
 Examples of values:
 """
@@ -96,91 +102,98 @@ _SAMPLES: Final = (
     "127.0.0.1:4222",
     "$SIZE",
 )
-"""Values whose meaning the page shows."""
+"""Sample values. The page shows how the parser reads each of them."""
 
 _ENVIRON: Final = {"SIZE": "2MB"}
 
 _TYPES: Final[Mapping[KeyType, str]] = {
-    KeyType.STRING: "text",
+    KeyType.STRING: "string",
     KeyType.BOOL: "boolean",
     KeyType.INTEGER: "integer",
     KeyType.DURATION: "duration",
     KeyType.DURATIONS: "array of durations",
-    KeyType.STRINGS: "array of text",
-    KeyType.STORE: "text",
+    KeyType.STRINGS: "array of strings",
+    KeyType.STORE: "string",
 }
 
 _CHANNELS: Final = f"""\
-### Limits of single channels
+### Per-channel limits
 
-In `store_limits`, the map {codes(CHANNELS_NAMES[:1])} (also {codes(CHANNELS_NAMES[1:])}) has an entry for each channel or
-pattern. `*` stands for one token, a final `>` for one or more. Quote names with wildcards. 0 is unlimited.
+In `store_limits`, the map {codes(CHANNELS_NAMES[:1])} (aliases: {codes(CHANNELS_NAMES[1:])}) has one entry
+per channel or pattern. `*` matches one token, and a final `>` matches one or more tokens. Quote names that contain
+wildcards. A limit of 0 means unlimited.
 """
 
 _INHERITANCE: Final = """\
-If several entries match a channel, the narrowest one that sets a limit wins. If none does, `store_limits` applies. An earlier
-token decides first: a word is narrower than `*`, and `*` than `>`. An entry also inherits from wider ones that match its own
-name: `foo.>` inherits from `*.*`.
+If several entries match a channel, each limit comes from the most specific entry that sets it, or from `store_limits`
+if no entry does. Entries are compared token by token from the left: a literal token is more specific than `*`, and `*`
+is more specific than `>`. An entry also inherits from broader entries that match its own name. For example, `foo.>`
+inherits from `*.*`.
 
-In this example `audit.login` keeps at most 1000 messages, for 720 hours, up to 10 GiB in total, and allows 50 subscriptions:
+In the following example, `audit.login` keeps at most 1000 messages and 10 GiB, keeps each message for 720 hours, and
+allows 50 subscriptions:
 """
 
 _OWN: Final = """\
 ## NATS keys that act on this server
 
-They stand outside `streaming`. The NATS server gets those that concern it, too.
+These keys belong outside `streaming`. Those that also apply to the embedded NATS server are passed on to it.
 """
 
 _CHILD: Final = """\
-## NATS keys that go to the NATS server
+## NATS keys passed to the embedded NATS server
 
-They stand outside `streaming` and are passed on unchanged, with variables and includes resolved. The NATS documentation explains
-them. If the NATS server refuses one, the start ends with its message.
+These keys belong outside `streaming`. They are passed on unchanged after variables and includes have been resolved, and
+are described in the NATS documentation. If the NATS server rejects one, startup fails with its error message.
 
-- `authorization` with one user or token is also this server's login. With several users or accounts, set the login in `streaming`
-  or by options.
-- The certificate of `tls` is also used for HTTPS monitoring.
-- Keys in none of these lists are ignored with a warning.
+- If `authorization` defines a single user or token, this server connects with those credentials. With several users or
+  accounts, set this server's credentials in `streaming` or on the command line.
+- The certificate in `tls` is also used for HTTPS monitoring.
+- A key that is not listed on this page is ignored with a warning.
 """
 
 _RELOAD: Final = """\
 ## What a reload changes
 
-SIGHUP or `-sl reload` reads the files again. The command line of the start still wins.
+SIGHUP or `-sl reload` makes the server read its configuration files again. The options that it was started with still
+take precedence. The log reports the result:
 
-- `Reloaded: …` in the log lists what has changed.
-- `Reload: changes that need a restart are ignored: …` lists what has not.
-- `Reload: …` with `[ERR]` means that a file is wrong, and that nothing has changed.
+- `Reloaded: …` lists the changes that were applied.
+- `Reload: changes that need a restart are ignored: …` lists the changes that were not applied.
+- `Reload: …` at level `[ERR]` means that a file is invalid and that no setting has changed.
 
-With an external NATS server, log levels and limits are reloaded, the login is not.
+With an external NATS server, log levels and limits are reloaded, but credentials are not.
 """
 
 LEVELS, LIMITS, NATS_SERVER, RESTART = "log levels", "limits", "NATS server", "needs a restart"
 
 _RELOAD_TEXTS: Final[Mapping[str, str]] = {
-    LEVELS: "at once",
-    LIMITS: "at once, for existing channels, too. In a cluster the leader's limits apply, so reload all nodes",
-    NATS_SERVER: "by the NATS server that this server runs. What it cannot change stays, and the log says why",
-    RESTART: "all others",
+    LEVELS: "Applied immediately",
+    LIMITS: (
+        "Applied immediately, including to existing channels. In a cluster the leader's limits apply, so reload every "
+        "node"
+    ),
+    NATS_SERVER: "Applied by the embedded NATS server. If it cannot reload a setting, the log gives the reason",
+    RESTART: "Ignored until the next restart",
 }
 
 _SETTINGS: Final = {
-    "nats_settings": "all keys of the list above, and the options that set them",
-    "demands_login": "who must log in",
+    "nats_settings": "all keys in the list above and the options that set them",
+    "demands_login": "whether authentication is required",
 }
-"""Settings that have no name of their own."""
+"""Descriptions for the settings that have no user-visible name."""
 
 
-def page(child_keys: Iterable[str] = nats_section.CHILD_KEYS) -> str:
-    """The whole page. Raises FaultError."""
+def page(child_keys: Iterable[str] = nats_keys.CHILD_KEYS) -> str:
+    """Render the page. Raises FaultError if an effect of a reload has no description."""
     address_rows = [
-        (code(name), "text or integer", meaning, "") for name, (_, _, meaning) in nats_section.ADDRESS_KEYS.items()
+        (code(name), "string or integer", meaning, "") for name, (_, _, meaning) in nats_keys.ADDRESS_KEYS.items()
     ]
-    own_rows = [(codes(key.names), _TYPES[key.type], key.meaning, _option(key.target)) for key in nats_section.OWN_KEYS]
+    own_rows = [(codes(key.names), _TYPES[key.type], key.meaning, _option(key.target)) for key in nats_keys.OWN_KEYS]
     return "\n".join(
         (
-            head("Configuration files", "server/config/ and server/assembly/reload_plan.py"),
-            "Options of the command line: [options.md](options.md).\n",
+            head("Configuration files", "server/config/ and server/node/reload_plan.py"),
+            "For command line options, see [options.md](options.md).\n",
             _FILES,
             _GRAMMAR,
             table(("written", "read as"), [(code(one), _read(one)) for one in _SAMPLES]),
@@ -192,7 +205,7 @@ def page(child_keys: Iterable[str] = nats_section.CHILD_KEYS) -> str:
             block(EXAMPLE),
             _OWN,
             table(("key", "type", "meaning", "option"), [*own_rows, *address_rows]),
-            "An address is a port alone, or `host:port` in quotes.\n",
+            "An address is either a port number or `host:port` in quotes.\n",
             _CHILD,
             f"{codes(sorted(child_keys))}\n",
             _RELOAD,
@@ -202,7 +215,7 @@ def page(child_keys: Iterable[str] = nats_section.CHILD_KEYS) -> str:
 
 
 def effect_of_reload(name: str) -> tuple[str, str]:
-    """What a reload makes of a change of this field of `Options`: the kind, and the name that texts have for the field."""
+    """Return how a reload handles a change to this `Options` field, and the name that log messages use for it."""
     old = Options.model_construct()
     new = old.model_copy(update={name: object()})
     steps = plan(old, new)
@@ -214,9 +227,10 @@ def effect_of_reload(name: str) -> tuple[str, str]:
 
 
 def _section(section: Section) -> str:
-    others = f" Also {codes(section.names[1:])}." if section.names[1:] else ""
+    others = f" Aliases: {codes(section.names[1:])}." if section.names[1:] else ""
     more = (
-        " If you set one of the four timeouts, the others become `2s`, `2s`, `1s` and `100ms`. The start names any that do not fit together."
+        " If you set any of the four timeouts, the others default to `2s`, `2s`, `1s` and `100ms`."
+        " The server reports inconsistent timeouts at startup."
         if section is CLUSTER
         else ""
     )
@@ -236,12 +250,12 @@ def _keys(keys: Iterable[Key], *, has_default: bool = True) -> str:
         for key in keys
     ]
     if has_default:
-        return table(("key", "also", "type", "default", "meaning", "option"), rows)
-    return table(("key", "also", "type", "meaning"), rows)
+        return table(("key", "aliases", "type", "default", "meaning", "option"), rows)
+    return table(("key", "aliases", "type", "meaning"), rows)
 
 
 def _default(key: Key) -> str:
-    """That of the option of the command line that sets the same, if there is one."""
+    """Return a key's default, taken from the equivalent command line option if there is one."""
     for flag in FLAGS:
         if key.target and flag.target == key.target:
             return flag.default
@@ -260,12 +274,12 @@ def _default(key: Key) -> str:
 
 
 def _option(target: str) -> str:
-    """The options of the command line that set the same."""
+    """Return the command line options that set `target`."""
     return ", ".join(names(flag) for flag in FLAGS if target and flag.target == target)
 
 
 def _read(text: str) -> str:
-    """What the parser makes of a value."""
+    """Describe the type and value that the parser reads from `text`."""
     value = grammar.parse_file("sample", _ENVIRON, lambda _path: f"key: {text}\n").root.entries["key"].value
     more = f", with {', '.join(f'{name}={content}' for name, content in _ENVIRON.items())}" if text[0] == "$" else ""
     match value:
@@ -276,7 +290,7 @@ def _read(text: str) -> str:
         case float():
             return f"float {code(str(value))}{more}"
         case _:
-            return f"text {code(str(value))}{more}"
+            return f"string {code(str(value))}{more}"
 
 
 def _reload() -> str:
@@ -289,4 +303,4 @@ def _reload() -> str:
         (kind, ", ".join(_SETTINGS.get(name) or code(name) for name in kinds[kind]), text)
         for kind, text in _RELOAD_TEXTS.items()
     ]
-    return table(("what", "settings, as warnings name them", "how"), rows)
+    return table(("category", "settings (as named in the log)", "effect"), rows)

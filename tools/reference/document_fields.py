@@ -1,6 +1,7 @@
-"""Says what the fields of the monitoring documents mean, and finds on rendered pages which fields there are.
+"""Describes the fields of the monitoring responses, and checks the descriptions against real responses.
 
-The pages are those of the tests' states: a cluster that has every kind of subscription, and an empty standalone server.
+The responses are rendered from two test fixtures: a cluster with every kind of subscription, and an empty standalone
+server.
 """
 
 import json
@@ -12,9 +13,9 @@ from typing import Final
 
 from raft.engine import Role
 from server.config.units import SECOND_NS
-from server.monitoring import health
-from server.monitoring.overview import members
-from server.monitoring.pages import Pages
+from server.monitoring.console.overview import members
+from server.monitoring.endpoints import health
+from server.monitoring.endpoints.streaming import StreamingEndpoints
 from server.monitoring.source import ServerState
 from store.machine.state import State
 from tests.support.monitoring_source import CLUSTERED, GROUPED, HEALTHY, MonitoringSource
@@ -30,7 +31,7 @@ Document = Mapping[str, object]
 
 @dataclass(frozen=True, slots=True)
 class Described:
-    """Documents of one kind: where they come from, and what their fields mean, in the order of the page."""
+    """One kind of JSON object: a function that produces samples, and its field descriptions in response order."""
 
     title: str
     text: str
@@ -40,14 +41,17 @@ class Described:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """One field as it was found. `is_constant`: every document of the kind has it."""
+    """A field observed in the samples. `is_constant` is true if every sample contains it."""
 
     type: str
     is_constant: bool
 
 
 def fields_of(described: Described) -> dict[str, Found]:
-    """The fields of all documents of this kind, in the order of the meanings. Raises FaultError unless exactly these have one."""
+    """Return the fields observed in the samples, in the order of their descriptions.
+
+    Raises FaultError if the fields and the descriptions differ in their names or order.
+    """
     documents = list(described.documents())
     names = dict.fromkeys(name for document in documents for name in document)
     check_described(described.title, names, described.meanings)
@@ -61,13 +65,15 @@ def fields_of(described: Described) -> dict[str, Found]:
 
 
 def busy_source() -> MonitoringSource:
-    """A node of a group of clusters with clients, channels, subscriptions, and limits for some channels."""
+    """Return a node of a cluster group that has clients, channels, subscriptions and some per-channel limits."""
     return MonitoringSource(busy().state, GROUPED, CLUSTERED)
 
 
-def pages_of(source: MonitoringSource) -> Pages:
-    """Its pages."""
-    return Pages(source, lambda: (41, 1024) if source.known is not None and source.known.channels else (0, 0))
+def pages_of(source: MonitoringSource) -> StreamingEndpoints:
+    """Return the JSON endpoints of `source`."""
+    return StreamingEndpoints(
+        source, lambda: (41, 1024) if source.known is not None and source.known.channels else (0, 0)
+    )
 
 
 def _found(values: list[object], documents: int) -> Found:
@@ -91,7 +97,7 @@ def _type_of(value: object) -> str:
         case dict():
             return "object"
         case _:
-            raise AssertionError(f"no page has a value such as {value!r}")
+            raise AssertionError(f"unexpected type of value: {value!r}")
 
 
 def _document(source: MonitoringSource, page: str, query: str = "") -> dict[str, object]:
@@ -102,14 +108,14 @@ def _document(source: MonitoringSource, page: str, query: str = "") -> dict[str,
 
 
 def _of_both(page: str, *queries: str) -> Iterator[Document]:
-    """The page of either source, for each query."""
+    """Yield an endpoint's response for each query, from both the busy and the empty server."""
     for source in (busy_source(), MonitoringSource(State())):
         for query in queries or ("",):
             yield _document(source, page, query)
 
 
 def _inside(documents: Iterable[Document], *names: str) -> Iterator[Document]:
-    """Objects below these keys, one after the other; `*` stands for every key or item."""
+    """Yield the objects at the key path `names`, in which `*` matches every key or array item."""
     for document in documents:
         found: list[object] = [document]
         for name in names:
@@ -129,12 +135,12 @@ def _below(value: object, name: str) -> Iterable[object]:
 
 
 def _health() -> Iterator[Document]:
-    for facts in (HEALTHY, replace(HEALTHY, is_failed=True)):
-        yield json.loads("".join(health.page("", partial(replace, facts)).body))
+    for facts in (HEALTHY, replace(HEALTHY, is_failed=True), replace(HEALTHY, space_shortage="disk space is low")):
+        yield json.loads("".join(health.respond("", partial(replace, facts)).body))
 
 
 def _events() -> Iterator[Document]:
-    """Two of a leader, the first without rates, and one of a follower, whose cluster is a group."""
+    """Yield two events of a leader (the first has no rates), and one of a follower in a cluster group."""
     node = Node()
     yield node.event()
     node.now_ns += SECOND_NS
@@ -146,7 +152,7 @@ def _events() -> Iterator[Document]:
 
 
 def _members() -> Iterator[Document]:
-    """As a leader and as a follower know them."""
+    """Yield the cluster members as reported by a leader and by a follower."""
     for raft, node_id in ((LEADER, "b"), (replace(LEADER, role=Role.FOLLOWER, peers=()), "a")):
         yield from members(raft, node_id)
 
@@ -162,28 +168,32 @@ def _subscriptions() -> Iterator[Document]:
 
 
 _CLUSTER_ID: Final = "cluster ID"
-_CLUSTER_GROUP: Final = "name of the cluster among those that share the ID; absent without `--cluster_group`"
-_SERVER_ID: Final = "new at each start of the server"
-_NOW: Final = "time of this answer"
-_TOTAL_MSGS: Final = "messages stored now, in all channels"
-_TOTAL_BYTES: Final = "their size in bytes, as limits count it"
+_CLUSTER_GROUP: Final = "name of the cluster group; absent without `--cluster_group`"
+_SERVER_ID: Final = "server ID, which changes at every start"
+_NOW: Final = "time of this response"
+_TOTAL_MSGS: Final = "number of messages currently stored in all channels"
+_TOTAL_BYTES: Final = "size of the stored messages in bytes, as counted for the limits"
+_SUBSCRIPTION_COUNT: Final = (
+    "number of subscriptions, including queue members and offline durables; "
+    "a durable queue group without members counts as one"
+)
 
 _ENVELOPE: Final[Mapping[str, str]] = {
     "cluster_id": _CLUSTER_ID,
     "cluster_group": _CLUSTER_GROUP,
     "server_id": _SERVER_ID,
     "now": _NOW,
-    "offset": "as requested",
-    "limit": "as requested",
-    "count": "entries in this answer",
-    "total": "entries in all",
+    "offset": "the requested offset",
+    "limit": "the requested limit",
+    "count": "number of entries in this response",
+    "total": "total number of entries",
 }
 _CHANNEL_LIMITS: Final[Mapping[str, str]] = {
-    "max_msgs": "messages per channel; 0 is unlimited, here and below",
-    "max_bytes": "bytes per channel",
-    "max_age": "age of a message, nanoseconds",
-    "max_subscriptions": "subscriptions per channel",
-    "max_inactivity": "nanoseconds until an unused channel is deleted",
+    "max_msgs": "maximum number of messages per channel; 0 means unlimited for this and the following limits",
+    "max_bytes": "maximum size of a channel in bytes",
+    "max_age": "maximum age of a message in nanoseconds",
+    "max_subscriptions": "maximum number of subscriptions per channel",
+    "max_inactivity": "time in nanoseconds after which an unused channel is deleted",
 }
 
 DOCUMENTS: Final = (
@@ -201,19 +211,19 @@ DOCUMENTS: Final = (
             "role": "`Leader`, `Follower` or `Candidate`; absent unless clustered",
             "node_id": "ID of the node; absent unless clustered",
             "now": _NOW,
-            "start_time": "when the server began",
-            "uptime": "time since then, such as `1d1h0m10s`; a year, `y`, has 365 days",
-            "clients": "connected clients",
-            "subscriptions": "subscriptions, members of queue groups, offline durables, and one for a durable queue group without members",
-            "channels": "channels",
+            "start_time": "time at which the server started",
+            "uptime": "time since the start, such as `1d1h0m10s`; a year (`y`) is 365 days",
+            "clients": "number of connected clients",
+            "subscriptions": _SUBSCRIPTION_COUNT,
+            "channels": "number of channels",
             "total_msgs": _TOTAL_MSGS,
             "total_bytes": _TOTAL_BYTES,
-            "in_msgs": "publish requests since the start, with refused ones; followers receive none",
-            "in_bytes": "their bytes",
-            "out_msgs": "messages sent to subscribers since the start, with redeliveries; followers send none",
-            "out_bytes": "their bytes",
-            "open_fds": "open file descriptors; absent if the system does not provide it",
-            "max_fds": "the limit of these; absent if the system does not provide it",
+            "in_msgs": "publish requests received since the start, including rejected ones; followers receive none",
+            "in_bytes": "size of those requests in bytes",
+            "out_msgs": "messages sent to subscribers since the start, including redeliveries; followers send none",
+            "out_bytes": "size of those messages in bytes",
+            "open_fds": "number of open file descriptors; absent if the operating system does not report it",
+            "max_fds": "limit on open file descriptors; absent if the operating system does not report it",
         },
     ),
     Described(
@@ -225,20 +235,20 @@ DOCUMENTS: Final = (
             "cluster_group": _CLUSTER_GROUP,
             "server_id": _SERVER_ID,
             "now": _NOW,
-            "type": "`MEMORY`, `FILE`, or in a cluster `RAFT_FILE`",
-            "limits": "the configured limits, below",
+            "type": "`MEMORY`, `FILE` or `SQL`; in a cluster, `RAFT_FILE` or `RAFT_SQL`",
+            "limits": "the configured limits, described below",
             "total_msgs": _TOTAL_MSGS,
             "total_bytes": _TOTAL_BYTES,
         },
     ),
     Described(
         "`limits` of `/streaming/storez`",
-        "With inherited values.",
+        "The values include inherited limits.",
         lambda: _inside(_of_both("storez"), "limits"),
         {
-            "max_channels": "channels; 0 is unlimited",
+            "max_channels": "maximum number of channels; 0 means unlimited",
             **_CHANNEL_LIMITS,
-            "channels": "limits by channel or pattern, with the same fields except the first; absent if there are none",
+            "channels": "limits by channel or pattern, described below; absent if there are none",
         },
     ),
     Described(
@@ -249,9 +259,9 @@ DOCUMENTS: Final = (
     ),
     Described(
         "`/streaming/clientsz`",
-        "Connected clients, sorted by ID. With `client=ID`, the answer is that client alone, without the fields below.",
+        "Connected clients, sorted by ID. With `client=ID`, the response is only that client, without these fields.",
         partial(_of_both, "clientsz"),
-        {**_ENVELOPE, "clients": "the entries"},
+        {**_ENVELOPE, "clients": "the clients, described below"},
     ),
     Described(
         "A client",
@@ -259,19 +269,19 @@ DOCUMENTS: Final = (
         lambda: _inside(_of_both("clientsz", "", "subs=1"), "clients", "*"),
         {
             "id": "client ID",
-            "hb_inbox": "subject where it receives heartbeats",
-            "subs_count": "its subscriptions",
-            "subscriptions": "an array per channel; only with `subs=1`, and absent if there are none",
+            "hb_inbox": "subject on which the client receives heartbeats",
+            "subs_count": "number of subscriptions that the client has",
+            "subscriptions": "one array of subscriptions per channel; only with `subs=1`, and absent if there are none",
         },
     ),
     Described(
         "`/streaming/channelsz`",
-        "Channels, sorted by name. With `channel=NAME`, the answer is that channel alone, without the fields below.",
+        "Channels, sorted by name. With `channel=NAME`, the response is only that channel, without these fields.",
         partial(_of_both, "channelsz", "", "subs=1"),
         {
             **_ENVELOPE,
             "names": "names of the channels; absent with `subs=1`, and if there are none",
-            "channels": "the channels themselves; only with `subs=1`, and absent if there are none",
+            "channels": "the channels, described below; only with `subs=1`, and absent if there are none",
         },
     ),
     Described(
@@ -279,39 +289,42 @@ DOCUMENTS: Final = (
         "",
         _channels,
         {
-            "name": "its name",
-            "msgs": "messages stored now",
-            "bytes": "their bytes, as the limits count them",
-            "first_seq": "sequence of the first stored message, or of the next one if limits removed all; 0 in a new channel",
-            "last_seq": "sequence of the last message ever stored; 0 in a new channel",
-            "subs_count": "subscriptions, members of queue groups, offline durables, and one for a durable queue group without members",
-            "subscriptions": "these; only with `subs=1`, and absent if there are none",
+            "name": "channel name",
+            "msgs": "number of messages currently stored",
+            "bytes": _TOTAL_BYTES,
+            "first_seq": "sequence number of the first stored message, or of the next message if limits have removed "
+            "all messages; 0 in a new channel",
+            "last_seq": "sequence number of the last message ever stored; 0 in a new channel",
+            "subs_count": _SUBSCRIPTION_COUNT,
+            "subscriptions": "the subscriptions; only with `subs=1`, and absent if there are none",
         },
     ),
     Described(
         "A subscription",
-        "A durable queue group without members shows the member that left last, with everything that is pending for the group.",
+        "A durable queue group without members is shown as the queue member that left last, with all of the queue "
+        "group's pending messages.",
         _subscriptions,
         {
-            "client_id": "its client; for an offline durable, the last one",
+            "client_id": "ID of the client; for an offline durable, ID of its last client",
             "inbox": "subject that messages are sent to",
-            "ack_inbox": "subject of acknowledgements",
-            "durable_name": "name of the durable; absent for others and for queue groups",
-            "queue_name": "name of the queue group, or `durable:group` for a durable one; absent without a group",
-            "is_durable": "whether it survives its client",
-            "is_offline": "whether it is a durable without a client",
-            "max_inflight": "messages it may have unacknowledged",
-            "ack_wait": "seconds after which a message is sent again",
-            "last_sent": "sequence of the last message sent to it or its group",
-            "pending_count": "messages sent and not acknowledged",
-            "is_stalled": "whether it gets nothing more until it acknowledges",
-            "lost_count": "messages that limits removed before it or its group had them; counted anew by each new leader, "
-            "and after its client leaves; while that is online, only the leader knows it",
+            "ack_inbox": "subject that the subscriber sends acks to",
+            "durable_name": "durable name; absent for non-durable subscriptions and for queue groups",
+            "queue_name": "queue group name, as `durable:group` if it is durable; absent for a plain subscription",
+            "is_durable": "whether the subscription is kept when its client disconnects",
+            "is_offline": "whether the subscription is a durable that no client has open",
+            "max_inflight": "maximum number of pending messages",
+            "ack_wait": "seconds after which an unacknowledged message is redelivered",
+            "last_sent": "sequence number of the last message sent to the subscription or its queue group",
+            "pending_count": "number of messages sent and not yet acknowledged",
+            "is_stalled": "whether delivery is paused until the subscriber acknowledges messages",
+            "lost_count": "number of messages that limits removed before the subscription or its queue group "
+            "received them; the total is replicated, and followers may lag behind the leader",
         },
     ),
     Described(
         "An event of `/streaming/events`",
-        "Rates count from the previous event, and are null in the first one. Clients' traffic is null on nodes that serve none.",
+        "Rates are measured since the previous event, and are null in the first event. Client traffic is null on "
+        "nodes that do not serve clients.",
         _events,
         {
             "cluster_id": _CLUSTER_ID,
@@ -319,41 +332,44 @@ DOCUMENTS: Final = (
             "server_id": _SERVER_ID,
             "version": "version of the server",
             "state": "as in `/streaming/serverz`",
-            "role": "`Leader`, `Follower` or `Candidate`; empty unless clustered",
+            "role": "`Leader`, `Follower`, `Candidate` or `Non-member`; empty unless clustered",
             "node_id": "ID of the node; empty unless clustered",
-            "uptime": "time since the server began",
-            "problem": "why `/healthz?kind=ready&leader=1` fails; empty if it does not",
-            "clients": "connected clients",
+            "uptime": "time since the server started",
+            "problem": "why `/healthz?kind=ready&leader=1` fails or reports `degraded`; otherwise empty",
+            "clients": "number of connected clients",
             "subscriptions": "as in `/streaming/serverz`",
-            "channels": "channels",
+            "channels": "number of channels",
             "total_msgs": _TOTAL_MSGS,
             "total_bytes": _TOTAL_BYTES,
-            "pending": "messages sent and not acknowledged",
-            "stalled": "subscriptions that get nothing more until they acknowledge",
-            "stored_per_s": "messages stored each second",
-            "in_bytes_per_s": "bytes of publish requests received each second",
-            "out_msgs_per_s": "messages sent to subscribers each second, redeliveries included",
-            "out_bytes_per_s": "their bytes",
-            "redelivered_per_s": "messages sent again each second",
-            "journal_write_ms": "average milliseconds of a journal write with its sync; null if there was none",
-            "nodes": "the members of the cluster, below",
+            "pending": "number of messages sent and not yet acknowledged",
+            "stalled": "number of subscriptions whose delivery is paused until they acknowledge messages",
+            "stored_per_s": "messages stored per second",
+            "in_bytes_per_s": "bytes of publish requests received per second",
+            "out_msgs_per_s": "messages sent to subscribers per second, redeliveries included",
+            "out_bytes_per_s": "bytes sent to subscribers per second",
+            "redelivered_per_s": "messages redelivered per second",
+            "journal_write_ms": "average milliseconds per journal write, including fsync; null if there were no writes",
+            "nodes": "the cluster members, described below",
         },
     ),
     Described(
         "An entry of `nodes` in an event",
-        "A leader knows about all members, others only about their leader.",
+        "The leader has the status of every cluster member. Other nodes have only their own and the leader's.",
         _members,
         {
             "id": "ID of the node",
-            "role": "`Leader`, `Follower` or `Candidate`; empty if unknown",
-            "is_up": "whether it can be reached; null if unknown",
-            "lag": "log entries that it lacks; for this node, those it has not applied; null if unknown",
+            "role": "`Leader`, `Follower`, `Candidate` or `Non-member`; empty if unknown",
+            "is_up": "whether the node is reachable; null if unknown",
+            "lag": "log entries that the node is missing (for the local node, has not applied); null if unknown",
         },
     ),
     Described(
         "`/healthz`",
         "",
         _health,
-        {"status": "`ok` or `unavailable`", "error": "the reason; only if unavailable"},
+        {
+            "status": "`ok`, `degraded` (ready, but low on space) or `unavailable`",
+            "error": "the reason, unless `ok`",
+        },
     ),
 )

@@ -1,4 +1,4 @@
-"""Writes the page of the monitoring port from its rules, from answers that it gives, and from documents that it renders."""
+"""Generates the reference of the monitoring endpoints from their routes and from real responses."""
 
 import ast
 import inspect
@@ -10,13 +10,15 @@ from http import HTTPStatus
 from textwrap import dedent
 from typing import Final
 
-from server.monitoring import events, health, query, routes
-from server.monitoring.answer import Answer
-from server.monitoring.bounds import Bounds
-from server.monitoring.console import Console
-from server.monitoring.metric_text import CONTENT_TYPE
-from server.monitoring.pages import JsonPage
-from server.monitoring.prometheus import SUBSCRIPTIONS
+from server.monitoring import routes
+from server.monitoring.console.page import Console
+from server.monitoring.endpoints import health, query
+from server.monitoring.endpoints.streaming import JsonEndpoint
+from server.monitoring.http import events
+from server.monitoring.http.limits import HttpLimits
+from server.monitoring.metrics.exposition import CONTENT_TYPE
+from server.monitoring.metrics.prometheus import SUBSCRIPTIONS
+from server.monitoring.response import EndpointResponse
 from server.monitoring.source import Health
 from tests.support.monitoring_source import HEALTHY, MonitoringSource
 
@@ -29,64 +31,67 @@ NAME: Final = "endpoints.md"
 _ANYWHERE: Final = "callback"
 
 _INTRODUCTION: Final = """\
-Open the port with `-m PORT`, or with `-ms PORT` for TLS (it uses the certificate of `--tlscert`). In a file the keys are
-[`http` and `https`](configuration.md#nats-keys-that-act-on-this-server). It answers GET and HEAD. There is no login: restrict
-access in your network.
+Open the monitoring port with `-m PORT`, or with `-ms PORT` for HTTPS, which uses the certificate from `--tlscert`. The
+configuration keys are [`http` and `https`](configuration.md#nats-keys-that-act-on-this-server). The endpoints accept
+GET and HEAD requests. They have no authentication, so restrict access at the network level.
 """
 
 _OWN: Final = "this server"
-_CHILD: Final = "the NATS server that this server runs"
-_ITS_OWN: Final = "its own"
-_NATS_PAGES: Final = (
+_CHILD: Final = "the embedded NATS server"
+_DEFINED_BY_NATS: Final = "defined by NATS"
+_NATS_PATHS: Final = (
     "/", "/varz", "/connz", "/routez", "/gatewayz", "/leafz", "/subsz", "/accountz", "/accstatz", "/jsz", "/healthz",
     "/stacksz", "/ipqueuesz",
 )  # fmt: skip
 
 _STREAMING_NOTES: Final = """\
-`http_base_path` moves the NATS server's pages, but not `/streaming` and `/metrics`. With an external NATS server (`-ns`) its
-pages are missing, and `/healthz` is this server's without `kind`, too.
+`http_base_path` applies to the NATS server's endpoints, but not to `/streaming` or `/metrics`. With an external NATS
+server (`-ns`), the NATS endpoints are unavailable, and this server answers `/healthz` even without `kind`.
 """
 
 _PARAMETERS: Final = f"""\
 ## Parameters
 
-If one is repeated, the first counts. A request may have {query.PAIRS_MAX} parameters.
+If a parameter is repeated, its first value is used. A request may have at most {query.PAIRS_MAX} parameters.
 """
 
 _HEALTH: Final = f"""\
 ## Health
 
-| request | 200 means |
+| request | status 200 means |
 |---|---|
-| `kind=live` | nothing has happened that needs a restart |
-| `kind=ready` | live; the state is recovered, NATS is connected, and at most {health.LAG_MAX_ENTRIES} committed log entries are not applied. A standalone server serves clients |
-| `kind=ready&leader=1` | ready, and this node hears a leader, or is one that a majority confirms |
+| `kind=live` | No error has occurred that requires a restart. |
+| `kind=ready` | The node is live, has recovered its state, is connected to NATS, and has at most \
+{health.LAG_MAX_ENTRIES} committed log entries left to apply. A standalone server is also serving clients. |
+| `kind=ready&leader=1` | The node is ready, and is either in contact with a leader or a leader confirmed by a quorum. |
 
-Restart on `live`, and route traffic on `ready`. Followers are ready. A node without a leader does not need a restart.
+Use `live` to decide when to restart a node, and `ready` to route traffic. Followers report that they are ready. A node
+without a leader does not need a restart.
 """
 
 _ANSWERS: Final = """\
-## Answers
+## Responses
 
-Errors are one line of text. Examples:
+An error response is one line of text. The following table shows sample requests and their responses.
 """
 
 _FIELDS: Final = """\
-## Fields of the pages
+## Response fields
 
-In this order. Times are RFC 3339 in the machine's time zone, with up to nine digits of a second.
+Fields appear in the order listed. Times are in RFC 3339 format, in the machine's time zone, with up to nine fractional
+digits.
 """
 
 _BOUNDS: Final = """\
-## Limits of the port
+## Limits of the monitoring port
 
-They protect the server from its readers. Times are in seconds.
+These limits keep HTTP clients from overloading the server. Times are in seconds.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Path:
-    """One path of ours. `names` are those of its parameters, `sample` is a query that it has an answer for."""
+    """An endpoint of this server. `names` lists its parameters, and `sample` is a query that it answers."""
 
     path: str
     names: Sequence[str]
@@ -95,52 +100,57 @@ class Path:
 
 
 PATHS: Final = (
-    Path(routes.STREAMING, (), "links to the pages below"),
+    Path(routes.STREAMING, (), "links to the endpoints below"),
     Path("/streaming/serverz", (_ANYWHERE,), "the server, its state and its totals"),
     Path("/streaming/storez", (_ANYWHERE,), "limits and contents of the store"),
     Path("/streaming/clientsz", ("offset", "limit", "subs", "client", _ANYWHERE), "connected clients"),
     Path("/streaming/channelsz", ("offset", "limit", "subs", "channel", _ANYWHERE), "channels"),
-    Path("/streaming/isFTActive", (), "200 on the active server of a fault tolerance group, otherwise 204"),
+    Path("/streaming/isFTActive", (), "200 on the active server of an FT group, otherwise 204"),
     Path(routes.CONSOLE, (), "the web console: [monitor.md](../operate/monitor.md#the-console)"),
-    Path(routes.EVENTS, (), "one event per second, as `data: ` and JSON, until the reader disconnects"),
+    Path(routes.EVENTS, (), "server-sent events with JSON data, one per second, until the client disconnects"),
     Path(routes.METRICS, (SUBSCRIPTIONS,), "metrics for Prometheus: [metrics.md](metrics.md)"),
     Path(
         routes.HEALTH,
         (routes.KIND, "leader"),
-        "whether this node is alive or ready. Without `kind` it is the NATS server's page",
+        "liveness or readiness of this node. Without `kind`, the NATS server answers",
         "kind=ready",
     ),
 )
 
 PARAMETERS: Final = (
-    ("offset", "integer", "0", "entries to skip; negative is 0"),
-    ("limit", "integer", str(query.LIMIT_DEFAULT), "maximum number of entries; 0 or less is the default"),
+    ("offset", "integer", "0", "number of entries to skip; a negative value counts as 0"),
+    ("limit", "integer", str(query.LIMIT_DEFAULT), "maximum number of entries; 0 or less selects the default"),
     ("subs", "0 or 1", "0; 1 for `/metrics`", "include subscriptions"),
-    ("client", "text", "", "only the client of this ID"),
-    ("channel", "text", "", "only the channel of this name"),
+    ("client", "string", "", "return only the client with this ID"),
+    ("channel", "string", "", "return only the channel with this name"),
     (
         "callback",
-        "text",
+        "string",
         "",
-        f"function name for JSONP: the page becomes a script that calls it. {query.CALLBACK_ALLOWED}".replace(
+        f"JSONP function name: the response is a script that calls it. {query.CALLBACK_ALLOWED}".replace(
             "_ . $ [ ]", "`_ . $ [ ]`"
         ),
     ),
-    ("kind", " or ".join(map(str, health.ProbeKind)), str(health.ProbeKind.READY), "the question to `/healthz`"),
-    ("leader", "0 or 1", "0", "ready also requires a known leader"),
+    (
+        "kind",
+        " or ".join(map(str, health.ProbeKind)),
+        str(health.ProbeKind.READY),
+        "the check that `/healthz` performs",
+    ),
+    ("leader", "0 or 1", "0", "`ready` also requires a known leader"),
 )
-"""Name, type, default, meaning."""
+"""The name, type, default and description of each query parameter."""
 
 
 def page(documents: Iterable[Described] = DOCUMENTS, paths: Sequence[Path] = PATHS) -> str:
-    """The whole page. Raises FaultError when paths, parameters or fields and their meanings do not fit."""
-    expected = [f"{routes.STREAMING}/{name}" for name in JsonPage]
-    check_described("JSON pages", expected, [one.path for one in paths if _ANYWHERE in one.names])
+    """Render the page. Raises FaultError if the paths, parameters or fields do not match their descriptions."""
+    expected = [f"{routes.STREAMING}/{name}" for name in JsonEndpoint]
+    check_described("JSON endpoints", expected, [one.path for one in paths if _ANYWHERE in one.names])
     check_described("parameters", {name for one in paths for name in one.names}, [row[0] for row in PARAMETERS])
     sections = [_fields(described) for described in documents]
     return "\n".join(
         (
-            head("Endpoints of monitoring", "server/monitoring/"),
+            head("Monitoring endpoints", "server/monitoring/"),
             _INTRODUCTION,
             f"## Paths\n\n{_paths(paths)}",
             _STREAMING_NOTES,
@@ -149,7 +159,7 @@ def page(documents: Iterable[Described] = DOCUMENTS, paths: Sequence[Path] = PAT
             _HEALTH,
             _ANSWERS,
             _samples(),
-            "For any path:\n",
+            "These errors can occur on any path:\n",
             _refusals(),
             _FIELDS,
             *sections,
@@ -165,9 +175,14 @@ def _paths(paths: Sequence[Path]) -> str:
         content_type = CONTENT_TYPE if one.path == routes.METRICS else _ask(one.path, one.sample).content_type
         rows.append((code(one.path), codes(one.names), _statuses(one.path), code(content_type), _OWN, one.meaning))
     rows.append(
-        (codes(_NATS_PAGES), *[_ITS_OWN] * 3, _CHILD, "see the NATS documentation. All other paths go there, too")
+        (
+            codes(_NATS_PATHS),
+            *[_DEFINED_BY_NATS] * 3,
+            _CHILD,
+            "see the NATS documentation. All other paths are also proxied to it",
+        )
     )
-    return table(("path", "parameters", "statuses", "content type", "answered by", "what"), rows)
+    return table(("path", "parameters", "statuses", "content type", "served by", "content"), rows)
 
 
 _STATUSES: Final = {
@@ -176,32 +191,32 @@ _STATUSES: Final = {
     routes.EVENTS: "200, 503",
     "/streaming/isFTActive": "200, 204",
 }
-"""Of pages that need more than a path and a query, or another server."""
+"""Status codes of the endpoints that cannot be exercised here with only a path and a query."""
 
 
 def _statuses(path: str) -> str:
-    """Those of all requests of `_REQUESTS`, put to this path."""
+    """Return the status codes that this path gives for the queries in `_REQUESTS`."""
     if path in _STATUSES:
         return _STATUSES[path]
     found = {int(_ask(path, request.query, request.source).status) for request in _REQUESTS}
     return ", ".join(map(str, sorted(found)))
 
 
-def _ask(path: str, asked: str, source: Callable[[], MonitoringSource] = busy_source) -> Answer:
-    """What the server answers."""
+def _ask(path: str, asked: str, source: Callable[[], MonitoringSource] = busy_source) -> EndpointResponse:
+    """Return the server's response to a request."""
     if path == routes.HEALTH:
-        return health.page(asked, source().health)
+        return health.respond(asked, source().health)
     if path == routes.EVENTS:
         return events.HEAD
-    answer = Console().answer("") if path == routes.CONSOLE else pages_of(source()).respond(path, asked)
+    answer = Console().respond("") if path == routes.CONSOLE else pages_of(source()).respond(path, asked)
     if answer is None:
-        raise FaultError([f"endpoints: {path} is nobody's"])
+        raise FaultError([f"endpoints: no handler for {path}"])
     return answer
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A request whose answer the page shows."""
+    """A sample request whose response the page shows."""
 
     path: str
     query: str = ""
@@ -210,14 +225,14 @@ class Request:
 
     @property
     def shown(self) -> str:
-        """As the page has it."""
+        """The request as it appears in the table."""
         is_long = len(self.query) >= query.PAIRS_MAX
         target = f"{self.path}?{self.query}" if self.query and not is_long else self.path
         return f"{code(target)}{f', {self.note}' if self.note else ''}"
 
 
 def _source(probed: Health) -> Callable[[], MonitoringSource]:
-    """A node that has not read its state, or is of this health."""
+    """Return a factory for a node that has no recovered state and reports the given health."""
     return partial(MonitoringSource, None, probed=probed)
 
 
@@ -227,32 +242,32 @@ _REQUESTS: Final = (
     Request("/streaming/serverz", "callback=f("),
     Request("/streaming/clientsz", "client=nobody"),
     Request("/streaming/channelsz", "channel=none"),
-    Request("/streaming/channelsz", "channel=none", "while the state is recovered", _source(HEALTHY)),
-    Request("/streaming/clientsz", "client=nobody", "while the state is recovered", _source(HEALTHY)),
+    Request("/streaming/channelsz", "channel=none", "during recovery", _source(HEALTHY)),
+    Request("/streaming/clientsz", "client=nobody", "during recovery", _source(HEALTHY)),
     Request("/streaming/channelsz", "&" * query.PAIRS_MAX, "too many parameters"),
     Request("/streaming/unknown"),
     Request("/streaming/isFTActive"),
     Request("/healthz", "kind=live"),
     Request("/healthz", "kind=live", "after a fatal error", _source(replace(HEALTHY, is_failed=True))),
-    Request("/healthz", "kind=ready", "while the state is recovered", _source(replace(HEALTHY, is_recovered=False))),
+    Request("/healthz", "kind=ready", "during recovery", _source(replace(HEALTHY, is_recovered=False))),
     Request("/healthz", "kind=other"),
 )
 
 
 def _samples() -> str:
-    """Requests, and what the pages answer now."""
+    """Render the sample requests with their actual responses."""
     rows = []
     for request in _REQUESTS:
         answer = _ask(request.path, request.query, request.source)
         is_document = request.path != routes.HEALTH and answer.status == HTTPStatus.OK
-        body = "the page" if is_document else code("".join(answer.body).strip())
+        body = "the document" if is_document else code("".join(answer.body).strip())
         headers = codes(f"{name}: {value}" for name, value in answer.headers)
         rows.append((request.shown, str(int(answer.status)), code(answer.content_type), headers, body))
     return table(("request", "status", "content type", "headers", "body"), rows)
 
 
 def _refusals() -> str:
-    """Every text that begins with a status."""
+    """Render every string in the monitoring code that begins with an HTTP error status."""
     found = {text for text in texts_in("server/monitoring") if re.match(r"[45]\d\d \w", text)}
     rows = [(text[:3], code(f"{text}…" if text.endswith(" ") else text)) for text in sorted(found)]
     return table(("status", "body"), rows)
@@ -260,7 +275,7 @@ def _refusals() -> str:
 
 def _fields(described: Described) -> str:
     rows = [
-        (code(name), one.type, "always" if one.is_constant else "not always", described.meanings[name])
+        (code(name), one.type, "always" if one.is_constant else "sometimes", described.meanings[name])
         for name, one in fields_of(described).items()
     ]
     text = f"{described.text}\n\n" if described.text else ""
@@ -268,16 +283,16 @@ def _fields(described: Described) -> str:
 
 
 def _bounds() -> str:
-    meanings = _docstrings(Bounds)
-    values: Mapping[str, object] = asdict(Bounds())
+    meanings = _docstrings(HttpLimits)
+    values: Mapping[str, object] = asdict(HttpLimits())
     check_described("bounds", values, meanings)
     return table(
-        ("bound", "value", "meaning"), [(code(name), f"{values[name]:g}", text) for name, text in meanings.items()]
+        ("limit", "value", "meaning"), [(code(name), f"{values[name]:g}", text) for name, text in meanings.items()]
     )
 
 
 def _docstrings(owner: type) -> dict[str, str]:
-    """What stands below each field of a class."""
+    """Return the docstring of each field of a class."""
     (node,) = ast.parse(dedent(inspect.getsource(owner))).body
     assert isinstance(node, ast.ClassDef)
     found = {}

@@ -1,4 +1,4 @@
-"""Writes the page of the texts that clients get, and of those that operators can do something about."""
+"""Generates the reference of error messages: errors returned to clients, and log messages that call for action."""
 
 from collections.abc import Mapping
 from inspect import get_annotations, isfunction
@@ -11,32 +11,36 @@ from .source import texts_in
 
 NAME: Final = "errors.md"
 ADVICE_NAME: Final = "errors.toml"
-CLIENTS: Final = "What clients get"
-"""The table of that file whose texts are in `responses`."""
+CLIENTS: Final = "Errors returned to clients"
+"""The section of the advice file that covers the errors in `responses`."""
 
 _INTRODUCTION: Final = """\
-`…` stands for what differs each time: names, numbers, the reason of the system. What ends the start is one line on stderr, or behind
-`Failed to start: ` in the log; the exit status is 1. Texts that say themselves what to do are not here; by symptom:
+`…` is a placeholder for a variable part of a message, such as a name, a number or an operating system error. An error
+that prevents startup is printed as one line on stderr, or logged after `Failed to start: `, and the server exits with
+status 1. Messages that already explain what to do are not listed. To look up a problem by its symptom, see
 [troubleshoot.md](../operate/troubleshoot.md).
 """
 
 
 def page(advice: Mapping[str, Mapping[str, str]]) -> str:
-    """The whole page: by heading, by text, what to do. Raises FaultError when it does not fit what clients get and the source says."""
+    """Render the page from `advice`, which maps each section title to its messages and their advice.
+
+    Raises FaultError if a client error has no advice, or if a message does not occur in the source.
+    """
     check_described(f"{ADVICE_NAME}: {CLIENTS}", client_texts(), advice[CLIENTS])
     source = "\n".join(texts_in("server") + texts_in("raft") + texts_in("store"))
-    faults = [text for texts in advice.values() for text in texts if not _is_said(text, source)]
+    faults = [text for texts in advice.values() for text in texts if not _occurs_in(text, source)]
     if faults:
-        raise FaultError(f"{ADVICE_NAME}: nothing says {text!r}" for text in faults)
+        raise FaultError(f"{ADVICE_NAME}: {text!r} does not occur in the source" for text in faults)
     sections = (
-        f"## {title}\n\n{table(('text', 'meaning, what to do'), [(code(text), row) for text, row in texts.items()])}"
+        f"## {title}\n\n{table(('message', 'cause and remedy'), [(code(text), row) for text, row in texts.items()])}"
         for title, texts in advice.items()
     )
-    return "\n".join((head("Texts of errors", f"docs/reference/{ADVICE_NAME}"), _INTRODUCTION, *sections))
+    return "\n".join((head("Error messages", f"docs/reference/{ADVICE_NAME}"), _INTRODUCTION, *sections))
 
 
 def client_texts() -> list[str]:
-    """The constants of `responses`, and what its functions return."""
+    """Return the string constants of `responses`, and the strings that its functions build, with `…` as arguments."""
     members = vars(responses)
     functions = {one: get_annotations(one) for one in members.values() if isfunction(one)}
     return [
@@ -45,6 +49,6 @@ def client_texts() -> list[str]:
     ]
 
 
-def _is_said(text: str, source: str) -> bool:
-    """Whether the source has all that stands around the placeholders."""
+def _occurs_in(text: str, source: str) -> bool:
+    """Return whether the source contains every fixed part of a message."""
     return all(part.strip(' "') in source for part in text.split("…"))

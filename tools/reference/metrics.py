@@ -1,11 +1,11 @@
-"""Writes the page of the metrics from the table that `/metrics` is made of."""
+"""Generates the reference of metrics from the table that defines `/metrics`."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from server.monitoring.metric_text import CONTENT_TYPE, Metric
-from server.monitoring.prometheus import METRICS, SUBSCRIPTIONS
+from server.monitoring.metrics.exposition import CONTENT_TYPE, Metric
+from server.monitoring.metrics.prometheus import METRICS, SUBSCRIPTIONS
 
 from .markdown import FaultError, code, codes, head, table
 
@@ -14,7 +14,7 @@ NAME: Final = "metrics.md"
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """Metrics whose names begin alike. A metric belongs to the group with the longest beginning."""
+    """One section of the page. A metric belongs to the section with the longest matching prefix."""
 
     title: str
     prefixes: tuple[str, ...]
@@ -23,50 +23,56 @@ class Group:
 
 GROUPS: Final = (
     Group(
-        "Names of the exporter: the server",
+        "Exporter-compatible metrics: server",
         ("nss_server_",),
-        "Names and types are those of `prometheus-nats-exporter` 0.16, which calls some values counters although they can fall.",
+        "Names and types match `prometheus-nats-exporter` 0.16, which declares some metrics as counters even though "
+        "they can decrease.",
     ),
     Group(
-        "Names of the exporter: channels and subscriptions",
+        "Exporter-compatible metrics: channels and subscriptions",
         ("nss_chan_",),
-        "Each member of a queue group is a subscription of its own here.",
+        "Each queue member is reported as a separate subscription.",
     ),
     Group(
-        "Names of the exporter: the NATS server",
+        "Exporter-compatible metrics: NATS server",
         ("gnatsd_varz_",),
-        "Those that dashboards use, and only if this server runs the NATS server.",
+        "These are the metrics that dashboards use. They are reported only with the embedded NATS server.",
     ),
-    Group("The node", ("stan_",), "Counters start at 0 with the process."),
+    Group("The node", ("stan_",), "Counters reset to 0 when the process starts."),
     Group(
         "Channels and subscriptions",
         ("stan_channel_", "stan_subscription_"),
-        "All nodes show the same, but only the leader knows what online subscriptions have lost. A queue group is one subscription here.",
+        "All nodes report the same values, except that only the leader has a current count of the messages that "
+        "online subscriptions have lost. A queue group is reported as one subscription.",
     ),
-    Group("Delivery", ("stan_delivery_",), "Only on the leader, or on a standalone server."),
-    Group("Replication", ("stan_raft_",), "A standalone server shows them, too, as its own only member."),
+    Group("Delivery", ("stan_delivery_",), "Only the leader or a standalone server reports these metrics."),
+    Group("Replication", ("stan_raft_",), "A standalone server also reports these metrics, as a cluster of one node."),
     Group("Journal, store and disk", ("stan_journal_", "stan_store_", "stan_disk_"), ""),
     Group(
-        "Connection to NATS", ("stan_nats_",), "`stan_nats_server_` exists only if this server runs the NATS server."
+        "Connection to NATS",
+        ("stan_nats_",),
+        "The `stan_nats_server_` metrics are reported only with the embedded NATS server.",
     ),
     Group(
         "The process",
         ("process_",),
-        "The NATS server that it runs is not included. Values that the system does not provide are missing.",
+        "These metrics do not include the embedded NATS server. A metric is omitted if the operating system does not "
+        "provide its value.",
     ),
 )
 
 _INTRODUCTION: Final = f"""\
-`GET /metrics` on the [monitoring port](endpoints.md) returns them as {code(CONTENT_TYPE)}. `?{SUBSCRIPTIONS}=0` leaves out single
-subscriptions.
+`GET /metrics` on the [monitoring port](endpoints.md) returns the metrics as {code(CONTENT_TYPE)}.
+Add `?{SUBSCRIPTIONS}=0` to omit the per-subscription metrics.
 
-Names with `nss_` and `gnatsd_` are those of the exporter that the original needs. Dashboards and alerts made for it work when
-Prometheus reads this page instead. All other names begin with `stan_` or `process_`.
+Names that begin with `nss_` or `gnatsd_` match those of the separate exporter that the original requires, so existing
+dashboards and alerts keep working when Prometheus scrapes this endpoint instead. All other names begin with `stan_` or
+`process_`.
 """
 
 
 def page(metrics: Sequence[Metric] = METRICS) -> str:
-    """The whole page. Raises FaultError when a metric belongs nowhere, or a group is empty."""
+    """Render the page. Raises FaultError if a metric matches no section, or a section is empty."""
     members: dict[str, list[Metric]] = {group.title: [] for group in GROUPS}
     faults = []
     for metric in metrics:
@@ -79,7 +85,7 @@ def page(metrics: Sequence[Metric] = METRICS) -> str:
     if faults:
         raise FaultError(faults)
     sections = [_section(group, members[group.title]) for group in GROUPS]
-    return "\n".join((head("Metrics", "METRICS of server/monitoring/prometheus.py"), _INTRODUCTION, *sections))
+    return "\n".join((head("Metrics", "METRICS in server/monitoring/metrics/prometheus.py"), _INTRODUCTION, *sections))
 
 
 def _section(group: Group, metrics: Sequence[Metric]) -> str:

@@ -1,4 +1,4 @@
-"""Writes the page of the command line from the table of options."""
+"""Generates the reference of command line options from the flag table."""
 
 from collections import Counter
 from typing import Final
@@ -7,29 +7,29 @@ from server import version
 from server.cli.flag_table import FLAGS, SECTIONS
 from server.cli.flags import Flag
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
-from server.natsd import binary
-from server.process import systemd
+from server.nats.embedded import binary
+from server.runtime import systemd
 
 from .markdown import code, codes, head, table
 
 NAME: Final = "options.md"
 
 _INTRODUCTION: Final = """\
-Run `nats-streaming-server`, or `tools/serve` in a checkout. [configuration.md](configuration.md) has the same settings as keys of
-a file.
+Run `nats-streaming-server`, or `tools/serve` in a checkout. [configuration.md](configuration.md) lists the equivalent
+configuration file keys.
 
-- One dash or two make no difference. A value is the next word, or follows `=`: `-store file`, `--store=file`.
-- A boolean takes its value behind `=` only: `--clustered`, `--clustered=false`.
-- Durations have units: `30s`, `1.5h`, `2h45m`, `7d`.
-- Sizes may have a suffix: `1k` is 1000, `1KB` is 1024. `m`, `g`, `t`, `p` and `e` work alike.
-- Paths that begin with `~` are refused unless the shell has replaced it, which it does not in `--dir=~/data`. `./~/data` is a folder
-  called `~`.
-- Lists are one word: `--cluster_peers a,b,c`.
-- If an option is repeated, the last one wins. `-mb` wins over `--max_bytes`; `-SDV`, `-DV`, `-VV` and `-DVV` win over the single
-  options.
-- Options end at the first word that is not an option. `version` and `help` work without dashes.
+- An option can have one dash or two. Its value is the next argument, or follows `=`: `-store file`, `--store=file`.
+- A boolean option accepts a value only after `=`: `--clustered`, `--clustered=false`.
+- Durations need a unit: `30s`, `1.5h`, `2h45m`, `7d`.
+- Sizes may have a suffix: `1k` is 1000, and `1KB` is 1024. The suffixes `m`, `g`, `t`, `p` and `e` work the same way.
+- A path that begins with an unexpanded `~` is rejected. The shell does not expand it in `--dir=~/data`. For a directory
+  that is really named `~`, write `./~/data`.
+- A list is a single argument with commas: `--cluster_peers a,b,c`.
+- If an option is repeated, the last value is used. `-mb` takes precedence over `--max_bytes`, and `-SDV`, `-DV`, `-VV`
+  and `-DVV` take precedence over the individual options that they combine.
+- Option parsing stops at the first argument that is not an option. `version` and `help` also work without dashes.
 
-Every option of the original is here:
+Every option of the original is accepted. The tables below give each option one of these states:
 
 | state | options | meaning |
 |---|---|---|
@@ -39,39 +39,58 @@ Every option of the original is here:
 WORKS, NO_EFFECT, NEW = "works", "no effect", "new"
 
 _STATES: Final = {
-    WORKS: "it does what its line says",
-    NO_EFFECT: "accepted for existing command lines; a warning in the log says why it does nothing",
-    NEW: "not an option of the original",
+    WORKS: "behaves as described",
+    NO_EFFECT: "accepted for compatibility; the server logs a warning that explains why it has no effect",
+    NEW: "does not exist in the original",
 }
 
-NEW_NAMES: Final = frozenset({"allow_data_requests", "cluster_secret_file", "json", "log_json"})
+NEW_NAMES: Final = frozenset(
+    {
+        "allow_data_requests",
+        "cluster_group",
+        "cluster_secret_file",
+        "dead_letters",
+        "json",
+        "log_json",
+        "max_deliveries",
+        "redelivery_backoff",
+    }
+)
 
 _STATUS: Final = """\
 ## Exit status
 
 | status | when |
 |---|---|
-| 0 | `help`, `version`, a valid configuration with `-t`, a signal sent with `-sl`, SIGINT, a leader that was removed from its cluster |
-| 1 | invalid option, failed start, fatal error |
+| 0 | `help`, `version`, `-t` with a valid configuration, `-sl`, SIGINT, or a leader was removed from its cluster |
+| 1 | an invalid option, a startup failure or a fatal error |
 | 143 | SIGTERM |
 
-The original exits with 0 after an invalid option. With 1, a supervisor notices.
+The original exits with status 0 after an invalid option. This server exits with status 1 so that a supervisor detects
+the failure.
 """
 
 _VARIABLES: Final = {
-    binary.VARIABLE: "The nats-server program to start, instead of the installed one",
-    KEY_VARIABLE: "The encryption key. It wins over `--encryption_key`, but does not turn encryption on",
-    OLD_KEYS_VARIABLE: "Earlier encryption keys, one per line. Data that one of them opens is readable with the new key afterwards",
-    version.COMMIT_VARIABLE: "The commit that the server was built from, for the log and metrics, if the build does not know it",
-    systemd.SOCKET_VARIABLE: "Set by systemd (`Type=notify`): where the server reports that it starts, is ready, reloads or stops",
-    systemd.WATCHDOG_VARIABLE: "Set by systemd (`WatchdogSec=`), in microseconds: a healthy server reports twice in this time",
-    systemd.WATCHDOG_PID_VARIABLE: "Set by systemd: the process that must report",
+    binary.VARIABLE: "Path of the nats-server executable to run instead of the installed one",
+    KEY_VARIABLE: "The encryption key. It takes precedence over `--encryption_key`, but does not enable encryption",
+    OLD_KEYS_VARIABLE: (
+        "Previous encryption keys, one per line. Data that one of them unlocks is readable with the new key afterwards"
+    ),
+    version.COMMIT_VARIABLE: "The commit to report in the log and metrics, if the build did not record one",
+    systemd.SOCKET_VARIABLE: (
+        "Set by systemd (`Type=notify`). The socket on which the server reports startup, readiness, reload and shutdown"
+    ),
+    systemd.WATCHDOG_VARIABLE: (
+        "Set by systemd (`WatchdogSec=`). The watchdog timeout in microseconds. A healthy server sends two keep-alive "
+        "notifications per timeout period"
+    ),
+    systemd.WATCHDOG_PID_VARIABLE: "Set by systemd. The ID of the process that must send the keep-alive notifications",
 }
-"""What the server reads of its environment, and what for."""
+"""The environment variables that the server reads, with their descriptions."""
 
 
 def page() -> str:
-    """The whole page."""
+    """Render the page."""
     sections = [f"## {section}\n\n{_options(section)}" for section in SECTIONS]
     variables = table(("variable", "meaning"), [(code(name), meaning) for name, meaning in _VARIABLES.items()])
     return "\n".join(
@@ -87,12 +106,12 @@ def page() -> str:
 
 
 def names(flag: Flag) -> str:
-    """All names of an option, as the help text writes them."""
+    """Return all names of an option, spelled as in the help text."""
     return codes(flag.dashed(name) for name in flag.names)
 
 
 def state(flag: Flag) -> str:
-    """What has become of an option, by what its line in the table says."""
+    """Classify an option as working, without effect, or new, based on its entry in the flag table."""
     if flag.meaning.startswith("No effect"):
         return NO_EFFECT
     return WORKS if NEW_NAMES.isdisjoint(flag.names) else NEW

@@ -1,4 +1,4 @@
-"""Finds texts in the source."""
+"""Extracts the string literals from the source."""
 
 import ast
 from functools import cache
@@ -9,11 +9,11 @@ _ROOT: Final = Path(__file__).parents[2]
 
 
 @cache
-def texts_in(folder: str) -> tuple[str, ...]:
-    """All strings below a folder of the checkout, cut where something is put in at run time."""
+def texts_in(directory: str) -> tuple[str, ...]:
+    """Return every string literal under a directory of the checkout. An f-string is split at its placeholders."""
     return tuple(
         node.value
-        for path in sorted((_ROOT / folder).rglob("*.py"))
+        for path in sorted((_ROOT / directory).rglob("*.py"))
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
         if isinstance(node, ast.Constant) and isinstance(node.value, str)
     )

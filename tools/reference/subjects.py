@@ -1,14 +1,14 @@
-"""Writes the page of the NATS subjects from what the code listens and sends to."""
+"""Generates the reference of NATS subjects from the subjects that the code subscribes and publishes to."""
 
 import json
 from collections.abc import Mapping
 from dataclasses import fields
 from typing import Final
 
-from server.changes.subjects import subject as data_subject
-from server.cluster.subjects import RaftSubjects, moving_subject
-from server.ft.link import group_subject
-from server.partitioning.lists import PREFIX
+from server.cluster.ft.link import group_subject
+from server.cluster.partitioning.lists import PREFIX
+from server.cluster.subjects import RaftSubjects, move_subject
+from server.extensions.data_api.subjects import subject as data_subject
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
 
 from .markdown import block, check_described, code, head, table
@@ -24,52 +24,54 @@ CLIENT_ACKS: Final = "_STAN.acks.>"
 _NO_SUBJECTS: Final = ("cluster_id", "discover_prefix")
 
 CLIENT_MEANINGS: Final[Mapping[str, str]] = {
-    "connect": "clients connect; a starting server asks whether another one exists",
-    "ping": "clients check that the server is alive and knows them",
-    "publish_prefix": "clients publish; the channel name follows",
-    "subscribe": "clients subscribe or resume a durable",
-    "unsubscribe": "clients unsubscribe, which deletes a durable",
-    "close_subscription": "clients close a subscription, which a durable survives",
-    "close": "clients disconnect",
+    "connect": "connect requests; a starting server also sends one to detect another server with its cluster ID",
+    "ping": "pings, with which a client checks that the server is alive and still has it registered",
+    "publish_prefix": "published messages; the rest of the subject is the channel name",
+    "subscribe": "requests to subscribe or to resume a durable",
+    "unsubscribe": "requests to unsubscribe, which deletes a durable",
+    "close_subscription": "requests to close a subscription, which keeps a durable",
+    "close": "requests to close a connection",
 }
-"""What comes on each subject of `Subjects`, by field."""
+"""Description of each subject in `Subjects`, by field name."""
 
 RAFT_MEANINGS: Final[Mapping[str, str]] = {
     "node": "requests, log entries and snapshots for node N",
-    "join": "nodes ask the leader to become members",
-    "bootstrap": "nodes with `--cluster_bootstrap` announce themselves",
-    "add": "operators add a node; needs `--cluster_allow_add_remove_node`",
-    "remove": "operators remove a node; needs `--cluster_allow_add_remove_node`",
-    "peers": "operators list the members; the leader answers in JSON",
-    "transfer": "operators let another node lead, a named one or any; needs `--cluster_allow_add_remove_node`",
+    "join": "requests to the leader from nodes that want to join the cluster",
+    "bootstrap": "announcements from nodes started with `--cluster_bootstrap`",
+    "add": "operator requests to add a node; requires `--cluster_allow_add_remove_node`",
+    "remove": "operator requests to remove a node; requires `--cluster_allow_add_remove_node`",
+    "peers": "operator requests to list the cluster members; the leader replies in JSON",
+    "transfer": "leadership transfer requests, optionally naming a node; requires `--cluster_allow_add_remove_node`",
 }
-"""The same for `RaftSubjects`."""
+"""Description of each subject in `RaftSubjects`, by name."""
 
 _INTRODUCTION: Final = f"""\
-`{CLUSTER_ID}` is the cluster id (`-cid`), `{NODE_ID}` a node id. The key `discover_prefix` of a configuration file replaces
-`{DEFAULT_DISCOVER_PREFIX}`.
+On this page, `{CLUSTER_ID}` is the cluster ID (`-cid`) and `{NODE_ID}` is a node ID.
+The configuration key `discover_prefix` replaces the prefix `{DEFAULT_DISCOVER_PREFIX}`.
 """
 
 _GROUPS: Final = f"""\
-## Subject of a fault tolerance group
+## Fault tolerance subject
 
 With `--ft_group {GROUP}`, the active server sends its heartbeats to `{group_subject(CLUSTER_ID, GROUP)}`.
 """
 
 _PARTITIONS: Final = f"""\
-## Subjects of partitioned servers
+## Partitioning subjects
 
-With `partitioning: true`, a server listens to `_STAN.pub.{CLUSTER_ID}.` followed by each entry of its channel list, instead of
-all publishes. Servers exchange their lists on `{PREFIX}.{CLUSTER_ID}`: their user needs this subject in both lists of permissions
-below. When a channel moves, the leaders of cluster groups talk on `{moving_subject(CLUSTER_ID, GROUP, ">")}`, where `{GROUP}` is a group.
+With `partitioning: true`, a server does not subscribe to all published messages. Instead, it subscribes to
+`_STAN.pub.{CLUSTER_ID}.` followed by each entry of its channel list. Servers exchange their channel lists on
+`{PREFIX}.{CLUSTER_ID}`, so add this subject to both permission lists below. During a channel move, the leaders of the
+cluster groups communicate on `{move_subject(CLUSTER_ID, GROUP, ">")}`, where `{GROUP}` is a cluster group.
 """
 
 _DATA: Final = f"""\
-## Subjects of stored data
+## Data API subjects
 
-With `--allow_data_requests`, the server, in a cluster the leader, takes requests of
-[`stan-admin`](../operate/admin.md#change-stored-data) on `{data_subject(CLUSTER_ID, ">")}`. Those below
-`{data_subject(CLUSTER_ID, "read")}` change nothing, those below `{data_subject(CLUSTER_ID, "change")}` do.
+With `--allow_data_requests`, the server (in a cluster, the leader) accepts requests from
+[`stan-admin`](../operate/admin.md#change-stored-data) on `{data_subject(CLUSTER_ID, ">")}`.
+Requests under `{data_subject(CLUSTER_ID, "read")}` are read-only, and requests under
+`{data_subject(CLUSTER_ID, "change")}` modify stored data.
 """
 
 _CLIENT_SIDE: Final = f"""\
@@ -77,30 +79,32 @@ _CLIENT_SIDE: Final = f"""\
 
 | subject | used for |
 |---|---|
-| `{INBOXES}` | answers, messages and heartbeats to clients; acknowledgements of messages, and answers to the server's own requests |
-| `{CLIENT_ACKS}` | acknowledgements of publishes, to clients |
+| `{INBOXES}` | replies, messages and heartbeats to clients; acks from subscribers; replies to the server |
+| `{CLIENT_ACKS}` | PubAcks to clients |
 
-If a client has its own inbox prefix, allow the server to publish there.
+If a client uses a custom inbox prefix, allow the server to publish to that prefix.
 """
 
 _PERMISSIONS: Final = f"""\
 ## Permissions that are enough
 
-For the server's user (`--user`, `credentials`, …) on a NATS server with permissions. Replace `{CLUSTER_ID}` by your cluster id. A
-standalone server needs nothing of `_STAN.raft`. With `--ft_group`, add the group's subject to both lists.
+If your NATS server enforces permissions, grant the following to this server's user (`--user`, `credentials`, …).
+Replace `{CLUSTER_ID}` with your cluster ID. A standalone server does not need the `_STAN.raft` subjects.
+With `--ft_group`, add the FT group's subject to both lists.
 """
 
 _APPLICATIONS: Final = f"""\
-**Applications** need `publish` for the subjects of clients above and for `{INBOXES}`, and `subscribe` for `{INBOXES}` and
-`{CLIENT_ACKS}`. Deny them `_STAN.raft` and `_STAN.data`: whoever may publish there can
-[disturb the cluster](../operate/cluster.md#who-may-take-part), and delete what is stored.
+**Applications** need `publish` permission for the client subjects above and for `{INBOXES}`, and `subscribe` permission
+for `{INBOXES}` and `{CLIENT_ACKS}`. Deny them access to `_STAN.raft` and `_STAN.data`, because anyone who can publish
+there can [disrupt the cluster](../operate/cluster.md#secure-the-cluster) and delete stored data.
 
-A user that has the original's permissions (`_STAN.ack`, `_STAN.part`, `_STAN.snap`, `raft` as well) can keep them.
+A user that has the additional permissions required by the original (`_STAN.ack`, `_STAN.part`, `_STAN.snap` and `raft`)
+can keep them.
 """
 
 
 def page(client_meanings: Mapping[str, str] = CLIENT_MEANINGS, raft_meanings: Mapping[str, str] = RAFT_MEANINGS) -> str:
-    """The whole page. Raises FaultError when a subject has no meaning, or a meaning no subject."""
+    """Render the page. Raises FaultError if the subjects and their descriptions do not match."""
     clients, nodes = client_subjects(CLUSTER_ID), node_subjects(CLUSTER_ID, NODE_ID)
     check_described("subjects of clients", clients, client_meanings)
     check_described("subjects of nodes", nodes, raft_meanings)
@@ -108,9 +112,9 @@ def page(client_meanings: Mapping[str, str] = CLIENT_MEANINGS, raft_meanings: Ma
         (
             head("NATS subjects", "server/protocol/subjects.py and server/cluster/subjects.py"),
             _INTRODUCTION,
-            "## Subjects of clients\n\nThe server listens on them, in a cluster the leader.\n",
+            "## Client subjects\n\nThe server (in a cluster, the leader) subscribes to these subjects.\n",
             _table({clients[name]: meaning for name, meaning in client_meanings.items()}),
-            "## Subjects of nodes\n\nOnly in a cluster.\n",
+            "## Cluster subjects\n\nThese subjects are used only in a cluster.\n",
             _table({nodes[name]: meaning for name, meaning in raft_meanings.items()}),
             _GROUPS,
             _PARTITIONS,
@@ -124,7 +128,7 @@ def page(client_meanings: Mapping[str, str] = CLIENT_MEANINGS, raft_meanings: Ma
 
 
 def client_subjects(cluster_id: str) -> dict[str, str]:
-    """What the server listens to for clients, by field."""
+    """Return the subjects on which the server receives client requests, by field name."""
     subjects = Subjects(cluster_id)
     found = {field.name: str(getattr(subjects, field.name)) for field in fields(Subjects)}
     return {
@@ -133,18 +137,19 @@ def client_subjects(cluster_id: str) -> dict[str, str]:
 
 
 def node_subjects(cluster_id: str, node_id: str) -> dict[str, str]:
-    """What nodes of a cluster listen to, by the name in `RaftSubjects`."""
+    """Return the subjects that cluster members subscribe to, by their names in `RaftSubjects`."""
     subjects = RaftSubjects(cluster_id)
     found = {name: getattr(subjects, name) for name, one in vars(RaftSubjects).items() if isinstance(one, property)}
     return {"node": subjects.node(node_id)} | found
 
 
 def permissions(cluster_id: str) -> str:
-    """A part of a NATS server's configuration: the user `stan` may do what the server does, and nothing else."""
+    """Return a NATS `authorization` block that grants the user `stan` only the permissions that the server needs."""
     clients = client_subjects(cluster_id)
     nodes = f"{node_subjects(cluster_id, '').pop('node')}>"
     listens = [*clients.values(), nodes, data_subject(cluster_id, ">"), INBOXES]
-    # The server asks for another server of its cluster ID, and closes the session that an answer gave it.
+    # At startup the server sends a connect request to detect another server with its cluster ID. If one replies, it
+    # closes that connection again.
     sends = [clients["connect"], clients["close"], nodes, INBOXES, CLIENT_ACKS]
     lists = (("publish", sends), ("subscribe", listens))
     lines = [f"      {verb}: [{', '.join(map(json.dumps, subjects))}]" for verb, subjects in lists]
@@ -162,4 +167,4 @@ def permissions(cluster_id: str) -> str:
 
 
 def _table(meanings: Mapping[str, str]) -> str:
-    return table(("subject", "what comes"), [(code(subject), meaning) for subject, meaning in meanings.items()])
+    return table(("subject", "used for"), [(code(subject), meaning) for subject, meaning in meanings.items()])

@@ -1,6 +1,7 @@
-"""The client at a real server, which STAN_URL names. The first tests are the documented examples of asyncio-nats-streaming, written anew.
+"""Tests the client against the real server at STAN_URL.
 
-Run by tests/deploy/test_python_client.py of the server, on several releases of Python.
+The first tests reimplement the documented examples of asyncio-nats-streaming. The server's
+tests/deploy/test_python_client.py runs this file on several Python versions.
 """
 
 import asyncio
@@ -21,7 +22,7 @@ CLUSTER = "test-cluster"
 
 
 def run(main, **options):
-    """`main` with a NATS connection, a session, and a channel of its own."""
+    """Run `main` with its own NATS connection, session and channel."""
 
     async def connected():
         nc = await nats.connect(URL)
@@ -147,7 +148,7 @@ def test_manual_acks_and_redelivery():
 
 
 def test_what_the_callback_raises():
-    """It is told, and the message comes again."""
+    """An exception from the callback is reported, and the message is redelivered."""
 
     async def main(sc, channel):
         errors = []
@@ -171,7 +172,7 @@ def test_what_the_callback_raises():
 
 
 def test_iteration():
-    """Each message is acknowledged when the next one is asked for; a close ends the loop."""
+    """Each message is acknowledged when the next one is requested, and closing the subscription ends the loop."""
 
     async def main(sc, channel):
         for _ in range(3):
@@ -209,7 +210,7 @@ def test_several_tasks_iterate():
 
 
 def test_callback_that_never_waits():
-    """Others have a turn between its messages, so acknowledgements and answers to the server are sent."""
+    """Other tasks run between its messages, so acknowledgements and replies to the server are still sent."""
 
     async def main(sc, channel):
         turns = 0
@@ -235,7 +236,7 @@ def test_callback_that_never_waits():
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="cannot tell who was cancelled")
 def test_callback_awaits_something_that_is_cancelled():
-    """The subscription goes on."""
+    """The subscription continues."""
 
     async def main(sc, channel):
         errors = []
@@ -303,7 +304,7 @@ def test_subscribe_is_cancelled():
 
 
 def test_error_within_the_block():
-    """It is not replaced by that of the close."""
+    """The error from the block is not replaced by an error from the close."""
 
     async def main(sc, channel):
         async def fail():
@@ -356,7 +357,7 @@ def test_refusals():
 
 
 def test_nobody_answers():
-    """A publish that is not answered raises, or tells its handler; both make room for others."""
+    """An unanswered publish raises or notifies its handler. In both cases it frees its slot for other publishes."""
 
     async def main(sc, channel):
         await sc.publish(channel, b"x")
@@ -376,7 +377,7 @@ def test_nobody_answers():
 
 
 def test_lost_connection_is_told():
-    """Who waits for an answer or a message learns it, too."""
+    """Callers that are waiting for a reply or a message are also notified."""
 
     async def main(sc, channel):
         lost = asyncio.get_running_loop().create_future()
@@ -402,7 +403,7 @@ def test_lost_connection_is_told():
 
 
 def test_without_the_short_way(monkeypatch):
-    """When nats-py has changed inside, messages go its own way."""
+    """If the internals of nats-py have changed, messages take its ordinary path."""
     monkeypatch.setattr("stan.aio.lane.NEEDED", ("what it does not have",))
     test_basic_usage()
     test_asynchronous_publishing_is_bounded()

@@ -1,4 +1,4 @@
-"""Frames are divided between us and nats-py, however reads cut them."""
+"""Incoming frames are divided correctly between this client and nats-py, wherever socket reads split them."""
 
 import asyncio
 import random
@@ -7,7 +7,7 @@ from stan.aio.lane import _Frames
 
 
 class Parser:
-    """Remembers what nats-py would get."""
+    """Records the data that nats-py would receive."""
 
     def __init__(self):
         self.got = b""
@@ -47,7 +47,7 @@ def test_any_cut():
         nats = Nats()
         lane = _Frames(nats)
         taken = []
-        lane.take(Subscription(), taken.extend)
+        lane.register(Subscription(), taken.extend)
 
         async def feed(stream=stream, chance=chance, lane=lane):
             while stream:

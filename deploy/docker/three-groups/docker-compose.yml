@@ -1,8 +1,9 @@
-# Three clusters that divide the channels, on one machine: see docs/operate/partitioning.md.
+# Three cluster groups that partition the channels, on one machine. See docs/operate/partitioning.md.
 #
 #     docker compose -f deploy/docker/three-groups/docker-compose.yml up -d     clients use localhost:4222, 4223 and 4224
 #
-# On three machines, each runs the nodes of one number, with `network_mode: host` instead of ports. Their names must lead there.
+# To use three machines, run eu-1, us-1 and asia-1 on the first, and so on, with `network_mode: host` instead of `ports`.
+# Each node name must resolve to the machine that runs the node.
 
 x-node: &node
   image: ${STREAMING_IMAGE:-nats-streaming-server}

@@ -1,5 +1,5 @@
-# Values of the former `stan` chart keep their meaning. What each refers to: docs/reference/configuration.md
-# A text that is nothing but $NAME, in `config` and `limits`, stands for an environment variable: see `env`.
+# Values of the former `stan` chart keep their meaning. docs/reference/configuration.md describes the server settings they map to.
+# In `config` and `limits`, a string of the form $NAME refers to an environment variable. See `env`.
 
 image:
   repository: nats-streaming-server
@@ -7,21 +7,21 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Name of all objects; that of the release if empty.
+# The name of all objects. Defaults to the Helm release name.
 nameOverride: ""
 
 stan:
-  # 1, 3, 5 or 7. More than one need store.cluster.enabled. 2 are for store.ft.
+  # A cluster has 1, 3, 5 or 7 nodes and requires store.cluster.enabled. 2 is allowed only with store.ft.
   replicas: 1
-  # The name of the objects if empty.
+  # Defaults to the name of the objects.
   clusterID: ""
   logging:
     debug: false
     trace: false
   nats:
-    # NATS servers that exist, separated by commas; each node runs one of its own if empty.
+    # Comma-separated URLs of external NATS servers. If empty, each node runs an embedded NATS server.
     url: ""
-  # Towards these: a secret with the certificate of the streaming server.
+  # TLS for the connection to NATS. The secret holds the streaming server's client certificate.
   tls:
     enabled: false
     secretName: ""
@@ -33,7 +33,7 @@ stan:
   credentials: {}
   # auth: {nkeySeedFile: {secret: {name: nats-nkey, key: seed}}}
   auth: {}
-  # Any other key of `streaming`, such as hb_interval: 10s
+  # Any other key of the `streaming` section, such as hb_interval: 10s
   config: {}
   securityContext:
     allowPrivilegeEscalation: false
@@ -42,64 +42,66 @@ stan:
       drop: ["ALL"]
 
 store:
-  # file, sql or memory. A memory store has one node, and forgets everything with it.
+  # file, sql or memory. A memory store allows only one node and loses all data when that node stops.
   type: file
-  # Keys of store_limits, such as max_msgs: 0
+  # Keys of store_limits, such as max_msgs: 0, max_deliveries: 5, dead_letters: "dead.{channel}" or redelivery_backoff: [1m, 10m]
   limits: {}
   file:
     path: /data/stan/store
     options: {}
-  # The tables have to be there: docs/operate/sql.md. Messages are in the database alone, unless there are several nodes without store.ft.
+  # Create the tables first: see docs/operate/sql.md. Only the nodes of a cluster also need volumes, for their journals.
   sql:
     # postgres or mysql
     driver: postgres
-    # The data source. Here or, better, in a secret: {name: stan-database, key: source}
+    # The secret that holds the data source, such as {name: stan-database, key: source}
     secret: {}
-    # It becomes a secret, too. $(NAME) stands for a variable of `env`, and $(POD_NAME) for stan-0, stan-1, …: each node of a cluster
-    # needs a database of its own, such as "host=db user=stan password=$(DB_PASSWORD) dbname=$(POD_NAME)".
+    # The data source itself, as an alternative to `secret`. The chart stores it in a secret. $(NAME) expands to a variable of `env`,
+    # and $(POD_NAME) to stan-0, stan-1 and so on. Each node of a cluster needs its own database, for example
+    # "host=db user=stan password=$(DB_PASSWORD) dbname=$(POD_NAME)".
     source: ""
-    # A secret with certificates that it names, such as sslrootcert=/etc/stan-sql/ca.crt
+    # A secret with certificates for the data source to refer to, as in sslrootcert=/etc/stan-sql/ca.crt
     tls:
       secretName: ""
-    # Other keys of its section, such as max_open_conns: 20
+    # Other keys of the `sql_options` section, such as max_open_conns: 20
     options: {}
-  # A cluster of one node can grow. Without it the node stays alone, and its data with it. One node with SQL is always alone.
+  # A one-node cluster can grow later, but a standalone server (enabled: false) cannot. A single node with SQL is always standalone.
   cluster:
     enabled: true
     logPath: /data/stan/log
-    # Its name, if several clusters divide the channels: see partitioning.
+    # The name of this cluster group, if several clusters partition the channels. See `partitioning`.
     group: ""
-    # Other keys of its section, such as allow_add_remove_node: true
+    # Other keys of the `cluster` section, such as allow_add_remove_node: true
     options: {}
-  # Instead of a cluster: servers that share a volume or a database, of which one serves.
+  # An FT group instead of a cluster: the servers share a volume or a database, and one of them is active.
   # ft: {group: orders}
-  # This server or cluster has only the channels in limits.channels. One release for each part, all with one stan.clusterID, and one
-  # stan.nats.url or routes to each other: cluster.extraRoutes.
+  # Serve only the channels in limits.channels. Install one Helm release per partition, all with the same stan.clusterID.
+  # Connect them through the same stan.nats.url or with cluster.extraRoutes.
   partitioning:
     enabled: false
-  # Encryption at rest. Without the key the messages are lost. To turn it off keep the secret: it reads the old ones.
+  # Encryption at rest. Messages cannot be read without the key, so keep the secret even after you disable encryption.
   encryption:
     enabled: false
     # {name: stan-encryption, key: key}
     secret: {}
-    # AES or CHACHA; what the processor is fast at if empty
+    # AES or CHACHA. If empty, the server chooses by CPU architecture.
     cipher: ""
-  # A script that gets the messages that limits remove, with store.type=file: docs/operate/configure.md
+  # Archive the messages that limits remove. Requires store.type=file. See docs/operate/configure.md.
   backup:
     enabled: false
-    # It runs beside the server, with `env` and the programs of the image, and must move or delete the files $2 and $3 of channel $1.
+    # The script runs in the server's container, with the variables of `env`. It must move or delete the files $2 and $3 of channel $1.
     backupScript: ""
   volume:
-    # persistentVolumeClaim: {claimName: shared}   with store.ft and files only: a claim with ReadWriteMany
+    # An FT group with a file store requires an existing ReadWriteMany claim:
+    # persistentVolumeClaim: {claimName: shared}
     enabled: true
     mount: /data/stan
     storageSize: 10Gi
     accessModes: ReadWriteOnce
     storageClass: ""
 
-# The nodes' own NATS servers; unused with stan.nats.url.
+# Settings of the embedded NATS servers. Ignored if stan.nats.url is set.
 nats:
-  # Whether clients are told the addresses of the other nodes.
+  # Whether to advertise the addresses of the other nodes to clients.
   advertise: true
   connectRetries: 30
   pingInterval: ""
@@ -107,24 +109,24 @@ nats:
   limits: {}
   # debug, trace, logtime, connectErrorReports, reconnectErrorReports
   logging: {}
-  # TLS for clients: {secret: {name: stan-tls}, cert: tls.crt, key: tls.key, ca: ca.crt}. With `ca` clients need certificates.
+  # TLS for clients: {secret: {name: stan-tls}, cert: tls.crt, key: tls.key, ca: ca.crt}. Setting `ca` requires client certificates.
   tls: {}
-  # Any other key of NATS, such as authorization or leafnodes.
+  # Any other NATS configuration key, such as authorization or leafnodes.
   config: {}
 cluster:
-  # NATS servers of other releases, such as nats://stan-us-0.stan-us:6222
+  # Routes to the NATS servers of other Helm releases, such as nats://stan-us-0.stan-us:6222
   extraRoutes: []
-  # TLS between nodes, in the form of nats.tls; `ca` is needed.
+  # TLS for routes between nodes, in the same format as nats.tls. `ca` is required.
   tls: {}
 
-# Environment variables of the server, in the form of Kubernetes: for logins from secrets.
+# Environment variables of the server container, in Kubernetes format. Use them to pass credentials from secrets.
 env: []
 
 service:
   type: ClusterIP
   annotations: {}
 
-# For the Prometheus operator. Metrics come from the server itself, port 8222.
+# A ServiceMonitor for the Prometheus operator. The server exposes metrics on port 8222, so there is no exporter container.
 exporter:
   serviceMonitor:
     enabled: false
@@ -135,7 +137,7 @@ exporter:
 
 networkPolicy:
   enabled: true
-  # Who may connect, as peers of a network policy. Clients: everybody if empty. Monitoring has no login.
+  # The NetworkPolicy peers that may connect. An empty `clients` list allows all. The monitoring port has no authentication.
   clients: []
   monitoring:
     - podSelector: {}
@@ -156,7 +158,7 @@ livenessProbe:
   periodSeconds: 10
   timeoutSeconds: 5
   failureThreshold: 6
-# Not `leader=1`: nodes must become ready to elect one.
+# Do not add `leader=1`: pods must be able to become ready while the cluster has no leader.
 readinessProbe:
   httpGet:
     path: /healthz?kind=ready
@@ -179,7 +181,7 @@ securityContext:
     type: RuntimeDefault
 serviceAccountName: ""
 priorityClassName: ""
-# Nodes on different machines if empty.
+# If empty, each pod is scheduled on a different machine.
 affinity: {}
 topologySpreadConstraints: []
 nodeSelector: {}

@@ -1,13 +1,13 @@
-# What three clusters share that divide the channels: docs/operate/partitioning.md. Each is a release with the name in the routes.
+# Values shared by the three cluster groups. See docs/operate/partitioning.md. The Helm release names must match the routes below.
 stan:
   replicas: 3
   clusterID: stan
 store:
   partitioning: {enabled: true}
-  # This admits `stan-admin cluster transfer`, which spreads the leaders.
+  # Allows `stan-admin cluster transfer`, which you need to rebalance the leaders.
   cluster: {options: {allow_add_remove_node: true}}
 nats:
-  # While a machine is down, a line a minute for each route, not one a second.
+  # Log a failing route once a minute instead of once a second.
   logging: {reconnectErrorReports: 60}
 cluster:
   extraRoutes:

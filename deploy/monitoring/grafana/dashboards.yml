@@ -1,4 +1,4 @@
-# Grafana loads the dashboards of a folder.
+# Provisions the Grafana dashboards from a directory.
 apiVersion: 1
 providers:
   - name: nats-streaming

@@ -1,4 +1,4 @@
-# Grafana finds the Prometheus of docker-compose.yml.
+# Provisions the Prometheus service of docker-compose.yml as a Grafana data source.
 apiVersion: 1
 datasources:
   - name: Prometheus

@@ -1,4 +1,4 @@
--- Removes the tables of the SQL store, and everything in them. The server must not be running.
+-- Drops the tables of the SQL store and all their data. Stop the streaming server first.
 
 DROP TABLE IF EXISTS StoreLock;
 DROP TABLE IF EXISTS SubsPending;

@@ -1,12 +1,12 @@
--- Tables of the SQL store, for MySQL and MariaDB. To be run once, in an empty database, before the server is started:
+-- Creates the tables of the SQL store in MySQL or MariaDB. Run it once, in an empty database, before the first start:
 --
 --   CREATE DATABASE nss_db CHARACTER SET utf8mb4;
 --   stan-admin tables mysql | mysql nss_db
 --
--- Names of tables and columns are fixed. Indexes, engines and partitions may be changed, but the engine must know
--- transactions. max_allowed_packet of the server must be more than twice the size of the largest message.
+-- Table and column names are fixed. You may change indexes, engines and partitions, but the engine must support
+-- transactions. The database's max_allowed_packet must be more than twice the size of the largest message.
 
--- Who the server is. One row.
+-- The identity and global state of the streaming server. One row.
 CREATE TABLE ServerInfo (
     uniquerow INT DEFAULT 1,
     id VARCHAR(1024),
@@ -34,7 +34,7 @@ CREATE TABLE Channels (
     INDEX Idx_ChannelsName (name(256))
 ) ENGINE = InnoDB DEFAULT CHARACTER SET utf8mb4 COLLATE utf8mb4_bin;
 
--- id is the channel's. data holds the whole message as subscribers get it.
+-- id is the channel ID. data holds the whole encoded message, as it is delivered to subscribers.
 CREATE TABLE Messages (
     id INTEGER,
     seq BIGINT UNSIGNED,
@@ -65,7 +65,7 @@ CREATE TABLE SubsPending (
     INDEX Idx_SubsPendingSeq (seq)
 ) ENGINE = InnoDB;
 
--- Which server works on this database. One row.
+-- The lock that names the streaming server using this database. One row.
 CREATE TABLE StoreLock (
     uniquerow INT DEFAULT 1,
     id VARCHAR(30),

@@ -1,10 +1,10 @@
--- Tables of the SQL store, for PostgreSQL. To be run once, in an empty database, before the server is started:
+-- Creates the tables of the SQL store in PostgreSQL. Run it once, in an empty database, before the first start:
 --
 --   stan-admin tables postgres | psql -v ON_ERROR_STOP=1 -d nss_db
 --
--- Names of tables and columns are fixed. Indexes, storage and tablespaces may be changed.
+-- Table and column names are fixed. You may change indexes, storage parameters and tablespaces.
 
--- Who the server is. One row.
+-- The identity and global state of the streaming server. One row.
 CREATE TABLE ServerInfo (
     uniquerow INTEGER DEFAULT 1,
     id VARCHAR(1024),
@@ -32,7 +32,7 @@ CREATE TABLE Channels (
 );
 CREATE INDEX Idx_ChannelsName ON Channels (name);
 
--- id is the channel's. data holds the whole message as subscribers get it.
+-- id is the channel ID. data holds the whole encoded message, as it is delivered to subscribers.
 CREATE TABLE Messages (
     id INTEGER,
     seq BIGINT,
@@ -63,7 +63,7 @@ CREATE TABLE SubsPending (
 );
 CREATE INDEX Idx_SubsPendingSeq ON SubsPending (seq);
 
--- Which server works on this database. One row.
+-- The lock that names the streaming server using this database. One row.
 CREATE TABLE StoreLock (
     uniquerow INTEGER DEFAULT 1,
     id VARCHAR(30),

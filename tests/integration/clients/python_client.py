@@ -1,13 +1,16 @@
-"""Drives a Python library by commands on standard input; README.md beside this file has the commands.
+"""Drives a Python client library with commands on standard input, as described in README.md in this directory.
 
-It is that of clients/python, or asyncio-nats-streaming, which has the same interface. The latter's generated protobuf code needs
-PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python, and both it and asyncio-nats-client 0.11.5 need `loop=` dropped on Python 3.10 and later.
+The library is either the one in clients/python or asyncio-nats-streaming, which has the same interface. The latter's
+generated protobuf code needs PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=python, and both it and asyncio-nats-client 0.11.5
+need `loop=` dropped on Python 3.10 and later.
 """
 
 import asyncio
 import importlib
 import importlib.util
 import json
+import os
+import signal
 import sys
 import threading
 import time
@@ -19,14 +22,14 @@ ACK_TIMEOUT_S = 2
 RECONNECT_WAIT_S = 0.1
 RECONNECT_ATTEMPTS = 1000
 UNANSWERED_PINGS_MAX = 1000
-"""README.md says why. When this library has given up, every publish fails at once, and behind 16,384 failures the next waits for ever."""
+"""See README.md. Once this library gives up, publishes fail at once, and after 16,384 failures the next one hangs."""
 IS_OLD = importlib.util.find_spec("stan.aio.lane") is None
 WHOLE_SECOND_MARGIN_S = 0.5 if IS_OLD else 0.0
 """The old library truncates a start time's distance to whole seconds; half a second keeps rounding out of it."""
 
 
 def without_loop(function: Callable[..., Any]) -> Callable[..., Any]:
-    """`function`, deaf to the `loop` argument that asyncio no longer has."""
+    """Wrap `function` so that it ignores the `loop` argument, which asyncio has removed."""
 
     def call(*args: Any, loop: Any = None, **kwargs: Any) -> Any:
         del loop
@@ -52,7 +55,7 @@ if IS_OLD:
 
 
 def say(event: str, **facts: object) -> None:
-    """One line of JSON to the test."""
+    """Write one line of JSON to the test."""
     sys.stdout.write(json.dumps({"event": event, **facts}) + "\n")
     sys.stdout.flush()
 
@@ -138,6 +141,8 @@ class Worker:
                 data=message.data.decode(),
                 redelivered=message.proto.redelivered,
             )
+            if mode == "fragile" and message.data.startswith(b"poison"):
+                os.kill(os.getpid(), signal.SIGKILL)
 
         kind, _, value = start.partition(":")
         starts: dict[str, dict[str, Any]] = {
@@ -179,7 +184,7 @@ class Worker:
 
 
 async def main() -> None:
-    """Runs the commands one after the other; a load goes on beside them."""
+    """Run the commands sequentially. A load runs concurrently with them."""
     loop = asyncio.get_running_loop()
     lines: asyncio.Queue[str] = asyncio.Queue()
 

@@ -1,4 +1,4 @@
-"""Faults while channels move: leaders end and follow, or lose their lease for a moment, connections break, a leader is slow."""
+"""Faults during channel moves: leader changes, brief lease lapses, broken connections and slow leaders."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -7,30 +7,30 @@ from tests.simulation.moves.group import Ending, Group
 from tests.simulation.moves.stan import World
 
 ELECTION_S: Final = 0.25
-"""What an election takes at least, seconds: longer than messages of the last leader are on their way."""
+"""The minimum duration of an election, in seconds. It exceeds the latency of the last leader's messages."""
 
 LAG_S: Final = 0.2
-"""How much later messages come over a slow link between two NATS servers, seconds; at most. What comes later may be stored twice."""
+"""The maximum delay of a slow link between two NATS servers, in seconds. A later message may be stored twice."""
 
 
 class Faults:
-    """Those of one seed. Each says how long acknowledgements may be lost."""
+    """The faults of one seed. Each reports the period in which acks may be lost."""
 
     def __init__(self, world: World, groups: Mapping[str, Group]) -> None:
         self._world, self._groups = world, groups
         self._is_over = False
 
     def begin(self) -> None:
-        """From now on."""
+        """Start injecting faults."""
         if self._world.profile.faults:
             self._next()
 
     def end(self) -> None:
-        """No more; what is broken is mended in its time."""
+        """Stop injecting faults. Active ones end at their scheduled times."""
         self._is_over = True
 
     def stepped(self, group: Group) -> None:
-        """A move has got further in `group`: its leader, or the other one, may end right then."""
+        """Called when a move progresses in `group`. The leader of either cluster group may be stopped right then."""
         random = self._world.random
         if self._is_over or "end_at_step" not in self._world.profile.faults or random.random() > 0.15:
             return
@@ -64,7 +64,7 @@ class Faults:
     # ---- kinds
 
     def end_leader(self, group: Group) -> None:
-        """Somebody else leads after a while."""
+        """End a leadership. Another node takes over after a while."""
         random = self._world.random
         if group.process is None or self._is_over:
             return
@@ -85,7 +85,7 @@ class Faults:
             self._world.time.later(0.02, self._until_serving, group, count)
 
     def _mended(self) -> None:
-        """Who has come back is heard by all NATS servers after a moment."""
+        """Allow a moment for all NATS servers to learn of a restored connection."""
         self._world.ledger.troubles -= 1
         self._world.ledger.trouble_at = self._world.time.now + max(map(max, self._world.profile.spans))
 

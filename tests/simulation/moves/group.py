@@ -1,4 +1,4 @@
-"""A cluster group: one store, one log, and the processes that lead it one after the other."""
+"""A simulated cluster group: one store, one log, and the processes that lead it in succession."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -7,11 +7,11 @@ from typing import Final
 
 from raft.errors import NotLeaderError
 from raft.node.proposals import Applied, Outcome, Unknown
+from server.cluster.partitioning.missed_connects import MissedConnects
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
-from server.leader.leadership import Leadership, Ports
-from server.partitioning.missed_connects import MissedConnects
+from server.node.leader.leadership import Leadership, NodeServices
 from server.protocol.subjects import Subjects
 from store.entries.operations import Operation
 from store.store import open_store
@@ -39,15 +39,15 @@ class Ending:
     """How a leadership ends."""
 
     committed: float = 0.5
-    """Part of the open entries that are in the log all the same."""
+    """The fraction of the uncommitted entries that still reach the log."""
     is_killed: bool = True
-    """The process is gone; else it lives on without leading."""
+    """Whether the process exits. Otherwise it keeps running as a follower."""
     told_s: float = 0.0
-    """When it hears that, if it lives: until then it is a leader without a lease."""
+    """When a surviving process is notified. Until then it is a leader without a lease."""
 
 
 class Group:
-    """`note` is told what happens, `fail` what must not."""
+    """A simulated cluster group. It reports events to `note` and violations to `fail`."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class Group:
             cluster=ClusterOptions(group=name, node_id="a", peers=("a", "b", "c")),
         )
         self.process: LeaderProcess | None = None
-        """The one that leads."""
+        """The process that leads."""
         self.leaderships = 0
         self.on_applied: Callable[[Sequence[Operation]], None] = lambda operations: None
         self._time, self._nats, self._random, self._note, self._commit_s = time, nats, random, note, commit_s
@@ -91,7 +91,7 @@ class Group:
         self._ears = [self._listen(node) for node in range(NODES)]
 
     def _listen(self, node: int) -> Wire:
-        """As `Exchange` does, on a connection of its own."""
+        """Subscribe on a separate connection, as `Exchange` does."""
         subjects = Subjects(CLUSTER_ID)
 
         def hear(message: Wired) -> None:
@@ -117,14 +117,14 @@ class Group:
         self._note(f"{process.name} leads")
         self._apply(b"", None)
         process.leadership = leadership = Leadership(
-            Ports(
+            NodeServices(
                 options=self.options,
                 core=process.core,
                 store=self.store,
                 connection=process.connection,  # type: ignore[arg-type]
                 outbox=process.outbox,
                 loop=process.loop,  # type: ignore[arg-type]
-                propose=lambda parts, done, made_of: self._propose(process, parts, done, made_of),  # type: ignore[arg-type]
+                propose=lambda parts, done, encoded_from: self._propose(process, parts, done, encoded_from),  # type: ignore[arg-type]
                 wall_ns=process.wall_ns,
                 monotonic_ns=process.monotonic_ns,
                 on_fatal=self._fail,
@@ -137,7 +137,7 @@ class Group:
         process.loop.run(leadership.begin())
 
     def end(self, ending: Ending) -> None:
-        """The leadership is over, some of its open entries are in the log."""
+        """End the leadership. Some of its uncommitted entries reach the log."""
         process, self.process = self.process, None
         assert process is not None
         assert process.leadership is not None
@@ -173,11 +173,15 @@ class Group:
     # ---- the log
 
     def _propose(
-        self, process: LeaderProcess, parts: Sequence[bytes], done: Callable[[Outcome], None], made_of: list[Operation]
+        self,
+        process: LeaderProcess,
+        parts: Sequence[bytes],
+        done: Callable[[Outcome], None],
+        encoded_from: list[Operation],
     ) -> int:
         if process is not self.process:
             raise NotLeaderError(None)
-        self._open.append(_Sent(b"".join(parts), made_of, done, process))
+        self._open.append(_Sent(b"".join(parts), encoded_from, done, process))
         process.loop.call_later(self._commit_s * (0.5 + self._random.random()), self._commit, process)
         return 0
 
@@ -192,7 +196,7 @@ class Group:
 
     def _apply(self, data: bytes, operations: Sequence[Operation] | None) -> object:
         index = self.store.last_applied()[0] + 1
-        (results,) = self.store.apply([LogEntry(index, self._term, memoryview(data), made_of=operations)])
+        (results,) = self.store.apply([LogEntry(index, self._term, memoryview(data), encoded_from=operations)])
         if operations:
             self.on_applied(operations)
         return results

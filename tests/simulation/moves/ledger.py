@@ -1,4 +1,4 @@
-"""What clients saw, and what it breaks. The rules are those of docs/spec/reliability.md."""
+"""Records the events that clients observed, and checks them against docs/spec/reliability.md."""
 
 import math
 from collections.abc import Callable
@@ -12,7 +12,7 @@ PUBACK_MAX_S: Final = 1.0
 """Longest wait of a publisher without faults, seconds."""
 
 PROGRESS_S: Final = 0.1
-"""Longest time until the log says what was sent, seconds."""
+"""The maximum time until a delivery is recorded in the log, in seconds."""
 
 
 @dataclass(slots=True)
@@ -28,45 +28,45 @@ class Publish:
 
 @dataclass(slots=True)
 class Reader:
-    """What has a place in a channel: a subscription, a durable over all its lives, or a queue group."""
+    """The owner of a position in a channel: a subscription, a durable across resumes, or a queue group."""
 
     name: str
     channel: str
     is_group: bool = False
     is_lasting: bool = False
-    """A durable: it must have everything in the end."""
+    """Whether this is a durable, which must eventually receive every message."""
     is_over: bool = False
-    """It was given up: nothing more is expected."""
+    """Whether it was abandoned, so that no more deliveries are expected."""
     seen: dict[int, bool] = field(default_factory=dict)
-    """Sequences that came, and whether one came as new."""
+    """The delivered sequences, and whether each was delivered as a new message."""
     newest: int = 0
-    """The highest one that came."""
+    """The highest delivered sequence."""
     newest_sent_at: float = 0.0
     came_at: dict[int, float] = field(default_factory=dict)
     sent_at: dict[int, float] = field(default_factory=dict)
     left_at: float = 0.0
-    """When it, or a member, last ended: what was pending comes again."""
+    """When the subscription, or a queue member, last ended. Its pending messages are then redelivered."""
     acked: dict[int, float] = field(default_factory=dict)
-    """When the last acknowledgement left; infinity: perhaps too late to count."""
+    """When the last ack was sent, or infinity if it may have been too late to count."""
 
     def came(self, seq: int, now: float, sent_at: float) -> None:
-        """A message is there, new or again."""
+        """Record a delivery or redelivery."""
         self.came_at[seq] = now
         self.sent_at[seq] = sent_at
         if seq > self.newest:
             self.newest, self.newest_sent_at = seq, sent_at
 
     def leave(self, now: float, late_s: float) -> None:
-        """It, or a member, ends: what was acknowledged less than `late_s` ago may reach the server behind that."""
+        """Record the end of a subscription or queue member. Acks of the last `late_s` may arrive after it."""
         self.left_at = now
         self.acked = {seq: math.inf if at > now - late_s else at for seq, at in self.acked.items()}
 
 
 @dataclass(slots=True)
 class Ledger:
-    """Of one simulation. `is_calm`: without faults more is promised.
+    """The client-side record of one simulation. `is_calm` means no faults, and therefore stronger guarantees.
 
-    `late_s`: how much later than others a message may come, so that others overtake it that took another way.
+    `late_s` is the maximum extra delay of a message, during which messages on other routes may overtake it.
     """
 
     now: Callable[[], float]
@@ -76,12 +76,12 @@ class Ledger:
     violation: ViolationError | None = None
     published: dict[bytes, Publish] = field(default_factory=dict)
     content: dict[tuple[str, int], bytes] = field(default_factory=dict)
-    """What subscribers got, by channel and sequence."""
+    """The messages that subscribers received, by channel and sequence."""
     readers: list[Reader] = field(default_factory=list)
     troubles: int = 0
-    """Faults that might cost acknowledgements just now."""
+    """The active faults that may lose acks."""
     trouble_at: float = 0.0
-    """When the last one ended."""
+    """When the last such fault ended."""
     ends: list[float] = field(default_factory=list)
     """When leaders ended."""
     ack_slack_s: float = 0.5
@@ -95,12 +95,12 @@ class Ledger:
     """The longest wait for a PubAck."""
 
     def note(self, text: str) -> None:
-        """For the trace."""
+        """Add a line to the trace."""
         if self.trace is not None:
             self.trace.append(f"{self.now():.6f} {text}")
 
     def fail(self, rule: str, text: str) -> None:
-        """Something is broken; the first one counts."""
+        """Record a violation. Only the first one is reported."""
         self.note(f"VIOLATION {rule}: {text}")
         if self.violation is None:
             self.violation = ViolationError(rule, f"{text} at {self.now():.6f}")
@@ -114,11 +114,11 @@ class Ledger:
     # ---- publishers
 
     def publishes(self, payload: bytes, publish: Publish) -> None:
-        """A message leaves."""
+        """Record an outgoing publish."""
         self.published[payload] = publish
 
     def acked(self, payload: bytes) -> None:
-        """A PubAck without error came."""
+        """Record a successful PubAck."""
         publish = self.published[payload]
         if publish.is_acked:
             self.fail("R18", f"{payload!r} was acknowledged twice")
@@ -132,7 +132,7 @@ class Ledger:
     # ---- subscribers
 
     def delivered(self, reader: Reader, message: MsgProto, sent_at: float) -> None:
-        """A message came."""
+        """Record a delivery."""
         seq, name = message.sequence, reader.name
         self.delivery_count += 1
         self.redelivery_count += message.redelivered
@@ -171,14 +171,17 @@ class Ledger:
         reader.came(seq, self.now(), sent_at)
 
     def _is_forgotten(self, reader: Reader, seq: int) -> bool:
-        """The leader that sent the message ended before the log said so: its successor has not sent it, and expects no acknowledgement."""
+        """Whether the leader that sent the message stopped before the delivery was logged.
+
+        Its successor then regards the message as unsent and expects no ack.
+        """
         sent_at = reader.sent_at.get(seq, math.inf)
         return any(0 <= end - sent_at < PROGRESS_S for end in self.ends)
 
     # ---- the end
 
     def check_stored(self, channel: str, messages: dict[int, bytes]) -> None:
-        """What the group that serves the channel has, by sequence."""
+        """Check the messages, by sequence, of the cluster group that serves the channel."""
         if list(messages) != list(range(1, len(messages) + 1)):
             self.fail("R3", f"sequences of {channel}: {_gaps(messages)}")
         places: dict[bytes, int] = {}
@@ -202,7 +205,7 @@ class Ledger:
                 self.fail("R1", f"{data!r} was acknowledged, and is not in {channel}")
 
     def missing(self, channel: str, last: int) -> str:
-        """What a durable still lacks; empty: nothing."""
+        """Describe the messages that a durable still lacks. The result is empty if there are none."""
         for reader in self.readers:
             if reader.channel == channel and reader.is_lasting and not reader.is_over and len(reader.acked) < last:
                 lacks = next(seq for seq in range(1, last + 1) if seq not in reader.acked)

@@ -6,23 +6,24 @@ from contextvars import Context
 from random import Random
 from typing import Any, Final
 
+from server.broker.ingest.callbacks import admit_nothing, handle_nothing
+from server.broker.ingest.core import WORK_BUDGET, Core
 from server.errors import NatsUnavailableError
-from server.hot.core import EFFORT_MAX, Core, admit_nothing, handle_nothing
-from server.hot.outbox import Outbox
-from server.leader.leadership import Leadership
+from server.nats.outbox import Outbox
+from server.node.leader.leadership import Leadership
 from tests.simulation.clock import Call, ProcessLoop, VirtualTime
 from tests.simulation.moves.wires import Nats, Wired
 from tests.support.leader_harness import parse_frames
 
 MAX_PAYLOAD: Final = 64 * 1024
-"""What NATS allows, bytes: little, so that a channel is copied in pieces."""
+"""The NATS payload limit, in bytes. It is small, so that a channel is copied in several chunks."""
 
 
 class LeaderLoop(ProcessLoop):
-    """With what tasks of a leader ask for, too."""
+    """A process loop with the additional methods that a leader's tasks need."""
 
     def create_task(self, coroutine: Coroutine[Any, Any, Any], *, name: str = "") -> "asyncio.Task[Any]":
-        """Begin a task that may fail: whoever made it looks at that."""
+        """Start a task that may fail. Its creator is responsible for checking the result."""
         return self.run(coroutine)
 
     def call_later(
@@ -33,7 +34,7 @@ class LeaderLoop(ProcessLoop):
 
 
 class Connection:
-    """The port to NATS of a leadership, and what was read of it."""
+    """A leadership's connection to NATS, with the data read from it."""
 
     def __init__(self, process: "LeaderProcess", nats: Nats, name: str, server: int) -> None:
         self.max_payload = MAX_PAYLOAD
@@ -48,13 +49,13 @@ class Connection:
 
     @property
     def is_connected(self) -> bool:
-        """Whether NATS is there."""
+        """Whether the connection to NATS is up."""
         return self.wire.is_up
 
     is_writable = is_connected
 
     def subscribe(self, subject: str) -> int:
-        """Now, and after every reconnect."""
+        """Subscribe now and after every reconnect."""
         self._sids += 1
         self._nats.subscribe(self.wire, self._sids, subject)
         return self._sids
@@ -64,7 +65,7 @@ class Connection:
         del self.wire.subjects[sid]
 
     async def barrier(self) -> None:
-        """Return when NATS has read what was written."""
+        """Return when NATS has read all written data."""
         if not self.is_connected:
             raise NatsUnavailableError("down")
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -81,7 +82,7 @@ class Connection:
         return True
 
     def pause_reading(self) -> None:
-        """What comes waits."""
+        """Buffer incoming data until reading resumes."""
         self._is_reading = False
 
     def resume_reading(self) -> None:
@@ -99,12 +100,12 @@ class Connection:
                 waiter.set_exception(NatsUnavailableError("down"))
 
     def reconnect(self) -> None:
-        """It is back."""
+        """Restore the connection."""
         self._nats.mend(self.wire)
         self._process.connected()
 
     def control(self, line: bytes) -> None:
-        """A line that is no message."""
+        """Handle a control line other than a message."""
         assert line == b"PONG", line
         waiter = self._pongs.pop(0)
         if not waiter.done():
@@ -146,12 +147,12 @@ class LeaderProcess:
         self.name = name
         self.loop = LeaderLoop(time, number)
         self.core = Core(admit_nothing, handle_nothing, MAX_PAYLOAD)
-        self.core.effort_max = EFFORT_MAX
+        self.core.work_budget = WORK_BUDGET
         self.connection = Connection(self, nats, name, server)
         self.outbox = Outbox(self.connection.write, self.loop)  # type: ignore[arg-type]  # it has what our code calls
         self.leadership: Leadership | None = None
         self.look_s = 0.0
-        """What a look at the clock takes at most, seconds: more than nothing makes long work pause."""
+        """The maximum time that reading the clock takes, in seconds. If it is not zero, long tasks yield."""
         self.is_confirmed = True
         """Whether it is certain that no other node leads."""
         self._time = time
@@ -159,7 +160,7 @@ class LeaderProcess:
         self._random = random
 
     def monotonic_ns(self) -> int:
-        """Time goes on with each look where the machine is slow."""
+        """Return the monotonic time. On a slow machine, each call advances it."""
         if self.look_s and self._random.random() < 0.1:
             self._time.now += self._random.random() * self.look_s
         return round(self._time.now * 1e9)
@@ -169,39 +170,39 @@ class LeaderProcess:
         return round((1_700_000_000 + self._time.now) * 1e9)
 
     def received(self, data: bytes) -> bool:
-        """As `Reception` does; whether something is left."""
+        """Process input as `ClientRouter` does, and return whether any remains."""
         core, leadership = self.core, self.leadership
         core.feed(data, self.wall_ns())
         lines, core.control = core.control, []
         for line in lines:
             self.connection.control(line)
         if leadership is not None:
-            leadership.take_turn()
-        return core.effort_left <= 0 or (leadership is not None and leadership.is_catching_up)
+            leadership.finish_iteration()
+        return core.work_left <= 0 or (leadership is not None and leadership.is_catching_up)
 
     def connected(self) -> None:
-        """NATS is back."""
+        """Handle a reconnect to NATS."""
         self.core.reset_connection()
         self.core.forget_lines()
         if self.leadership is not None:
             self.loop.call_soon(self.leadership.on_connected)
 
     def lose_lease(self, told_s: float) -> None:
-        """No majority answers any more. The node says so after `told_s`; until then only who asks knows."""
+        """Lose contact with the quorum. The node reports this after `told_s`, and until then only on request."""
         self.is_confirmed = False
         self.loop.call_later(told_s, self._hold)
 
     def _hold(self) -> None:
         if self.leadership is not None and not self.is_confirmed:
-            self.leadership.hold()
+            self.leadership.suspend()
 
     def regain_lease(self) -> None:
-        """A majority answers again."""
+        """Regain contact with a quorum."""
         self.is_confirmed = True
         if self.leadership is not None:
-            self.leadership.release()
+            self.leadership.resume()
 
     def kill(self) -> None:
-        """It is gone without a word."""
+        """Kill the process without notifying anyone."""
         self._nats.close(self.connection.wire)
         self.loop.kill()

@@ -1,4 +1,4 @@
-"""What a seed of simulated moves draws first: how far servers are apart, who uses the channels, which faults happen."""
+"""The parameters that a seed draws for simulated channel moves: latencies, clients and faults."""
 
 from dataclasses import dataclass
 from random import Random
@@ -14,7 +14,7 @@ FAULTS: Final = ("end_leader", "end_at_step", "cut_leader", "cut_client", "pause
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
-    """One seed's world. Seconds, bytes, probabilities."""
+    """The parameters of one seed, in seconds, bytes and probabilities."""
 
     is_calm: bool
     faults: tuple[str, ...]
@@ -61,6 +61,6 @@ def draw(random: Random, *, is_calm: bool) -> Profile:
 
 
 def spans(random: Random, longest_s: float) -> list[list[float]]:
-    """Between three servers: no detour is shorter than the way between two of them."""
+    """Draw the latencies between three servers, such that no detour is faster than the direct route."""
     places = [random.random() * longest_s for _ in range(3)]
     return [[abs(one - other) for other in places] for one in places]

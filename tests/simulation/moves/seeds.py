@@ -1,4 +1,4 @@
-"""Runs seeds of simulated moves from the command line: one line for each that fails, then totals."""
+"""Runs channel move seeds from the command line. Prints one line for each failing seed, then the totals."""
 
 import time
 from collections.abc import Sequence
@@ -32,6 +32,7 @@ def _totals(results: Sequence[MovesResult], seconds: float) -> str:
     return (
         f"{len(results)} seeds, {sum(result.violation is not None for result in results)} failed,"
         f" {len(results) / seconds * 60:.0f} a minute; {sum(result.moves for result in results)} moves,"
-        f" {sum(result.leaderships for result in results)} leaderships, {sum(result.acked for result in results)} publishes"
+        f" {sum(result.leaderships for result in results)} leaderships,"
+        f" {sum(result.acked for result in results)} publishes"
         f" acknowledged, {sum(result.delivered for result in results)} messages delivered"
     )

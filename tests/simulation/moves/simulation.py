@@ -1,4 +1,7 @@
-"""Two cluster groups, their clients and operators in virtual time: channels move while faults happen, then everything must come to rest."""
+"""Two cluster groups with clients and operators in virtual time.
+
+Channels move while faults are injected, and afterwards the system must settle.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -19,15 +22,15 @@ from tests.simulation.moves.wires import Nats
 from tests.simulation.violation import ViolationError
 
 REST_S: Final = 40.0
-"""How long after the last fault, and the last new message of a slow subscriber, everything must be at rest, seconds."""
+"""The time allowed for settling after the last fault and a slow subscriber's last new message, in seconds."""
 
 STEPS: Final = (ReceiveChannel, ReleaseChannel, AdoptChannel, DeleteChannel)
-"""What the log says of a move."""
+"""The operations that record a move in the log."""
 
 
 @dataclass(frozen=True, slots=True)
 class MovesResult:
-    """What a seed did."""
+    """The result of one seed."""
 
     seed: int
     digest: int
@@ -66,7 +69,7 @@ class MovesSimulation:
         self.faults = Faults(self.world, self.groups)
 
     def run(self) -> None:
-        """To the end, or to the first violation, which it raises."""
+        """Run to the end, or raise the first violation."""
         try:
             self._begin()
             self._pass(self.profile.busy_s)
@@ -131,15 +134,15 @@ class MovesSimulation:
     # ---- the end
 
     def _unrest(self) -> str:
-        """What is not over yet; empty: nothing."""
+        """Describe any unfinished activity. The result is empty if there is none."""
         for group in self.groups.values():
             process = group.process
             if process is None or process.leadership is None or not process.leadership.is_serving:
                 return f"{group.name} has no leader that serves"
-            moves = process.leadership.roles.moves
+            moves = process.leadership.components.moves
             assert moves is not None
-            if moves.giving._offers or moves.taking._tasks or moves.parts.partition.transits:
-                busy = [*moves.giving._offers, *moves.taking._tasks, *moves.parts.partition.transits]
+            if moves.donor._offers or moves.recipient._tasks or moves.context.partition.transits:
+                busy = [*moves.donor._offers, *moves.recipient._tasks, *moves.context.partition.transits]
                 return f"{group.name} still moves {busy}"
             if group.store.state.arriving:
                 return f"{group.name} still receives {group.store.state.arriving}"
@@ -175,16 +178,19 @@ class MovesSimulation:
 
 
 def _is_served(group: Group, channel: str) -> bool:
-    """By this group."""
+    """Return whether this cluster group serves the channel."""
     assert group.process is not None
     assert group.process.leadership is not None
-    partition = group.process.leadership.roles.partition
+    partition = group.process.leadership.components.partition
     assert partition is not None
     return partition.has(channel)
 
 
 def run_moves(seed: int, *, is_calm: bool = False, is_traced: bool = False) -> tuple[MovesResult, list[str]]:
-    """Run a seed to its end or its first violation; what happened, if it is traced. Every fourth seed is without faults."""
+    """Run a seed to its end or its first violation, recording the events if it is traced.
+
+    Every fourth seed has no faults.
+    """
     profile = draw(Random(f"moves/{seed}/profile"), is_calm=is_calm or seed % 4 == 0)
     simulation = MovesSimulation(seed, profile, is_traced=is_traced)
     violation = None

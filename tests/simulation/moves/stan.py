@@ -1,4 +1,4 @@
-"""A client of the server, as client libraries are."""
+"""A simulated STAN client that behaves like the client libraries."""
 
 import asyncio
 from collections.abc import Callable
@@ -25,15 +25,15 @@ SUBJECTS: Final = Subjects(CLUSTER_ID)
 
 @dataclass(slots=True)
 class Phase:
-    """What clients have to know of the course of things."""
+    """The phase of the simulation, as far as clients need to know it."""
 
     is_last: bool = False
-    """Nobody leaves any more, and publishers end."""
+    """Subscribers no longer leave, and publishers stop."""
 
 
 @dataclass(frozen=True, slots=True)
 class World:
-    """What all clients have in common."""
+    """The state that all clients share."""
 
     time: VirtualTime
     loop: ProcessLoop
@@ -59,14 +59,14 @@ class Link:
         self._unsent: list[tuple[str, str, bytes]] = []
 
     def listen(self, subject: str, handler: Callable[[Wired], None]) -> int:
-        """Hand what comes on `subject` to `handler`."""
+        """Pass the messages on `subject` to `handler`."""
         self._sids += 1
         self._handlers[self._sids] = handler
         self.world.nats.subscribe(self.wire, self._sids, subject)
         return self._sids
 
     def count(self) -> int:
-        """How often it has listened: makes inboxes unique."""
+        """The number of subscriptions so far, which makes inboxes unique."""
         return self._sids
 
     def forget(self, sid: int) -> None:
@@ -75,20 +75,20 @@ class Link:
         self.wire.subjects.pop(sid, None)
 
     def send(self, subject: str, reply: str, payload: bytes) -> None:
-        """Now, or when NATS is back."""
+        """Send now, or after reconnecting to NATS."""
         if self.wire.is_up:
             self.world.nats.publish(self.wire, subject, reply, payload)
         else:
             self._unsent.append((subject, reply, payload))
 
     def mended(self) -> None:
-        """NATS is back."""
+        """Handle a reconnect to NATS."""
         unsent, self._unsent = self._unsent, []
         for one in unsent:
             self.send(*one)
 
     async def ask(self, subject: str, payload: bytes, wait_s: float = REQUEST_S) -> bytes | None:
-        """The first answer, or None."""
+        """Send a request and return the first reply, or None."""
         answered: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
 
         def take(answer: bytes | None) -> None:
@@ -112,7 +112,7 @@ class Link:
 
 @dataclass(slots=True)
 class Client:
-    """One client id, which connects again when it has lost the server."""
+    """A client with one client ID. It reconnects when it loses the server."""
 
     world: World
     client_id: str
@@ -122,7 +122,7 @@ class Client:
     """In order."""
     lives: int = 0
     _open: dict[str, tuple[bytes, Callable[[], None]]] = field(default_factory=dict)
-    """By guid: publishes that are not acknowledged, and whom to wake."""
+    """The unacknowledged publishes and their callbacks, by GUID."""
     _sent: dict[str, bytes] = field(default_factory=dict)
     _heartbeats: int = 0
 
@@ -134,11 +134,11 @@ class Client:
 
     @property
     def conn_id(self) -> bytes:
-        """Of this life."""
+        """The ID of the current connection."""
         return f"conn-{self.client_id}-{self.lives}".encode()
 
     async def connect(self) -> None:
-        """Until it is done."""
+        """Connect, retrying until it succeeds."""
         while not self.is_connected:
             self.lives += 1
             inbox = f"hb.{self.client_id}.{self.lives}"
@@ -163,7 +163,7 @@ class Client:
             self.world.loop.call_later(PING_S, self._ping, self.lives)
 
     async def close(self) -> None:
-        """End this life."""
+        """Close the current connection."""
         self.is_connected, self.is_closed = False, True
         answer = await self._asked("close", SUBJECTS.close, pb.CloseRequest(clientID=self.client_id))
         error = "no answer" if answer is None else pb.CloseResponse.FromString(answer).error
@@ -172,7 +172,7 @@ class Client:
         self.link.forget(self._heartbeats)
 
     async def ensure(self) -> None:
-        """Connected; after an error it begins anew."""
+        """Make sure that the client is connected, reconnecting after an error."""
         if not (self.is_connected or self.is_closed):
             await self.close()
         await self.connect()
@@ -234,7 +234,7 @@ class Client:
     async def subscribe(
         self, channel: str, inbox: str, *, durable: str, group: str, max_in_flight: int, ack_wait_s: int
     ) -> str:
-        """The ack inbox; empty when it was refused, or nobody answered."""
+        """Subscribe and return the ack inbox, which is empty if the request was refused or timed out."""
         request = pb.SubscriptionRequest(
             clientID=self.client_id,
             subject=channel,
@@ -255,7 +255,7 @@ class Client:
         return found.ackInbox
 
     async def end(self, channel: str, ack_inbox: str, durable: str, *, is_for_good: bool) -> bool:
-        """Unsubscribe or close; whether it was done."""
+        """Unsubscribe or close, and return whether it succeeded."""
         subject = SUBJECTS.unsubscribe if is_for_good else SUBJECTS.close_subscription
         request = pb.UnsubscribeRequest(clientID=self.client_id, subject=channel, inbox=ack_inbox, durableName=durable)
         kind = "unsubscribe" if is_for_good else "subclose"

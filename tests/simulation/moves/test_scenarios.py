@@ -1,4 +1,4 @@
-"""Moves in which clients do something at the worst moment."""
+"""Channel moves in which a client acts at the worst moment."""
 
 import asyncio
 import json
@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from server.changes.subjects import subject
+from server.extensions.data_api.subjects import subject
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import Operation, ReleaseChannel
 from tests.simulation.moves.group import CLUSTER_ID, Ending
@@ -77,7 +77,7 @@ def test_an_ack_ahead_of_a_close_counts(moves: MovesSimulation) -> None:
 
 
 def test_what_comes_seconds_later_than_to_the_former_group_is_stored_once(moves: MovesSimulation) -> None:
-    """O476: a link between NATS servers is slow. What the former group has stored, and passed on, comes to the new one again."""
+    """O476: a slow NATS link brings the recipient a publish that the donor has already stored and transferred."""
     moves.groups["us"].end(Ending())
     moves.groups["us"].lead(1)
     client = Client(moves.world, "me")

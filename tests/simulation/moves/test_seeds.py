@@ -1,4 +1,4 @@
-"""Random seeds: channels move while clients use them, under faults, and nothing is lost, repeated or out of order."""
+"""Random seeds: channels in use move under faults, and no message is lost, duplicated or reordered."""
 
 import pytest
 
@@ -7,14 +7,17 @@ from tests.simulation.moves.defects import DEFECTS
 from tests.simulation.moves.seeds import replay
 from tests.simulation.moves.simulation import run_moves
 
-SEEDS = (8, 1, 112, *range(40))
+SEEDS = (8, 1, 408, *range(40))
 """The first ones find all defects."""
 
 
 def test_no_seed_breaks_a_promise() -> None:
-    """R1, R2, R3, R4, R5, R9, R10, R11, R16, O476: every move ends, one group has the channel, and all of its messages."""
+    """R1, R2, R3, R4, R5, R9, R10, R11, R16, O476: every move finishes.
+
+    Exactly one cluster group then has the channel and all of its messages.
+    """
     results = []
-    for seed in range(8):
+    for seed in range(10):
         result, _ = run_moves(seed)
         assert result.violation is None, f"{result.violation}\n    {replay(seed)}"
         results.append(result)

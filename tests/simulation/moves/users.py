@@ -1,11 +1,11 @@
-"""Who uses the channels that move: publishers, subscribers that come and go, and the operators who move them."""
+"""The users of moving channels: publishers, subscribers that join and leave, and operators who request moves."""
 
 import asyncio
 import json
 import math
 from typing import Final
 
-from server.changes.subjects import subject
+from server.extensions.data_api.subjects import subject
 from server.protocol import stan_pb2 as pb
 from tests.simulation.moves.group import CLUSTER_ID
 from tests.simulation.moves.ledger import Publish, Reader
@@ -14,7 +14,7 @@ from tests.simulation.moves.stan import Client, Link, World
 from tests.simulation.moves.wires import Wired
 
 PUBLISHES_MAX: Final = 500
-"""Of one publisher: a subscriber that takes them one by one must be able to end."""
+"""The limit for one publisher, so that a subscriber that takes messages one by one can finish."""
 
 LATE: Final = 0.1
 """Probability that a message is acknowledged late."""
@@ -91,7 +91,7 @@ async def subscribe(world: World, name: str, channel: str, kind: str, group: Rea
 
 
 class Subscription:
-    """One life of a subscription, in the client."""
+    """The client side of a subscription, from subscribe to close."""
 
     def __init__(self, world: World, client: Client, reader: Reader) -> None:
         self.inbox = f"_INBOX.{client.client_id}.m{client.link.count()}"
@@ -103,7 +103,7 @@ class Subscription:
         """The server was asked to end it: acknowledgements need not count any more."""
 
     def accept(self, ack_inbox: str) -> None:
-        """The answer is there."""
+        """Handle the response to the subscribe request."""
         self._ack_inbox = ack_inbox
         if ack_inbox:
             for message in self._unacked:
@@ -135,7 +135,7 @@ class Subscription:
 
 
 async def operate(world: World, name: str) -> None:
-    """Move channels back and forth, also when the last move is hardly over."""
+    """Move channels back and forth, sometimes just after the previous move."""
     random, link = world.random, Link(world, name)
     while not world.phase.is_last:
         await asyncio.sleep(random.expovariate(1 / world.profile.move_interval_s))

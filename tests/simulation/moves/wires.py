@@ -1,7 +1,7 @@
-"""NATS for simulated moves: servers that are connected to each other, and connections of processes to them.
+"""Simulated NATS for channel moves: interconnected servers, and the connections of processes to them.
 
-What one connection sends to another one keeps its order; ways differ in length. Who listens is known to each server only after a while.
-What is on its way to a connection that breaks is lost.
+Messages from one connection to another keep their order, but latency differs between routes. Subscriptions reach each
+server after a delay. Messages in flight to a connection that breaks are lost.
 """
 
 from collections.abc import Callable
@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from tests.simulation.clock import VirtualTime
 
 LOCAL_S: Final = 0.0002
-"""Between a process and its NATS server, seconds."""
+"""The latency between a process and its NATS server, in seconds."""
 
 
 class Wired(NamedTuple):
@@ -24,7 +24,7 @@ class Wired(NamedTuple):
     payload: bytes
     sent_at: float
     is_unheard: bool = False
-    """Nobody listens where the request went that this would answer."""
+    """Whether this is a "no responders" reply."""
 
 
 def matches(pattern: str, subject: str) -> bool:
@@ -49,27 +49,27 @@ class Wire:
     receive: Callable[[Wired], None]
     is_up: bool = True
     life: int = 0
-    """Counts how often it broke."""
+    """The number of times that the connection has broken."""
     subjects: dict[int, tuple[str, float]] = field(default_factory=dict)
-    """By id: what it listens to, and since when."""
+    """The subject and start time of each subscription, by ID."""
     arrivals: dict[str, float] = field(default_factory=dict)
-    """When the last message of each other connection comes."""
+    """The arrival time of the last message from each other connection."""
 
 
 @dataclass(slots=True)
 class Nats:
-    """All of it. `spans` has the seconds between any two servers."""
+    """The whole NATS cluster. `spans` has the latency between each pair of servers, in seconds."""
 
     time: VirtualTime
     random: Random
     spans: list[list[float]]
     spike: float = 0.0
-    """Probability that a message takes up to `spike_s` longer, and all behind it."""
+    """The probability that a message, and all that follow it, are delayed by up to `spike_s`."""
     spike_s: float = 0.0
     lags: dict[tuple[int, int], float] = field(default_factory=dict)
-    """How much later messages come just now from one server to another one, seconds."""
+    """The current extra delay from one server to another, in seconds."""
     note: Callable[[str], None] | None = None
-    """Told of each message that arrives."""
+    """Called with each message that arrives."""
     wires: list[Wire] = field(default_factory=list)
 
     def connect(self, name: str, receive: Callable[[Wired], None], server: int | None = None) -> Wire:
@@ -84,21 +84,21 @@ class Nats:
         self.wires.remove(wire)
 
     def cut(self, wire: Wire) -> None:
-        """The connection breaks: nothing that is on its way arrives."""
+        """Break the connection and drop its messages in flight."""
         wire.is_up = False
         wire.life += 1
 
     def mend(self, wire: Wire) -> None:
-        """It is back, and subscribes anew."""
+        """Restore the connection and its subscriptions."""
         wire.is_up = True
         wire.subjects = {sid: (subject, self.time.now) for sid, (subject, _) in wire.subjects.items()}
 
     def subscribe(self, wire: Wire, sid: int, subject: str) -> None:
-        """From now on, as soon as other servers have heard of it."""
+        """Subscribe. Other servers route messages to the subscription once they have learned of it."""
         wire.subjects[sid] = (subject, self.time.now)
 
     def publish(self, sender: Wire, subject: str, reply: str, payload: bytes) -> None:
-        """To all who listen."""
+        """Send a message to all subscribers."""
         if not sender.is_up:
             return
         now, is_heard = self.time.now, False

@@ -1,4 +1,4 @@
-"""Keeps what is needed to understand a failed round: settings, timeline, history, deliveries, logs and stores."""
+"""Saves the evidence from a failed round: settings, timeline, history, deliveries, logs and stores."""
 
 import json
 import shutil
@@ -25,7 +25,7 @@ def repeat_command(settings: "RoundSettings") -> str:
 def keep(
     parent: Path, nodes: Iterable[Node], load: Load, result: "RoundResult", timeline: Sequence[tuple[int, str]]
 ) -> Path:
-    """Makes a folder for the round and returns it. Times in it are monotonic seconds. The servers are ended."""
+    """Save the round in a new directory and return its path. The servers are stopped. Times are monotonic seconds."""
     settings = result.settings
     folder = parent / f"{settings.label}-{settings.seed}"
     shutil.rmtree(folder, ignore_errors=True)

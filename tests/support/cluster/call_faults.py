@@ -1,4 +1,4 @@
-"""Makes system calls of a running process fail or take long, by attaching strace to it."""
+"""Makes system calls of a running process fail or stall, by attaching strace to it."""
 
 import subprocess
 import threading
@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 WRITE_CALLS: Final = ("fsync", "fdatasync", "pwrite64", "pwritev", "pwritev2")
-"""How journal and store reach the disk."""
+"""The system calls with which the journal and the store write to disk."""
 
 SYNC_CALLS: Final = ("fsync", "fdatasync")
 
@@ -17,7 +17,7 @@ POLL_S: Final = 0.01
 
 
 class CallFaults:
-    """The faults of one process; none until `attach`. Its threads that begin later are included."""
+    """The system call faults of one process, including threads that start later. There are none until `attach`."""
 
     def __init__(self) -> None:
         self._tracer: subprocess.Popen[bytes] | None = None
@@ -31,7 +31,7 @@ class CallFaults:
         self._attach(pid, calls, f"delay_enter={delay_ms * 1000}")
 
     def detach(self) -> None:
-        """No fault any more; the process goes on."""
+        """Remove the fault. The process continues to run."""
         if self._tracer is None:
             return
         self._tracer.terminate()

@@ -1,4 +1,7 @@
-"""Knows when nothing was being broken: strict promises are checked only for what lies wholly in such a time. Pure."""
+"""Tracks calm periods, in which no fault is active. Pure.
+
+Strict guarantees are checked only for events that fall entirely within a calm period.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -13,7 +16,7 @@ class Calm:
 
     @classmethod
     def except_for(cls, spans: Iterable[tuple[int, int]], *, before_ns: int, after_ns: int) -> "Calm":
-        """Calm but for these spans, each widened: a fault shows in what was under way, and it takes time to settle."""
+        """Build the calm periods from disturbed spans. Each span is widened for in-flight work and for settling."""
         merged: list[tuple[int, int]] = []
         for start, end in sorted((start - before_ns, end + after_ns) for start, end in spans):
             if merged and start <= merged[-1][1]:

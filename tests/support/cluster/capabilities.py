@@ -1,6 +1,6 @@
-"""Finds out which faults this machine and this user allow, by doing each of them once; says why one is missing.
+"""Determines which faults this machine and this user can inject, by trying each of them once.
 
-A fault that is not available is reported with its reason, never left out silently.
+An unavailable fault is reported with the reason, and is never skipped silently.
 """
 
 import functools
@@ -18,7 +18,7 @@ AS_ROOT: Final = "run as root, or everything inside `unshare -Urnm` with a tmpfs
 
 
 class Capability(StrEnum):
-    """One thing that faults need."""
+    """A system feature that some faults require."""
 
     NAMESPACES = "network namespaces"
     FIREWALL = "packet filter"
@@ -32,7 +32,7 @@ class Capability(StrEnum):
 
 @functools.cache
 def missing() -> dict[Capability, str]:
-    """What is not available, and why; looked at once."""
+    """The unavailable capabilities, with the reasons. They are probed only once."""
     found = {one: probe() for one, probe in _PROBES.items()}
     return {one: reason for one, reason in found.items() if reason}
 
@@ -49,7 +49,7 @@ _FIREWALLS: Final[dict[str, tuple[str, ...]]] = {
     "nft": ("nft", "add rule inet probe input numgen random mod 1000 < 1 drop"),
     "iptables": ("iptables", "-w", "-A", "INPUT", "-m", "statistic", "--mode", "random", "--probability", "0.1"),
 }
-"""A command of each that needs the module which is most likely to be absent: random loss."""
+"""For each firewall, a command that needs the kernel module most likely to be missing: random loss."""
 
 
 @functools.cache
@@ -139,7 +139,7 @@ _PROBES: Final[dict[Capability, Callable[[], str]]] = {
 
 
 def _in_namespace(*command: str) -> str:
-    """Runs a command in a namespace that lives no longer; why it failed, empty when it did not."""
+    """Run a command in a temporary namespace. Return the reason for its failure, or an empty string."""
     name = f"{NAME_PREFIX}-{os.getpid()}-probe"
     try:
         run("ip", "netns", "add", name)

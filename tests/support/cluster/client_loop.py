@@ -1,4 +1,4 @@
-"""Runs the clients of a run: an event loop in a thread of its own, inside the clients' namespace."""
+"""Runs the test clients on an event loop that has its own thread, inside the clients' network namespace."""
 
 import asyncio
 import threading
@@ -13,7 +13,7 @@ END_TIMEOUT_S: Final = 10.0
 
 
 class ClientLoop:
-    """An event loop whose connections start in the given namespace; on the host when it is empty."""
+    """An event loop that opens connections from the given namespace, or from the host if the name is empty."""
 
     def __init__(self, namespace: str) -> None:
         self._namespace = namespace
@@ -27,7 +27,10 @@ class ClientLoop:
             raise self._failure
 
     def call(self, work: Coroutine[object, object, T], *, timeout_s: float) -> T:
-        """Runs a coroutine there and waits for its result; raises what it raises, or TimeoutError after cancelling it."""
+        """Run a coroutine on the client loop and return its result. On timeout, cancel it and raise TimeoutError.
+
+        The coroutine's own exceptions propagate.
+        """
 
         async def bounded() -> T:
             async with asyncio.timeout(timeout_s):

@@ -1,6 +1,6 @@
-"""The nodes of one run together: starts and ends them, knows the leader, and takes back every fault.
+"""Manages the nodes of one run: starts and stops them, tracks the leader, and undoes every fault.
 
-Everything is made by `start` and removed by `close`; what an earlier, crashed run left is removed first.
+`start` creates all resources and `close` removes them. Leftovers of an earlier run that crashed are removed first.
 """
 
 import os
@@ -24,20 +24,21 @@ NODES: Final = ("a", "b", "c")
 LEADER_TIMEOUT_S: Final = 30.0
 
 REPLACE_AFTER_S: Final = 2.0
-"""A node whose files were damaged and that does not live this long after its start is replaced by an empty one."""
+"""A node with damaged files is replaced by an empty one if it exits within this many seconds of starting."""
 
 HEAL_RESTARTS: Final = 3
-"""Times `heal` starts a node that ends by itself."""
+"""The number of times that `heal` restarts a node that exits by itself."""
 
 
 class NoLeaderError(Exception):
-    """No node leads; the text has the end of each node's log."""
+    """There is no leader. The message contains the end of each node's log."""
 
 
 class Cluster:
-    """Nodes by name. Use as a context manager, or `start` and `close`.
+    """Nodes by name. Use it as a context manager, or call `start` and `close`.
 
-    With `beside`, it is another cluster group on the machines of that one, which is started before and closed after it.
+    With `beside`, this is a second cluster group on the machines of that cluster, which must be started before this one
+    and closed after it.
     """
 
     def __init__(
@@ -95,7 +96,7 @@ class Cluster:
 
     @property
     def kills(self) -> int:
-        """Deaths without warning so far."""
+        """The number of abrupt node deaths so far."""
         return sum(node.kills for node in self.nodes.values())
 
     def start(self) -> None:
@@ -109,7 +110,7 @@ class Cluster:
             node.wait_started()
 
     def close(self) -> None:
-        """Ends every process and removes everything that was made."""
+        """Stop every process and remove all created resources."""
         for node in self.nodes.values():
             node.close()
         self.network.close()
@@ -118,7 +119,7 @@ class Cluster:
     # ---- the leader
 
     def find_leader(self) -> Node | None:
-        """The live node that was the last one to become leader and has not lost it, by the logs."""
+        """The running node that most recently became leader and has not lost the leadership, according to the logs."""
         since = {
             name: moment
             for name, node in self.nodes.items()
@@ -127,7 +128,7 @@ class Cluster:
         return self.nodes[max(since, key=lambda name: since[name])] if since else None
 
     def leader(self, timeout_s: float = LEADER_TIMEOUT_S, *, other_than: Node | None = None) -> Node:
-        """Waits for a leader, for another one than a given node if there is one; raises NoLeaderError."""
+        """Wait for a leader, other than the given node if one is given. Raises NoLeaderError."""
         found: list[Node] = []
 
         def is_there() -> bool:
@@ -147,7 +148,7 @@ class Cluster:
         return [node for node in self.nodes.values() if node is not leader]
 
     def wait(self, condition: Callable[[], bool], timeout_s: float) -> bool:
-        """Whether `condition` holds within this time; looked at whenever a node logs something or ends."""
+        """Wait for `condition` and return whether it held in time. It is evaluated when a node logs a line or exits."""
         with self.changed:
             return self.changed.wait_for(condition, timeout_s)
 
@@ -169,7 +170,7 @@ class Cluster:
     # ---- faults and their end
 
     def power_cut(self, nodes: Sequence[Node]) -> None:
-        """These nodes lose power at the same moment and get it back; neither of their processes is started."""
+        """Cut and restore the power of these nodes simultaneously. Their processes are not restarted."""
         for node in nodes:
             for one in node.machine:
                 one.kills += one.server.is_running
@@ -183,10 +184,10 @@ class Cluster:
             node.disk.restore_power()
 
     def heal(self) -> list[str]:
-        """Takes every fault back and starts what is down; what it had to do beyond that, one line each.
+        """Undo every fault and start all stopped nodes. Return one line for each additional repair that was needed.
 
-        A node with damaged files that does not start is replaced by an empty one, as an operator would do.
-        Raises ProcessWaitError when an undamaged node does not stay up.
+        A node with damaged files that does not start is replaced by an empty one, as an operator would do. Raises
+        ProcessWaitError if an undamaged node does not stay up.
         """
         if self.links is not None:
             self.links.heal()
@@ -205,7 +206,7 @@ class Cluster:
         return done
 
     def unexpected_ends(self) -> list[str]:
-        """Processes that ended although nobody and no fault ended them."""
+        """The processes that exited although neither the test nor a fault stopped them."""
         for node in self.nodes.values():
             node.server.collect()
             node.nats.collect()

@@ -1,18 +1,18 @@
-"""Runs short system commands and says what failed and why."""
+"""Runs short system commands, and reports which command failed and why."""
 
 import subprocess
 from pathlib import Path
 from typing import Final
 
 TIMEOUT_S: Final = 20.0
-"""Bound of one command, seconds; all of them take milliseconds."""
+"""The timeout of one command, in seconds. All commands normally take milliseconds."""
 
 NAME_PREFIX: Final = "streamtest"
-"""First part of every name that the harness makes on the machine; the pid of the maker follows."""
+"""The prefix of every name that the harness creates on the machine. The creator's PID follows it."""
 
 
 class CommandError(Exception):
-    """A command that failed: `command`, its exit `status` (None when it could not be run or hung) and what it said."""
+    """A failed `command`, with its output and exit `status` (None if it hung or could not be run)."""
 
     def __init__(self, command: tuple[str, ...], status: int | None, text: str) -> None:
         super().__init__(f"{' '.join(command)}: status {status}: {text.strip()}")
@@ -20,7 +20,7 @@ class CommandError(Exception):
 
 
 def run(*command: str, stdin: str = "") -> str:
-    """Its output; raises CommandError when it is not there, hangs, or ends with another status than 0."""
+    """Run a command and return its output. Raises CommandError if it is missing, hangs or exits with an error."""
     try:
         done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
@@ -36,7 +36,7 @@ def is_alive(pid: int) -> bool:
 
 
 def maker_of(name: str) -> int | None:
-    """The pid in a name of ours (`streamtest-123-…`); None for any other name."""
+    """The PID in a name that the harness created (`streamtest-123-…`), or None for any other name."""
     prefix, _, rest = name.partition("-")
     pid = rest.partition("-")[0]
     return int(pid) if prefix == NAME_PREFIX and pid.isdigit() else None

@@ -10,10 +10,10 @@ SUBSCRIPTIONS: Final = 100_000
 CLIENTS: Final = 20
 
 MEMORY_BYTES: Final = 384 * 1024 * 1024
-"""What the crowd takes of a server that leads it, with 30,000 messages that nobody acked."""
+"""The memory that the crowd uses on the leader, with 30,000 unacknowledged messages."""
 
 RATE_PER_S: Final = 1000
-"""Messages to the channels in turn; each goes to ten subscriptions."""
+"""The publish rate, cycling through the channels. Each message goes to ten subscriptions."""
 
 
 def gather(place: Place, cluster_id: str, groups: int) -> processes.Crowd:

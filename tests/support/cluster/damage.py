@@ -1,4 +1,4 @@
-"""Damages the files of a stopped node as disks and people do: a flipped bit, a cut, a zeroed page, lost or older files."""
+"""Damages the files of a stopped node: a flipped bit, truncation, a zeroed page, missing or outdated files."""
 
 import os
 import random
@@ -9,10 +9,10 @@ from typing import Final
 
 PAGE_BYTES: Final = 4096
 TRIES: Final = 200
-"""Places looked at until one is found that holds something: files are filled with zeros ahead."""
+"""The number of offsets tried in search of data. Files are preallocated with zeros."""
 
 NOT_CONTENT: Final = ("lock", ".lock", "lock.mdb")
-"""Ends of the names of files that hold nothing."""
+"""The name suffixes of files that hold no data."""
 
 
 def files_of(directories: Sequence[Path]) -> list[Path]:
@@ -38,14 +38,14 @@ def flip_bit(file: Path, chance: random.Random) -> str:
 
 
 def cut_off(file: Path, chance: random.Random) -> str:
-    """Takes away the file's end, from a place that holds something."""
+    """Truncate the file at an offset that holds data."""
     size = _place(file, chance)
     os.truncate(file, size)
     return f"{file.name} cut to {size} bytes"
 
 
 def zero_page(file: Path, chance: random.Random) -> str:
-    """Overwrites a page that holds something with zeros."""
+    """Overwrite a page that holds data with zeros."""
     page = _place(file, chance) // PAGE_BYTES
     size = min(PAGE_BYTES, file.stat().st_size - page * PAGE_BYTES)
     with file.open("r+b") as opened:
@@ -55,7 +55,7 @@ def zero_page(file: Path, chance: random.Random) -> str:
 
 
 def swap_pages(file: Path, chance: random.Random) -> str:
-    """Exchanges two pages that hold something; a file of one page gets a flipped bit instead."""
+    """Swap two pages that hold data. A file with only one page gets a flipped bit instead."""
     pages = sorted({_place(file, chance) // PAGE_BYTES for _ in range(10)})
     whole = [page for page in pages if (page + 1) * PAGE_BYTES <= file.stat().st_size]
     if len(whole) < 2:
@@ -76,7 +76,7 @@ FILE_DAMAGES: Final[tuple[Callable[[Path, random.Random], str], ...]] = (flip_bi
 
 
 def damage_one(directories: Sequence[Path], chance: random.Random) -> str:
-    """Damages one file, each kind of file equally often; says what it did."""
+    """Damage one file, choosing each kind of file equally often, and return a description of the damage."""
     by_kind: dict[str, list[Path]] = {}
     for file in files_of(directories):
         by_kind.setdefault(file.suffix, []).append(file)
@@ -85,7 +85,7 @@ def damage_one(directories: Sequence[Path], chance: random.Random) -> str:
 
 
 def lose(directory: Path) -> str:
-    """The whole directory is gone."""
+    """Delete the whole directory."""
     shutil.rmtree(directory)
     return f"directory {directory.name} lost"
 
@@ -97,7 +97,7 @@ def keep_copy(directory: Path, copy: Path) -> None:
 
 
 def put_back(directory: Path, copy: Path) -> str:
-    """An older copy takes the place of the directory; the node is stopped."""
+    """Replace the directory with an older copy. The node must be stopped."""
     shutil.rmtree(directory)
     shutil.move(copy, directory)
     return f"directory {directory.name} replaced by an older copy"

@@ -1,8 +1,8 @@
-"""Delays a node's link in user space, for kernels without netem: a detour through two taps and a wirefilter.
+"""Delays a node's link in user space, for kernels without netem, by routing it through two taps and a wirefilter.
 
     veth of the node - bridge of its own - tap - vde_switch - wirefilter - tap - bridge of all nodes
 
-Both programs end at the end of their input, so that a crashed run leaves none behind.
+Both programs exit when their input is closed, so a run that crashes leaves neither running.
 """
 
 import shutil
@@ -37,7 +37,7 @@ class DelayedLink:
         self._link("set", self._port, "master", detour)
 
     def close(self) -> None:
-        """The link is as it was."""
+        """Restore the direct link."""
         self._link("set", self._port, "master", BRIDGE)
         for program in reversed(self._programs):
             program.kill()
@@ -50,7 +50,7 @@ class DelayedLink:
         run("ip", "-n", self._namespace, "link", *words)
 
     def _start(self, *command: str) -> None:
-        """Returns at its first line: the switch answers a question when it works, the filter names what it joins."""
+        """Start a program and wait for its first line: the switch's reply to a query, or the filter's endpoints."""
         pipe = subprocess.PIPE
         program = subprocess.Popen(
             [*entering(self._namespace), *command], stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT

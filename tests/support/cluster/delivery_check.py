@@ -1,12 +1,15 @@
-"""Compares what one subscription got with a small reference of STAN delivery: R9 to R16. Pure.
+"""Checks the deliveries to one subscription against a small reference model of STAN delivery (R9 to R16). Pure.
 
-Written from the behaviour text, not from the server. The reference sees only what the client sees, and messages and acks
-may get lost on broken links (B237, B369). So the rules come in two strengths:
+The model follows the specification, not the server's code. It sees only what the client sees, and messages and acks may
+be lost on broken links (B237, B369), so there are two sets of rules.
 
-always  R9 new messages rise, as long as no path can hold old ones back; R10 everything arrives in the end; R13 and R16 a
-        sequence comes unflagged at most once, to one member; R16 the flag goes with the count (B272)
-calm    R9 nothing is skipped; R11 and R12 what was acked does not come again; R14 no more unacked than MaxInFlight, and
-        no redelivery before AckWait; R15 nothing after the end; R16 the count rises (B271)
+These rules always apply: the sequence numbers of new messages increase, provided that no network path can delay old
+ones (R9); every message arrives eventually (R10); a sequence number arrives without the redelivered flag at most once,
+at one queue member (R13, R16); and the flag agrees with the redelivery count (R16, B272).
+
+These rules apply only in calm periods: no message is skipped (R9); an acked message is not redelivered (R11, R12); at
+most MaxInFlight messages are pending, and none is redelivered before AckWait (R14); nothing arrives after the
+subscription has ended (R15); and the redelivery count increases (R16, B271).
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,13 +23,13 @@ from tests.support.history import SHOWN_EXAMPLES, Violation
 SECOND_NS: Final = 1_000_000_000
 
 ACK_SETTLES_NS: Final = 2 * SECOND_NS
-"""An ack in calm is replicated by then, and what was on its way before it has arrived."""
+"""In a calm period, an ack is replicated within this time, and earlier in-flight messages have arrived."""
 
 SURE_NS: Final = SECOND_NS
 """An ack counts as received when it was calm for this long before and after it."""
 
 EARLY_NS: Final = SECOND_NS // 2
-"""A client may measure a redelivery this much too early: the first delivery waited longer in its queue."""
+"""A redelivery may appear this much too early to a client, if the first delivery was queued for longer."""
 
 
 class Kind(StrEnum):
@@ -39,7 +42,7 @@ class Kind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Opened:
-    """The answer to a subscribe request came. A resumed durable or group is opened again, each time as a new member."""
+    """A subscribe response arrived. A durable or queue group is opened again, as a new member, on each resumption."""
 
     at_ns: int
     member: str
@@ -68,7 +71,7 @@ class Acked:
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """The answer to a close or unsubscribe request came."""
+    """The response to a close or unsubscribe request arrived."""
 
     at_ns: int
     member: str
@@ -92,13 +95,13 @@ class Recording:
     """Sequences received so far."""
 
     def add(self, event: Event) -> None:
-        """Notes what just happened."""
+        """Record an event that has just occurred."""
         self.events.append(event)
         if isinstance(event, Received):
             self.seen.add(event.sequence)
 
     def missing(self, last_sequence: int) -> list[int]:
-        """R10: what has to come and has not."""
+        """R10: the messages that must arrive and have not."""
         return [seq for seq in range(self.start_sequence, last_sequence + 1) if seq not in self.seen]
 
 
@@ -135,7 +138,7 @@ def _summarise(recording: Recording, found: Sequence[tuple[str, str]]) -> list[V
 
 
 class _Reference:
-    """What the client knows at one moment of the replay."""
+    """The client's view at one point of the replay."""
 
     def __init__(self, recording: Recording, calm: Calm, *, holds_back: bool, stays: Calm) -> None:
         self._recording = recording
@@ -202,7 +205,7 @@ class _Reference:
             yield "R15", f"sequence {event.sequence} came to {event.member} {late_ms:.0f} ms after its end"
 
     def _check_new(self, event: Received) -> Iterator[tuple[str, str]]:
-        """Of unflagged messages."""
+        """Check a message that has no redelivered flag."""
         if event.redelivered:
             return
         recording, seq = self._recording, event.sequence
@@ -230,7 +233,7 @@ class _Reference:
             yield "R14", f"new message {seq} came to {event.member} with {held} unacked of {recording.max_in_flight}"
 
     def _check_again(self, event: Received) -> Iterator[tuple[str, str]]:
-        """Of messages that came before."""
+        """Check a message that was delivered before."""
         acked_ns = self._surely_acked_ns.get(event.sequence)
         if acked_ns is not None and event.at_ns > acked_ns + ACK_SETTLES_NS:
             is_resumed = self._opened_ns.get(event.member, 0) > acked_ns

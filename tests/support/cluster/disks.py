@@ -1,7 +1,7 @@
-"""Gives each node a disk that can lose power and run full: an ext4 in an image file; else a plain directory.
+"""Gives each node a disk that can lose power or fill up: ext4 in an image file, or a plain directory as a fallback.
 
-A power cut is the ioctl FS_IOC_SHUTDOWN without a flush of the journal: what was not synced is gone, what was synced
-stays. After it every call on the file system fails until it is unmounted and mounted again.
+A power failure is simulated by the ioctl FS_IOC_SHUTDOWN without a flush of the ext4 journal, so only fsynced data
+survives. Every call on the file system then fails until it is unmounted and mounted again.
 """
 
 import fcntl
@@ -18,10 +18,10 @@ FS_IOC_SHUTDOWN: Final = 0x8004587D
 """Source: ext4.h, EXT4_IOC_SHUTDOWN."""
 
 WITHOUT_LOG_FLUSH: Final = 2
-"""Argument of the ioctl: what waits in the file system's journal is dropped as well."""
+"""The ioctl argument that also discards uncommitted data in the file system's journal."""
 
 IMAGE_BYTES: Final = 1024 * 1024 * 1024
-"""Size of a disk. The image is sparse. The server refuses publishes below 256 MiB of free space, so not less."""
+"""Size of a disk. The image is sparse."""
 
 BALLAST: Final = "ballast"
 """File that fills a disk."""
@@ -30,20 +30,20 @@ SHARED_MEMORY: Final = Path("/dev/shm")
 
 
 def run_directory() -> Path:
-    """A new directory for a run, in memory where there is such a place; its name carries our pid."""
+    """Create a directory for a run, in memory if possible. Its name contains this process's PID."""
     parent = SHARED_MEMORY if os.access(SHARED_MEMORY, os.W_OK) else Path(tempfile.gettempdir())
     return Path(tempfile.mkdtemp(prefix=f"{NAME_PREFIX}-{os.getpid()}-", dir=parent))
 
 
 class Disk(Protocol):
-    """What a node needs of its disk."""
+    """The interface of a node's disk."""
 
     @property
     def path(self) -> Path:
         """The directory to use."""
 
     def cut_power(self) -> None:
-        """Everything not synced is lost; nothing works until `restore_power`."""
+        """Discard all data that was not fsynced. The disk is unusable until `restore_power`."""
 
     def restore_power(self) -> None:
         """The disk can be used again; no process may use it meanwhile."""
@@ -52,10 +52,10 @@ class Disk(Protocol):
         """Leaves at most this much space."""
 
     def free(self) -> None:
-        """Takes `fill` back."""
+        """Undo `fill`."""
 
     def close(self) -> None:
-        """Nothing is left of it."""
+        """Remove the disk."""
 
 
 class PlainDisk:
@@ -66,7 +66,7 @@ class PlainDisk:
         directory.mkdir(parents=True)
 
     def cut_power(self) -> None:
-        """Not available: callers ask for Capability.IMAGE_DISKS before."""
+        """Not supported: callers must check Capability.IMAGE_DISKS first."""
         raise NotImplementedError(f"{self.path}: a plain directory cannot lose power")
 
     restore_power = cut_power
@@ -141,7 +141,7 @@ class ImageDisk:
 
 
 def unmount(mount_point: Path) -> None:
-    """Unmounts what is mounted there, if anything is; at the latest when the last process lets go of it."""
+    """Unmount the path if it is mounted. The unmount completes at the latest when the last process releases it."""
     if str(mount_point) not in _mount_points():
         return
     try:
@@ -152,7 +152,7 @@ def unmount(mount_point: Path) -> None:
 
 
 def remove_leftovers() -> list[str]:
-    """Removes the run directories whose maker is gone, unmounting what is mounted below; their paths."""
+    """Unmount and remove the run directories whose creator has exited, and return their paths."""
     gone: list[str] = []
     for parent in {SHARED_MEMORY, Path(tempfile.gettempdir())}:
         for directory in parent.glob(f"{NAME_PREFIX}-*"):

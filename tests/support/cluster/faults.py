@@ -1,7 +1,7 @@
-"""The fault classes F1 to F17: what is broken, in steps with a pause after each, drawn from the seed.
+"""The fault classes F1 to F17. Each fault is a series of steps, drawn from the seed, with a pause after each.
 
-A fault is a generator over a scene. What it yields says what it has just done; the round notes that and waits a while. A
-fault takes back what it did; what it leaves broken, `Cluster.heal` repairs.
+A fault is a generator that takes a scene. It yields a description of the step that it has just performed, and the round
+records the description and waits. A fault undoes its own changes, and `Cluster.heal` repairs anything left.
 """
 
 import os
@@ -32,7 +32,7 @@ CLIENTS_TIMEOUT_S: Final = 60.0
 CLOCK_JUMPS_S: Final = (-3600, -60, 60, 3600)
 SPINNERS_PER_CORE: Final = 2
 LINK_DELAYS_MS: Final = (1, 5, 13)
-"""Of one link; a packet between two nodes passes two. With their jitter it takes up to 50 ms."""
+"""The delays of one link. A packet between nodes crosses two links, which takes up to 50 ms with jitter."""
 RESETS: Final = 3
 TRANSFER_CUTS: Final = 3
 
@@ -46,9 +46,9 @@ class FaultClass:
     inject: Callable[[Scene], Steps]
     needs: frozenset[Capability] = frozenset()
     holds_back: bool = True
-    """Whether messages of an old leader can arrive behind those of a new one."""
+    """Whether messages from an old leader can arrive after those from a new one."""
     options: tuple[str, ...] = ()
-    """Of the streaming servers, for the whole round."""
+    """The options of the streaming servers for the whole round."""
     is_clock_faked: bool = False
     has_crowd: bool = False
     """Whether there are 10,000 channels with 100,000 subscriptions; then the leader changes by kills only."""
@@ -67,7 +67,7 @@ def kill(scene: Scene) -> Steps:
 
 
 def stop_in_order(scene: Scene) -> Steps:
-    """F2: a rolling restart; every stop is orderly (O225)."""
+    """F2: a rolling restart in which every shutdown is graceful (O225)."""
     for node in scene.chance.sample(scene.nodes, len(scene.nodes)):
         if not node.server.is_running:
             continue
@@ -98,7 +98,7 @@ def _links(scene: Scene) -> LinkFaults:
 
 
 def partition(scene: Scene) -> Steps:
-    """F4: one node apart, the leader or a follower, with or without its clients; or two nodes that see only the third."""
+    """F4: isolate the leader or a follower, with or without its clients, or let two nodes reach only the third."""
     links = _links(scene)
     break_link = scene.chance.choice((links.cut, links.blackhole))
     node = scene.leader_or_follower()
@@ -114,7 +114,7 @@ def partition(scene: Scene) -> Steps:
 
 
 def one_way_partition(scene: Scene) -> Steps:
-    """F5: a node that is heard and hears nothing, or the other way round."""
+    """F5: a node can send but not receive, or the reverse."""
     links = _links(scene)
     node = scene.leader_or_follower()
     is_deaf = scene.chance.random() < 0.5
@@ -162,7 +162,7 @@ def reset_connections(scene: Scene) -> Steps:
 
 
 def kill_nats(scene: Scene) -> Steps:
-    """F8: kill -9 of nats-servers, below streaming servers that go on."""
+    """F8: kill -9 of nats-servers while the streaming servers keep running."""
     victims = scene.some_nodes()
     for node in victims:
         node.nats.kill()
@@ -192,7 +192,7 @@ def power_cut(scene: Scene) -> Steps:
 
 
 def bad_disk(scene: Scene) -> Steps:
-    """F10: a disk that is full, fails, or is slow. A node that ends for it is restarted once it works again."""
+    """F10: a full, failing or slow disk. A node that exits because of it is restarted once the disk works again."""
     node = scene.leader_or_follower()
     kind = scene.chance.choice(("full", "low", "failing", "slow"))
     if not node.server.is_running:
@@ -200,7 +200,7 @@ def bad_disk(scene: Scene) -> Steps:
     if kind in ("full", "low"):
         for one in node.machine:
             one.server.expect_end()
-        left = 0 if kind == "full" else 128 * 1024 * 1024
+        left = 0 if kind == "full" else 48 * 1024 * 1024  # three quarters of the reserve (O600)
         node.disk.fill(left)
         yield f"the disk of {node.name} has {left} bytes left"
         node.disk.free()
@@ -219,7 +219,7 @@ def bad_disk(scene: Scene) -> Steps:
 
 
 def damage_files(scene: Scene) -> Steps:
-    """F11: files of one stopped node are damaged, lost, or older ones; damage may stay hidden until it is read."""
+    """F11: one stopped node's files are damaged, lost or outdated. Damage may stay hidden until it is read."""
     node = scene.may_lose_files(scene.follower() if scene.chance.random() < 0.7 else scene.leader())
     kind = scene.chance.choice(("file", "file", "file", "directory", "older"))
     if kind == "older":
@@ -236,7 +236,7 @@ def damage_files(scene: Scene) -> Steps:
 
 
 def _go_back(scene: Scene, node: Node) -> Steps:
-    """One directory, not all of them: a node whose whole disk is an older one cannot know, as little as one that lies."""
+    """Roll back only one directory. Like a dishonest disk, a rollback of the whole disk cannot be detected."""
     directory = scene.chance.choice(node.directories)
     copy = directory.with_name(f"{directory.name}-copy")
     node.kill()
@@ -281,7 +281,7 @@ def cut_transfer(scene: Scene) -> Steps:
 
 
 def change_members(scene: Scene) -> Steps:
-    """F14: a node is replaced by an empty one; or removed and added again by request (O430, O431); or two swap disks."""
+    """F14: replace a node by an empty one, remove and re-add it by request (O430, O431), or swap two nodes' disks."""
     kind = scene.chance.choice(("empty", "request", "swap"))
     node = scene.may_lose_files(scene.follower())
     if kind == "empty":
@@ -311,7 +311,7 @@ def change_members(scene: Scene) -> Steps:
 
 
 def _ask(scene: Scene, action: str, node: Node) -> None:
-    """An administrator's request; any other answer than +OK is a violation."""
+    """Send an administrative request. Any reply other than +OK is a violation."""
     subjects = RaftSubjects(scene.cluster.settings.cluster_id, scene.cluster.settings.group)
     subject = {"add": subjects.add, "remove": subjects.remove}[action]
     try:
@@ -339,7 +339,7 @@ def trouble_by_clients(scene: Scene) -> Steps:
 
 
 def starve(scene: Scene) -> Steps:
-    """F16: other programs take the processors, each pinned to one."""
+    """F16: other programs, each pinned to one CPU, compete for CPU time."""
     cores = range(os.cpu_count() or 1)
     command = (sys.executable, "-c", "while True: pass")
     spinners = [
@@ -355,7 +355,7 @@ def starve(scene: Scene) -> Steps:
 
 
 def kill_leader(scene: Scene) -> Steps:
-    """F17: kill -9 of the leader; how long nothing is acked."""
+    """F17: kill -9 of the leader, measuring how long no publish is acked."""
     leader = scene.cluster.leader()
     killed_ns = time.monotonic_ns()
     leader.kill()

@@ -1,8 +1,8 @@
-"""Decides from log lines who leads, who led when, and whether two led at once (R7). Pure.
+"""Derives the current and past leaders from log lines, and checks that no two nodes led at once (R7). Pure.
 
-A node serves from `finished leader promotion actions` to `server lost leadership`, or to the end of the process (O423),
-but not while it says that no majority confirms it (B401); a standalone server leads from its ready line on. Between the
-serving of two nodes there must be a gap: a lease ends before another node can be elected.
+A node serves from `finished leader promotion actions` until `server lost leadership` or until its process exits (O423),
+except while it reports that no quorum confirms it (B401). A standalone server leads from its ready line onwards. There
+must be a gap between the serving periods of two nodes, because a lease expires before another node can be elected.
 """
 
 import re
@@ -22,13 +22,13 @@ RELEASED_TEXT: Final = "a majority confirms this leader again"
 READY_TEXT: Final = "Streaming Server is ready"
 
 RESUME_GRACE_NS: Final = 1_000_000_000
-"""After SIGCONT a stale leader needs a moment to log what it knows at once: that its lease has ended."""
+"""After SIGCONT, a stale leader detects at once that its lease has expired, but needs this long to log it."""
 
 LATE_LINE_NS: Final = 250_000_000
-"""Overlaps up to this are a late line of a busy process: what it sends is fenced by its lease, not by the line."""
+"""Overlaps up to this long are attributed to late logging. The lease fences a leader's output, not the line."""
 
 CLUSTER: Final = "cluster"
-"""Stands for a channel in violations that belong to none."""
+"""The placeholder channel name in violations that concern no channel."""
 
 _TERM: Final = re.compile(r"\bterm=(\d+)")
 _STAMP: Final = re.compile(r"^\[\d+\] (\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d{6}) ")
@@ -36,7 +36,7 @@ _STAMP: Final = re.compile(r"^\[\d+\] (\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d{6}) ")
 
 @dataclass(frozen=True, slots=True)
 class Leadership:
-    """A time in which one node served, monotonic nanoseconds. `term` is None when the lines do not tell it."""
+    """A period in which one node served, in monotonic nanoseconds. `term` is None if the log does not show it."""
 
     node: str
     term: int | None
@@ -46,7 +46,7 @@ class Leadership:
 
 @dataclass(frozen=True, slots=True)
 class NodeLog:
-    """What one node's streaming server left: its lines, its runs and its pauses."""
+    """The record of one node's streaming server: its log lines, runs and pauses."""
 
     lines: Sequence[Line]
     runs: Sequence[Run]
@@ -54,7 +54,7 @@ class NodeLog:
 
 
 def leads_since(lines: Sequence[Line]) -> int | None:
-    """When the process with these lines became the leader it still is by them; None when it is none."""
+    """The time at which the process that logged these lines became leader, or None if it is not the leader now."""
     for line in reversed(lines):
         if LOST_TEXT in line.text:
             return None
@@ -103,9 +103,9 @@ def moment_of(line: Line, wall_offset_ns: int | None) -> int:
 
 
 def check(found: Sequence[Leadership], pauses: Mapping[str, Sequence[tuple[int, int | None]]]) -> list[Violation]:
-    """Violations of R7: one term led by two nodes, or an older term's leader acting after a newer one's began.
+    """Return the violations of R7: two leaders in one term, or a leader that acts after a later term's has begun.
 
-    A paused process acts as little as a dead one: its pauses, and a moment after each, do not count.
+    A paused process cannot act, so its pauses, and a short time after each, are excluded.
     """
     violations = []
     unknown = [one for one in found if one.term is None]
@@ -127,7 +127,7 @@ def check(found: Sequence[Leadership], pauses: Mapping[str, Sequence[tuple[int, 
 
 
 def check_changes(found: Sequence[Leadership], kills: int) -> list[Violation]:
-    """Violations of R19 where nothing is broken but leaders killed: it changed more often than that."""
+    """Return the violations of R19 if leader kills are the only fault: the leader changed more often than that."""
     changes = len({one.term for one in found}) - 1
     text = f"the leader changed {changes} times, and was killed {kills} times"
     return [Violation("R19", CLUSTER, text)] if changes > kills else []

@@ -1,7 +1,7 @@
-"""Breaks links between namespaces in all the ways a network has: silence, refusal, no route, loss, delay, too little room.
+"""Breaks links between namespaces: dropped or rejected packets, no route, partial loss, delay and low bandwidth.
 
-Every fault stays until `heal`, which takes all of them back. Each is made on the receiving side (INPUT), so that one
-direction can be broken alone.
+Every fault lasts until `heal`, which removes all of them. Faults are injected on the receiving side (INPUT), so that a
+single direction can be broken.
 """
 
 from collections.abc import Callable, Iterable
@@ -17,23 +17,23 @@ CHAIN: Final = f"add table {TABLE}; add chain {TABLE} input {{ type filter hook 
 """nftables: adding what exists is no error."""
 
 PARTS: Final = 1000
-"""Probabilities are rounded to a part of this many."""
+"""Probabilities are rounded to multiples of 1/PARTS."""
 
 
 class Firewall(Protocol):
-    """What a packet filter must be able to do in one namespace, for packets that come from one address."""
+    """The interface of a packet filter in one namespace. Each rule applies to packets from one address."""
 
     def drop(self, namespace: str, source: str) -> None:
-        """They vanish."""
+        """Drop the packets silently."""
 
     def reset(self, namespace: str, source: str) -> None:
         """TCP connections are reset at the first packet. Resets pass: the other side's rule sends them."""
 
     def lose(self, namespace: str, source: str, probability: float) -> None:
-        """Each vanishes with this probability."""
+        """Drop each packet with this probability."""
 
     def clear(self, namespace: str) -> None:
-        """No rule is left."""
+        """Remove all rules."""
 
 
 class NftFirewall:
@@ -106,7 +106,7 @@ class LinkFaults:
         self._delayed: list[DelayedLink] = []
 
     def cut(self, one: str, other: str) -> None:
-        """Packets vanish in both directions: connections stay open, nobody is told."""
+        """Drop packets silently in both directions. Connections stay open."""
         self.cut_one_way(one, other)
         self.cut_one_way(other, one)
 
@@ -134,11 +134,11 @@ class LinkFaults:
                 self._routes.add((namespace, address))
 
     def slow(self, node: str, kbit_per_s: int) -> None:
-        """A node's link has this rate in both directions, with a short queue: what does not fit is dropped."""
+        """Limit a node's link to this rate in both directions. Packets that overflow a short queue are dropped."""
         self._shape(node, "tbf", "rate", f"{kbit_per_s}kbit", "burst", "16kb", "latency", "200ms")
 
     def delay(self, node: str, delay_ms: int, jitter_ms: int) -> None:
-        """Every packet of a node's link comes later, by a time that differs up to `jitter_ms` from `delay_ms`."""
+        """Delay every packet on a node's link by `delay_ms`, plus or minus up to `jitter_ms`."""
         assert 0 <= jitter_ms < delay_ms
         if capabilities.has_netem():
             self._shape(node, "netem", "delay", f"{delay_ms}ms", f"{jitter_ms}ms")
@@ -151,7 +151,7 @@ class LinkFaults:
             break_link(node, other)
 
     def heal(self) -> None:
-        """Takes back every fault; nothing happens when there is none."""
+        """Remove every fault. Does nothing if there is none."""
         for namespace in self._filtered:
             self._firewall.clear(namespace)
         for namespace, address in self._routes:
@@ -172,7 +172,7 @@ class LinkFaults:
         return namespace, self._network.addresses[source]
 
     def _shape(self, node: str, *discipline: str) -> None:
-        """Both ends of the veth pair, each for what it sends."""
+        """Shape the outgoing traffic at both ends of the veth pair."""
         ends = (
             (self._network.namespace_of(node), DEVICE),
             (self._network.clients_namespace, self._network.port_of(node)),

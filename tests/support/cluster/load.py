@@ -1,7 +1,7 @@
-"""The clients of a round: publishers, plain and durable subscribers and a queue group, that go on while things break.
+"""The clients that run during a round's faults: publishers, plain and durable subscribers, and a queue group.
 
-Who comes and goes when is drawn from the seed; what the network makes of it is not repeatable, so the history is kept.
-Everything here runs on the client loop.
+The seed determines when clients join and leave. The network's behaviour is not repeatable, so the history is recorded.
+All code in this module runs on the client loop.
 """
 
 import asyncio
@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from server.protocol import stan_pb2 as pb
+from tests.support.cluster import churn
 from tests.support.cluster.delivery_check import EARLY_NS, Kind, Recording
 from tests.support.cluster.movers import Mover
 from tests.support.cluster.publishers import Publisher
@@ -26,16 +27,16 @@ from tests.support.raw_nats import RawNats
 CHANNELS: Final = ("faults.a", "faults.b", "faults.c")
 
 ACK_WAIT_S: Final = 2
-"""Of all subscriptions."""
+"""The AckWait of all subscriptions."""
 
 DRAIN_S: Final = 2 * ACK_WAIT_S + 10
-"""R10's bound: what is missing shrinks within this time, until everything has arrived."""
+"""R10's bound: the number of missing messages must shrink within this time, until all have arrived."""
 
 STRAY_S: Final = ACK_WAIT_S + 0.5
-"""After the last end, time in which a forgotten redelivery timer would show."""
+"""The time after the last subscription ends in which a leaked redelivery timer would fire."""
 
 STAY_S: Final = (1.0, 6.0)
-"""Bounds of the time a durable or a member of the group stays, and stays away a tenth of it."""
+"""The range of times for which a durable or queue member stays online. It stays offline for a tenth as long."""
 
 LOOK_PAUSE_S: Final = 0.05
 
@@ -52,7 +53,7 @@ class LoadSettings:
 
     publishers: tuple[tuple[int, int], ...] = ((256, 250), (32, 150), (1, 50))
     withheld: float = 0.03
-    """Share of messages that a subscriber with acks of its own acks only when they come again."""
+    """The fraction of messages that a manually acking subscriber acks only on redelivery."""
 
 
 class Load:
@@ -68,7 +69,7 @@ class Load:
     ) -> None:
         self.history = History()
         self.recordings: list[Recording] = []
-        """What every subscription got."""
+        """The deliveries to each subscription."""
         self._urls = urls
         self._cluster_id = cluster_id
         self._settings = settings or LoadSettings()
@@ -91,11 +92,11 @@ class Load:
 
     @property
     def interruptions(self) -> list[tuple[int, int]]:
-        """When any client was without a NATS connection, or all stood still, monotonic nanoseconds."""
+        """The periods in which any client was disconnected or all clients stalled, in monotonic nanoseconds."""
         return [*self._standstills, *(span for session in self._sessions for span in session.interruptions)]
 
     def errors(self) -> Counter[str]:
-        """Texts of refused publishes and subscribes, and how often."""
+        """The error messages of refused publishes and subscribes, with their counts."""
         found: Counter[str] = Counter()
         for publisher in self._publishers:
             found.update(publisher.errors)
@@ -106,7 +107,7 @@ class Load:
     # ---- the course of a round
 
     async def start(self) -> None:
-        """Returns when everybody is connected and subscribed; publishing has begun."""
+        """Wait until all clients are connected and subscribed, and publishing has begun."""
         self._watching = asyncio.create_task(self._note_standstills())
         for window, rate in self._settings.publishers:
             await self._add_publisher(CHANNELS, window, rate)
@@ -119,12 +120,19 @@ class Load:
             self._come_and_go(mover.run(self._is_quiet))
 
     async def publish_to(self, channels: Sequence[str], rate_per_s: int) -> None:
-        """From now on these get messages in turn, too."""
+        """Add these channels to those that the publishers cycle through."""
         publisher = await self._add_publisher(channels, rate_per_s, rate_per_s)
         self._publishing.append(asyncio.create_task(publisher.run()))
 
+    async def start_churn(self, groups: Sequence[str]) -> None:
+        """From now on the stores of these cluster groups grow and shrink."""
+        self._come_and_go(churn.run(await self._open_session("churn"), groups, self._is_quiet))
+
     async def wait_acked(self, since_ns: int, channels: Sequence[str] = ()) -> None:
-        """Returns when a publish sent after `since_ns` is acked, and one to each of `channels` (R19). The caller sets the bound."""
+        """Wait until a publish sent after `since_ns` is acked, including one to each of `channels` (R19).
+
+        The caller applies the timeout.
+        """
         while True:
             acked = {
                 publish.channel
@@ -136,7 +144,7 @@ class Load:
             await asyncio.sleep(LOOK_PAUSE_S)
 
     async def finish_publishing(self) -> None:
-        """Returns when every publish was answered or given up, and every subscriber is there to stay."""
+        """Wait until every publish has been answered or has timed out, and every subscriber is permanently online."""
         for publisher in self._publishers:
             publisher.stop()
         await asyncio.gather(*self._publishing)
@@ -148,7 +156,7 @@ class Load:
             await member.close_forsaken()
 
     async def read_back(self) -> dict[str, list[tuple[int, str]]]:
-        """Every channel from the first message on, by a fresh client."""
+        """Read every channel from its first message, with a new client."""
         name = self._new_name("reader")
         read = {}
         channels = self.history.channels()
@@ -160,9 +168,10 @@ class Load:
         return read
 
     async def drain(self, last_sequences: Mapping[str, int], timeout_s: float = DRAIN_S) -> None:
-        """Returns when everything has arrived, or nothing new has for `timeout_s`; every subscription has then ended (R15).
+        """Wait until all messages have arrived, or none has for `timeout_s`. All subscriptions have then ended (R15).
 
-        Who takes one message at a time needs as many round trips as it lacks messages: how long is up to the machine.
+        There is no overall timeout: a subscriber that takes one message at a time needs a round trip for each missing
+        message, and the duration of that depends on the machine.
         """
 
         def lacking() -> int:
@@ -187,7 +196,7 @@ class Load:
         await asyncio.gather(*(session.close() for session in self._sessions))
 
     async def _note_standstills(self) -> None:
-        """On a busy machine we may read what has come much later: then the times of deliveries say nothing."""
+        """Record stalls of the client loop. On a busy machine, late reads make delivery times meaningless."""
         while True:
             before_ns = time.monotonic_ns()
             await asyncio.sleep(LOOK_PAUSE_S)
@@ -202,7 +211,7 @@ class Load:
             session.drop_connection()
 
     async def crash_clients(self, count: int) -> None:
-        """New clients connect, subscribe, publish and vanish without a word."""
+        """New clients connect, subscribe, publish and disappear without closing."""
         for _ in range(count):
             session = await self._open_session("crashing", is_kept=False)
             member = Member(
@@ -218,7 +227,7 @@ class Load:
             member.abandon()
 
     async def flood(self, count: int) -> None:
-        """A publisher sends this many messages as fast as it can, and goes when all were answered or given up."""
+        """Publish this many messages as fast as possible, and disconnect when all are answered or have timed out."""
         session = await self._open_session("flooding", is_kept=False)
         publisher = Publisher(session, CHANNELS, 4096, 100_000, self.history)
         publishing = asyncio.create_task(publisher.run())
@@ -230,7 +239,7 @@ class Load:
         await session.close()
 
     async def request(self, subject: str, payload: bytes) -> bytes:
-        """One plain NATS request to whoever answers; raises TimeoutError when nobody does in time."""
+        """Send one plain NATS request. Raises TimeoutError if no reply arrives in time."""
         last: Exception = TimeoutError("no NATS server")
         for url in self._urls:
             try:
@@ -243,7 +252,7 @@ class Load:
     # ---- the subscribers
 
     async def _start_plain(self, first: Session, second: Session) -> None:
-        """One that acks at once, one that takes one message at a time, and one that comes later from a sequence."""
+        """Start three plain subscribers: one acks at once, one takes one message at a time, and one joins later."""
         quick = Member(first, self._recording("plain", CHANNELS[0], Kind.PLAIN), 0, self._chance)
         single = Member(
             second, self._recording("one by one", CHANNELS[2], Kind.PLAIN, max_in_flight=1), 0, self._chance
@@ -254,7 +263,7 @@ class Load:
         self._come_and_go(self._come_later(second, self._chance.uniform(*STAY_S)))
 
     async def _come_later(self, session: Session, wait_s: float) -> None:
-        """A sequence that exists: as many as were acked do."""
+        """Subscribe later, from a sequence number that is known to exist from the count of acked publishes."""
         await self._stay(wait_s)
         channel = CHANNELS[1]
         acked = sum(p.outcome is Outcome.OK and p.channel == channel for p in self.history.publishes.values())
@@ -282,7 +291,7 @@ class Load:
                 await member.open()
 
     async def _add_guest(self, member: Member) -> None:
-        """Opens it; from then on it comes and goes."""
+        """Open a subscription, which then repeatedly closes and resumes."""
         self._members.append(member)
         await member.open()
         self._come_and_go(self._visit(member, random.Random(self._chance.random())))

@@ -1,4 +1,4 @@
-"""Operators that move channels between cluster groups all the time (O476). Who loses patience moves the channel back."""
+"""Simulates operators who keep moving channels between cluster groups (O476). An impatient one moves it back."""
 
 import asyncio
 import random
@@ -10,8 +10,8 @@ from typing import Final
 
 from server.admin.channel_moves import move
 from server.admin.cluster_requests import connected
+from server.admin.connection_options import ClusterAddress
 from server.admin.data_requests import DataLink
-from server.admin.place import ClusterAddress
 from server.errors import ServerError
 from tests.support.cluster.sessions import RETRY_PAUSE_S
 
@@ -24,7 +24,7 @@ PAUSE_S: Final = (0.0, 2.0)
 
 @dataclass(slots=True)
 class Mover:
-    """Moves one channel from group to group."""
+    """Moves one channel between cluster groups."""
 
     urls: Sequence[str]
     cluster_id: str
@@ -32,13 +32,13 @@ class Mover:
     groups: Sequence[str]
     chance: random.Random
     moves: list[tuple[int, int]] = field(default_factory=list)
-    """Begin and end of those that ended, monotonic nanoseconds."""
+    """The start and end of each finished move, in monotonic nanoseconds."""
     timeline: list[tuple[int, str]] = field(default_factory=list)
-    """What was done, and what it led to, with the moment: monotonic nanoseconds."""
+    """Each action and its result, with the time in monotonic nanoseconds."""
     _began_ns: int = 0
 
     async def run(self, is_quiet: asyncio.Event) -> None:
-        """Until the round is quiet. Returns when the last move has ended: the caller sets a bound."""
+        """Move the channel until the round is quiet and the last move has finished. The caller applies the timeout."""
         number = 0
         while not is_quiet.is_set():
             number += 1
@@ -51,7 +51,7 @@ class Mover:
         await self._move(self.groups[number % len(self.groups)])
 
     async def _move(self, group: str) -> None:
-        """Return when the channel is there."""
+        """Move the channel and wait until it has arrived."""
         if not self._began_ns:
             self._began_ns = time.monotonic_ns()
         self._note(f"to {group}")

@@ -1,7 +1,7 @@
-"""Lays out a network of its own for each run: a bridge in one namespace, and one namespace per node behind a veth pair.
+"""Creates a private network for each run: a bridge in one namespace, and one namespace per node on a veth pair.
 
-Nothing is visible on the host: no interface, no address, no open port. Names carry the pid of the maker, so that what
-a crashed run left behind is found and removed by the next one.
+No interface, address or open port is visible on the host. Names contain the PID of the creating process, so that the
+next run can find and remove the leftovers of a run that crashed.
 """
 
 import ctypes
@@ -34,7 +34,7 @@ DEVICE: Final = "eth0"
 """Name of a node's interface."""
 
 BRIDGE: Final = "bridge"
-"""Name of what joins the nodes' links, in the clients' namespace."""
+"""The name of the bridge that joins the nodes' links, in the clients' namespace."""
 
 CLONE_NEWNET: Final = 0x40000000
 """Flag of setns: a network namespace. Source: sched.h."""
@@ -59,7 +59,7 @@ class Place:
 
     @property
     def prefix(self) -> tuple[str, ...]:
-        """What to put before a command to run it here. The command keeps the pid, and sees the host's mounts."""
+        """The prefix that runs a command in this place. The command keeps its PID and sees the host's mounts."""
         return entering(self.namespace)
 
 
@@ -71,7 +71,7 @@ class Loopback:
         self.clients_namespace = ""
 
     def close(self) -> None:
-        """Nothing was made."""
+        """Do nothing, because no resources were created."""
 
 
 class Network:
@@ -102,12 +102,12 @@ class Network:
         self.close()
 
     def close(self) -> None:
-        """Ends what still runs in the namespaces and removes them; their interfaces go with them."""
+        """Kill the processes left in the namespaces, and remove the namespaces with their interfaces."""
         for name in (*(place.namespace for place in self.places.values()), self.clients_namespace):
             remove_namespace(name)
 
     def namespace_of(self, node: str) -> str:
-        """Of a node, or of the clients."""
+        """The namespace of a node, or of the clients."""
         return self.clients_namespace if node == CLIENTS else self.places[node].namespace
 
     def port_of(self, node: str) -> str:
@@ -137,7 +137,7 @@ class Network:
 
 
 def entering(namespace: str) -> tuple[str, ...]:
-    """What to put before a command to run it in a namespace. Not `ip netns exec`: it would copy the mounts."""
+    """The prefix that runs a command in a namespace. `ip netns exec` is avoided because it would copy the mounts."""
     return ("nsenter", f"--net={NAMESPACE_DIRECTORY / namespace}") if namespace else ()
 
 
@@ -153,9 +153,9 @@ def enter_namespace(namespace: str) -> None:
 
 
 def remove_namespace(name: str) -> None:
-    """Kills the processes in a namespace of ours and removes it; a name that is not there is no error.
+    """Kill the processes in one of the harness's namespaces and remove it. A missing namespace is not an error.
 
-    Another run may be removing the same leftover at the same time: what it has done already is done.
+    Another run may be removing the same leftover at the same time, so any step may already have been done.
     """
     assert maker_of(name) is not None, name
     path = NAMESPACE_DIRECTORY / name
@@ -182,7 +182,7 @@ def _kill(pid: int) -> None:
 
 
 def remove_leftovers() -> list[str]:
-    """Removes the namespaces whose maker is gone, with the processes in them; their names."""
+    """Remove the namespaces whose creator has exited, including their processes, and return their names."""
     if not NAMESPACE_DIRECTORY.is_dir():
         return []
     gone = [

@@ -1,8 +1,8 @@
-"""One node as in production: a nats-server of its own, a streaming server that uses it, and a disk for its data.
+"""One node as in production: its own nats-server, a streaming server that uses it, and a disk for its data.
 
-The nats-servers of all nodes are joined by routes. The streaming server has its data (`-dir`) and its log
-(`-cluster_log_path`) on the node's disk; both survive restarts unless a fault takes them away. Nodes of several cluster
-groups can share a machine, and with it nats-server and disk.
+The nats-servers of all nodes are joined by routes. The streaming server keeps its data (`-dir`) and its journal
+(`-cluster_log_path`) on the node's disk, and both survive restarts unless a fault removes them. Nodes of several
+cluster groups can share a machine, including its nats-server and disk.
 """
 
 import os
@@ -15,8 +15,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from server.natsd.binary import find
+from server.nats.embedded.binary import find
 from tests.support.client_builds import shared_library
+from tests.support.cluster import churn
 from tests.support.cluster.call_faults import CallFaults
 from tests.support.cluster.disks import Disk
 from tests.support.cluster.namespaces import Place
@@ -29,13 +30,13 @@ STARTED_TEXT: Final = "Message store is"
 """O208: the store was opened; a follower prints no later line of its start (O424)."""
 
 SIGTERM_STATUS: Final = 143
-"""O225: exit status of an orderly stop by SIGTERM."""
+"""O225: the exit status of a graceful shutdown by SIGTERM."""
 
 NATS_START_TIMEOUT_S: Final = 20.0
 START_TIMEOUT_S: Final = 30.0
 
 ROUTE_PING_S: Final = 2
-"""A route that is silent for twice this many seconds is made anew: without it, TCP's growing pauses decide."""
+"""A route that is unresponsive for twice this many seconds is reconnected. Otherwise TCP backoff would delay it."""
 
 DATA: Final = "data"
 LOG: Final = "log"
@@ -43,7 +44,7 @@ LOG: Final = "log"
 
 @dataclass(frozen=True, slots=True)
 class NodeSettings:
-    """What all nodes of a cluster share. Without `clustered` the one node is a standalone server."""
+    """The settings that all nodes of a cluster share. Without `clustered`, the single node is a standalone server."""
 
     cluster_id: str = "test-cluster"
     clustered: bool = True
@@ -55,6 +56,8 @@ class NodeSettings:
     """The cluster group, where several clusters share the cluster id."""
     channels: tuple[str, ...] = ()
     """The channels of the group."""
+    has_churn: bool = False
+    """Whether the store is compacted as often as `churn` allows."""
 
 
 class Node:
@@ -81,7 +84,7 @@ class Node:
         self.disk = disk
         self.settings = settings
         self.suffix = f"-{settings.group}" if settings.group else ""
-        """Of names that the nodes of a machine must not share."""
+        """The suffix for names that must differ between the nodes of one machine."""
         self.nats = LoggedProcess(f"nats-{self.name}", changed) if beside is None else beside.nats
         self.server = LoggedProcess(f"server-{self.name}{self.suffix}", changed)
         self.machine: list[Node] = [] if beside is None else beside.machine
@@ -91,12 +94,12 @@ class Node:
         self.is_damaged = False
         """Whether its files were tampered with: it may refuse to start then, and be replaced by an empty node."""
         self.kills = 0
-        """Times it died without warning: kill -9 and power cuts."""
+        """The number of abrupt deaths: kill -9 and power cuts."""
         self._peers = [peer for peer in peers if peer.node != self.name]
         self._names = [peer.node for peer in peers]
         self._nats_file = directory / f"nats-{self.name}.conf"
         self._clock_file = directory / f"clock-{self.name}"
-        self._channels_file = directory / "channels.conf"
+        self._channels_file = directory / f"channels-{self.name}{self.suffix}.conf"
 
     @property
     def data_directory(self) -> Path:
@@ -110,7 +113,7 @@ class Node:
 
     @property
     def directories(self) -> tuple[Path, ...]:
-        """Everything the node keeps."""
+        """All directories in which the node stores data."""
         return (self.data_directory, self.log_directory) if self.settings.clustered else (self.data_directory,)
 
     # ---- the nats-server
@@ -165,7 +168,7 @@ class Node:
         self.end()
 
     def end(self) -> None:
-        """The same for one whose death is counted already."""
+        """Kill a streaming server whose death has already been counted."""
         self.call_faults.detach()
         self.server.kill()
 
@@ -176,15 +179,20 @@ class Node:
         if settings.clustered:
             words += ["-clustered", "-cluster_node_id", self.node_id, "-cluster_peers", ",".join(self._names)]
             words += ["-cluster_log_path", str(self.log_directory), "-cluster_raft_logging"]
+        entries = [f'"{channel}": {{}}' for channel in settings.channels]
+        if settings.has_churn:
+            entries += churn.channel_entries(settings.group)
+            words += churn.OPTIONS
+        if entries or settings.group:
+            block = f"partitioning: {bool(settings.group)}, store_limits {{ channels {{ {', '.join(entries)} }} }}"
+            self._channels_file.write_text(f"streaming {{ {block} }}\n")
+            words += ["-c", str(self._channels_file)]
         if settings.group:
-            entries = ", ".join(f'"{channel}": {{}}' for channel in settings.channels)
-            text = f"streaming {{ partitioning: true, store_limits {{ channels {{ {entries} }} }} }}\n"
-            self._channels_file.write_text(text)
-            words += ["-c", str(self._channels_file), "-cluster_group", settings.group, "-allow_data_requests"]
+            words += ["-cluster_group", settings.group, "-allow_data_requests"]
         return [*words, *settings.options]
 
     def _environment(self) -> dict[str, str]:
-        """With a wall clock that `set_clock` moves."""
+        """The process environment, with a wall clock that `set_clock` can shift."""
         if not self._clock_file.exists():
             self.set_clock(0)
         return os.environ | {
@@ -204,14 +212,14 @@ class Node:
     # ---- its files
 
     def empty(self) -> None:
-        """The stopped streaming server has lost all it kept."""
+        """Delete all data of the stopped streaming server."""
         assert not self.server.is_running
         for directory in self.directories:
             shutil.rmtree(directory, ignore_errors=True)
         self.is_damaged = False
 
     def swap_directories(self, other: "Node") -> None:
-        """The two stopped nodes have each other's files, and with them each other's node id (O405)."""
+        """Swap the files, and therefore the node IDs, of two stopped nodes (O405)."""
         assert not self.server.is_running
         assert not other.server.is_running
         for mine, theirs in zip(self.directories, other.directories, strict=True):

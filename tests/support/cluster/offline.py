@@ -1,7 +1,8 @@
-"""Opens what stopped nodes keep and compares it at one applied index: R6.
+"""Opens the stores of stopped nodes and compares them at one applied index (R6).
 
-A store is written behind its log, so stopped nodes end at different indexes. The one that got furthest says what was
-committed; the others apply what is missing from their own journals, in a copy, and then all digests must be equal.
+A store lags behind its journal, so nodes stop at different indexes. The highest index defines which entries were
+committed. The other nodes apply the missing entries from their own journals to a copy of their store, and all digests
+must then be equal.
 """
 
 import shutil
@@ -32,7 +33,7 @@ from tests.support.store_digest import digest
 
 @dataclass(frozen=True, slots=True)
 class StoppedNode:
-    """Where a stopped node keeps what it has. Of a damaged one, damage may still be found."""
+    """The directories of a stopped node. If the node was damaged, the damage may not have been detected yet."""
 
     data_directory: Path
     log_directory: Path
@@ -40,14 +41,14 @@ class StoppedNode:
     encryption_key: str = ""
 
     def operator_key(self) -> OperatorKey | None:
-        """Opens what the node has encrypted."""
+        """The key that decrypts the node's data."""
         key = self.encryption_key.encode()
         return OperatorKey(key, cipher=Cipher.AES, must_encrypt=None) if key else None
 
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """At which index the nodes were compared, what differed, and what damage was found instead of served."""
+    """The index at which the nodes were compared, the differences, and the damage that was detected and not served."""
 
     index: int
     violations: list[Violation]
@@ -55,15 +56,15 @@ class Comparison:
 
 
 class MissingDataError(Exception):
-    """A stopped node does not have what every node has."""
+    """A stopped node lacks data that every node must have."""
 
 
 def compare(nodes: Mapping[str, StoppedNode], copies: Path, *, digest: Callable[[Store], str] = digest) -> Comparison:
-    """Violations of R6. `copies` is a directory for copies of the stores, which the caller removes.
+    """Return the violations of R6. `copies` is a directory for copies of the stores, which the caller removes.
 
-    A node whose journal does not lead to the compared index is a violation too: after draining, everybody has everything.
-    Raises MissingDataError, and what opening damaged files raises unless the node is a damaged one: then a checksum has
-    found what nobody has read since, as it must.
+    A node whose journal does not reach the compared index is also a violation, because every node has every entry after
+    draining. Raises MissingDataError. Errors from opening corrupt files propagate, unless the node was damaged on
+    purpose: in that case a checksum has correctly detected damage that had not been read since.
     """
     with ExitStack() as stack:
         stores: dict[str, Store] = {}
@@ -99,7 +100,7 @@ def _damage_noted(name: str, node: StoppedNode, damage: list[str]) -> Iterator[N
 
 
 def _advance(one: Store, node: StoppedNode, index: int) -> None:
-    """Applies what the journal has behind the store, up to `index`."""
+    """Apply the journal entries that the store lacks, up to `index`."""
     applied_index, _ = one.last_applied()
     missing = [
         entry for entry in read_entries(node.log_directory, node.operator_key()) if applied_index < entry[1] <= index

@@ -1,6 +1,6 @@
-"""Runs one process of a node: start, signals, pauses, and its output line by line with the moment of arrival.
+"""Runs one process of a node: starts, signals and pauses it, and records its output lines with their arrival times.
 
-Lines and facts stay over restarts: they are the history that the checks read afterwards.
+The recorded lines and facts are kept across restarts, because the checks read them afterwards as the history.
 """
 
 import os
@@ -16,7 +16,7 @@ from typing import Final
 from tests.support.warm_python import WarmProcess
 
 END_TIMEOUT_S: Final = 20.0
-"""Bound of an end after a signal, seconds."""
+"""The time in seconds that a process has to exit after a signal."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,11 +37,11 @@ class Run:
     ended_ns: int | None = None
     status: int | None = None
     is_expected_end: bool = False
-    """Whether we ended it, or told that a fault may."""
+    """Whether the test stopped the process, or declared that a fault may stop it."""
 
 
 class ProcessWaitError(Exception):
-    """Something awaited did not happen: the text says what, `log` has the last lines."""
+    """An awaited event did not occur. The message names the event, and `log` contains the last lines."""
 
     def __init__(self, name: str, awaited: str, log: Sequence[str]) -> None:
         super().__init__(f"{name}: {awaited}\n--- end of the log ---\n" + "\n".join(log[-30:]))
@@ -50,7 +50,7 @@ class ProcessWaitError(Exception):
 
 @dataclass(slots=True)
 class LoggedProcess:
-    """A process that can be started again and again. `changed` is shared, and notified at each line and each end."""
+    """A restartable process. The shared condition `changed` is notified on each output line and each exit."""
 
     name: str
     changed: threading.Condition
@@ -69,7 +69,7 @@ class LoggedProcess:
 
     @property
     def is_running(self) -> bool:
-        """Whether it lives; False too after it ended by itself."""
+        """Whether the process is running. It is also False after the process has exited by itself."""
         return self._process is not None and self._process.poll() is None
 
     @property
@@ -78,7 +78,7 @@ class LoggedProcess:
         return bool(self.pauses) and self.pauses[-1][1] is None
 
     def current_lines(self) -> list[Line]:
-        """Of the last start."""
+        """The lines since the last start."""
         with self.changed:
             return self.lines[self.runs[-1].first_line :] if self.runs else []
 
@@ -103,7 +103,7 @@ class LoggedProcess:
         )
 
     def spawn_server(self, words: Sequence[str], *, namespace: str) -> None:
-        """The same with the server's command and these arguments, in a network namespace, unless that is empty."""
+        """Start the server's command with these arguments, in a network namespace unless its name is empty."""
         self._begin(lambda: WarmProcess("server", words, namespace=namespace))
 
     def _begin(self, start: Callable[[], subprocess.Popen[str] | WarmProcess]) -> None:
@@ -134,16 +134,19 @@ class LoggedProcess:
         return found[0]
 
     def expect_end(self) -> None:
-        """From now on the current process may end by itself: the fault that begins is a reason."""
+        """Allow the current process to exit by itself, because the fault that is starting may cause that."""
         if self.runs:
             self.runs[-1].is_expected_end = True
 
     def kill(self) -> None:
-        """Kill -9; returns when it is gone."""
+        """Send SIGKILL and wait for the process to exit."""
         self._end(signal.SIGKILL)
 
     def stop(self) -> int | None:
-        """SIGTERM; its exit status, None when it was not running. One that hangs is killed, and ProcessWaitError raised."""
+        """Send SIGTERM and return the exit status, or None if the process was not running.
+
+        A process that hangs is killed, and ProcessWaitError is raised.
+        """
         if not self.is_running:
             self.collect()
             return None
@@ -154,7 +157,7 @@ class LoggedProcess:
             raise ProcessWaitError(self.name, f"still there {END_TIMEOUT_S} s after SIGTERM", self.texts()) from None
 
     def wait_ended(self, timeout_s: float) -> bool:
-        """Whether it ends within that time."""
+        """Wait for the process to exit, and return whether it did in time."""
         if self._process is None:
             return True
         try:
@@ -178,7 +181,7 @@ class LoggedProcess:
             self.pauses[-1] = (self.pauses[-1][0], time.monotonic_ns())
 
     def collect(self) -> None:
-        """Notes the end of a process that has ended, if it has not been noted yet."""
+        """Record the exit of the process, if it has exited and that is not recorded yet."""
         if self._process is None or self._process.poll() is None:
             return
         assert self._reader is not None

@@ -1,7 +1,7 @@
-"""Publishes unique messages at a steady rate and notes what became of each.
+"""Publishes unique messages at a steady rate and records the outcome of each.
 
-A publish without an answer within its time is given up: its outcome is unknown, its place in the window is free, and
-what it carried is sent again under a new id, as applications do. An answer that comes later still counts as one.
+A publish that times out has an unknown outcome. Its slot in the window is freed, and its content is sent again under a
+new ID, as an application would do. A reply that arrives late still counts.
 """
 
 import asyncio
@@ -18,15 +18,15 @@ from tests.support.load import payload_of
 
 PUBLISH_TIMEOUT_S: Final = 3.0
 TICK_S: Final = 0.02
-"""Pause between two looks at the rate, seconds."""
+"""The interval in seconds between rate checks."""
 
 UNKNOWN_CLIENT_TEXT: Final = "invalid publish request"
-"""B47: the server does not know the client any more. No client is ever idle long enough for that."""
+"""B47: the error for a client that the server has dropped. No test client is ever idle long enough for that."""
 
 
 @dataclass(slots=True)
 class Publisher:
-    """Takes the channels in turn, with at most `window` publishes outstanding (1 = waits for each).
+    """A publisher that cycles through the channels, with at most `window` publishes outstanding (1 = synchronous).
 
     Invariant: 0 <= outstanding <= window.
     """
@@ -37,7 +37,7 @@ class Publisher:
     rate_per_s: int
     history: History
     errors: Counter[str] = field(default_factory=Counter)
-    """Texts of refusals, and how often."""
+    """The error messages of refused publishes, with their counts."""
     outstanding: int = 0
     number: int = 0
     """Publishes so far."""
@@ -55,7 +55,7 @@ class Publisher:
             await asyncio.sleep(TICK_S)
 
     def stop(self) -> None:
-        """Ends `run`; answers to what is outstanding are still noted."""
+        """Stop `run`. Replies to outstanding publishes are still recorded."""
         self._is_stopped = True
 
     async def finish(self) -> None:
@@ -90,7 +90,7 @@ class Publisher:
 
 @dataclass(slots=True)
 class _Place:
-    """One place in the window: freed once, by the answer or by the time."""
+    """One slot in the window. It is freed exactly once, by the reply or by the timeout."""
 
     publisher: Publisher
     is_free: bool = False

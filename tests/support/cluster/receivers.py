@@ -1,6 +1,7 @@
-"""Subscribes, acks and records: plain and durable subscriptions and queue groups, over reconnects, ends and resumptions.
+"""Subscribes, acks and records deliveries for plain subscriptions, durables and queue groups.
 
-A share of the messages is not acked when it comes first, so that redelivery happens; what comes again is acked always.
+The record continues across reconnects, closes and resumptions. A fraction of the messages is not acked on first
+delivery, to cause redeliveries. A redelivered message is always acked.
 """
 
 import asyncio
@@ -18,10 +19,10 @@ from tests.support.load import id_of
 from tests.support.raw_nats import NatsMessage
 
 DUPLICATE_DURABLE_TEXT: Final = "duplicate durable"
-"""B83: a request before, which got no answer, was carried out."""
+"""B83: this error means that an earlier, unanswered request succeeded."""
 
 GONE_TEXT: Final = "invalid subscription"
-"""B6: there is none, so an earlier try, which got no answer, was carried out. Any other error leaves it open (B402)."""
+"""B6: this error means that an earlier, unanswered attempt succeeded. Other errors are inconclusive (B402)."""
 
 SECOND_NS: Final = 1_000_000_000
 
@@ -30,7 +31,7 @@ _members = itertools.count(1)
 
 @dataclass(slots=True)
 class Inbox:
-    """One subscribe request and what comes of it. What comes before the answer waits for it."""
+    """One subscribe request and its deliveries. Messages that arrive before the response are buffered."""
 
     session: Session
     recording: Recording
@@ -51,7 +52,7 @@ class Inbox:
             self._take(event)
 
     def on_message(self, message: NatsMessage) -> None:
-        """A message came, in whatever state."""
+        """Handle a message, in any state."""
         decoded = pb.MsgProto.FromString(message.data)
         event = Received(
             time.monotonic_ns(),
@@ -81,7 +82,7 @@ class Inbox:
 
 @dataclass(slots=True)
 class Member:
-    """A subscriber of a session; those that are one to STAN (a durable's, a group's) share the `recording`."""
+    """A subscriber on a session. The subscribers of one durable or queue group share a `recording`."""
 
     session: Session
     recording: Recording
@@ -97,7 +98,7 @@ class Member:
     _forsaken: list[str] = field(default_factory=list)
 
     async def open(self) -> None:
-        """Subscribes, trying until accepted; each try has an inbox of its own. The caller sets a bound."""
+        """Subscribe, retrying with a new inbox each time until accepted. The caller applies the timeout."""
         while self.inbox is None:
             client = await self.session.wait_connected()
             inbox = self._new_inbox()
@@ -119,7 +120,7 @@ class Member:
             await asyncio.sleep(RETRY_PAUSE_S)
 
     async def end(self, *, unsubscribe: bool = False) -> None:
-        """Closes, or unsubscribes, trying until it is certain. The caller sets a bound."""
+        """Close or unsubscribe, retrying until the outcome is certain. The caller applies the timeout."""
         inbox = self.inbox
         assert inbox is not None
         inbox.is_ended = True
@@ -128,18 +129,18 @@ class Member:
         self.inbox = None
 
     async def close_forsaken(self) -> None:
-        """Closes what requests without an answer may have made: some of them arrive long after they were sent."""
+        """Close any subscriptions that unanswered requests created. Such requests can arrive very late."""
         for subject in self._forsaken:
             await self._request_end(subject, unsubscribe=False)
 
     def abandon(self) -> None:
-        """Its client is gone."""
+        """Give up the subscription, because its client is gone."""
         if self.inbox is not None:
             self.inbox.is_ended = True
             self.inbox = None
 
     async def _forsake(self, inbox: Inbox) -> None:
-        """What client libraries do after a subscribe without an answer: ask to close whatever it has made."""
+        """After an unanswered subscribe, request a close of any resulting subscription, as client libraries do."""
         inbox.is_forsaken = True
         self._forsaken.append(inbox.subject)
         await self._request_end(inbox.subject, unsubscribe=False)

@@ -1,7 +1,7 @@
-"""One round: start, load, faults drawn from a seed, healing, draining, and all checks; what failed is kept.
+"""Runs one round: startup, load, faults drawn from a seed, healing, draining and all checks.
 
-The same seed draws the same faults with the same pauses. Where the nodes are in their work at that moment is not
-repeatable, so a failure is kept as well: history, deliveries, timeline, logs and stores.
+The same seed draws the same faults with the same pauses, but the state of the nodes at each fault is not repeatable. A
+failed round therefore saves its history, deliveries, timeline, logs and stores.
 """
 
 import random
@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.processes import Crowd, GeneratorError
-from server.delivery.watchdog import SILENT_TEXT
-from server.process.loop_turn import COMPUTED_TEXT
+from server.broker.delivery.watchdog import STUCK_TEXT
+from server.runtime.loop_timing import BLOCKED_TEXT
 from store.store import Store
-from tests.support.cluster import artefacts, capabilities, crowd, delivery_check, leadership, offline
+from tests.support.cluster import artefacts, capabilities, churn, crowd, delivery_check, leadership, offline
 from tests.support.cluster.calm import Calm
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.cluster import NODES, Cluster, NoLeaderError
@@ -36,10 +36,10 @@ HEAL_BOUND_S: Final = 20.0
 """R19: publishing works again this long after healing."""
 
 CLIENTS_TIMEOUT_S: Final = 90.0
-"""Bound of what clients repeat until answered; far beyond R19's, so that it is R19 that is reported."""
+"""The timeout of requests that clients retry. It far exceeds R19's bound, so that R19 is reported first."""
 
 SILENCE_S: Final = 1.0
-"""Without clients nothing is logged, and a heartbeat (150 ms) brings every follower to the leader's end."""
+"""Without clients no entries are appended, and a Raft heartbeat (150 ms) brings every follower up to date."""
 
 MEMORY_MAX_BYTES: Final = 512 * 1024 * 1024
 OPEN_FILES_MAX: Final = 128
@@ -50,12 +50,12 @@ GROUPS: Final = {"eu": (CHANNELS[0], CHANNELS[1], "crowd.>"), "us": CHANNELS[2:]
 
 BEFORE_NS: Final = 1_000_000_000
 AFTER_NS: Final = 3_000_000_000
-"""How far a disturbance reaches: what was under way before it, and what settles after it."""
+"""The margins around a disturbance, which cover work in flight before it and settling after it."""
 
 
 @dataclass(frozen=True, slots=True)
 class RoundSettings:
-    """What makes a round; two rounds with equal settings draw the same faults."""
+    """The parameters of a round. Two rounds with equal settings draw the same faults."""
 
     seed: int
     classes: tuple[str, ...]
@@ -66,7 +66,7 @@ class RoundSettings:
     quiet_s: float = 2.0
     """Load before the first fault and after the last one."""
     faults_s: float = 20.0
-    """A new fault begins until then."""
+    """New faults begin during this many seconds."""
     hold_s: tuple[float, float] = (0.3, 5.0)
     """Bounds of the pause after each step of a fault."""
     load: LoadSettings = field(default_factory=LoadSettings)
@@ -79,7 +79,7 @@ class RoundSettings:
 
 @dataclass(slots=True)
 class RoundResult:
-    """What came of a round. `unavailable` says why it was not run; then everything else is empty."""
+    """The result of a round. If it was not run, `unavailable` gives the reason and all other fields are empty."""
 
     settings: RoundSettings
     unavailable: str = ""
@@ -89,7 +89,9 @@ class RoundResult:
     kills: int = 0
     terms: int = 0
     moves: int = 0
-    """Of channels, to another group."""
+    """The number of channel moves."""
+    compactions: int = 0
+    interrupted_compactions: int = 0
     seconds: float = 0.0
     takeovers_s: list[float] = field(default_factory=list)
     violations: list[Violation] = field(default_factory=list)
@@ -104,7 +106,7 @@ def unavailable(classes: Sequence[str]) -> str:
 
 
 def run_round(settings: RoundSettings, keep: Path | None = None) -> RoundResult:
-    """Runs one round. With `keep`, a failed round leaves a folder below it."""
+    """Run one round. With `keep`, a failed round is saved in a directory below that path."""
     reason = unavailable(settings.classes)
     if reason:
         return RoundResult(settings, unavailable=reason)
@@ -128,6 +130,7 @@ class _Round:
             clustered=len(settings.names) > 1,
             options=tuple(option for one in self._classes for option in one.options),
             is_clock_faked=any(one.is_clock_faked for one in self._classes),
+            has_churn=True,
         )
         self._clusters: list[Cluster] = []
         for group, channels in (settings.groups or {"": ()}).items():
@@ -145,7 +148,7 @@ class _Round:
         self._scenes = [Scene(cluster, self._loop, self._load, self._chance) for cluster in self._clusters]
 
     def run(self, keep: Path | None) -> RoundResult:
-        """Everything, and the removal of everything."""
+        """Run all phases, and then remove all resources."""
         result, started = self._result, time.monotonic()
         try:
             self._run_phases()
@@ -158,6 +161,9 @@ class _Round:
             result.kills = sum(cluster.kills for cluster in self._clusters)
             result.terms = sum(len({one.term for one in cluster.leaderships()}) for cluster in self._clusters)
             result.moves = sum(len(mover.moves) for mover in self._load.movers)
+            texts = [text for node in self._nodes() for text in node.server.texts()]
+            result.compactions = sum(churn.FINISHED_TEXT in text for text in texts)
+            result.interrupted_compactions = sum(churn.STARTED_TEXT in text for text in texts) - result.compactions
             result.seconds = time.monotonic() - started
             if result.violations and keep is not None:
                 timeline = sorted(chain(self._timeline, *(mover.timeline for mover in self._load.movers)))
@@ -168,11 +174,11 @@ class _Round:
         return result
 
     def _nodes(self) -> list[Node]:
-        """Of all groups."""
+        """The nodes of all cluster groups."""
         return [node for cluster in self._clusters for node in cluster.nodes.values()]
 
     def _run_phases(self) -> None:
-        """What keeps a phase from its end is a violation, and ends the round."""
+        """Run the phases. A phase that cannot finish is a violation, and ends the round."""
         try:
             self._start()
             self._rest(self._settings.quiet_s)
@@ -194,6 +200,8 @@ class _Round:
             cluster.leader()
         self._loop.call(self._load.start(), timeout_s=CLIENTS_TIMEOUT_S)
         self._await_service(time.monotonic_ns())
+        groups = [cluster.settings.group for cluster in self._clusters]
+        self._loop.call(self._load.start_churn(groups), timeout_s=CLIENTS_TIMEOUT_S)
         if any(one.has_crowd for one in self._classes):
             node = self._chance.choice(self._scenes[0].nodes)
             self._crowd = crowd.gather(node.place, node.settings.cluster_id, len(self._clusters))
@@ -236,7 +244,7 @@ class _Round:
                 running.remove((group, steps))
 
     def _await_service(self, since_ns: int) -> None:
-        """R19."""
+        """Wait until publishing works again (R19)."""
         try:
             self._loop.call(self._load.wait_acked(since_ns, CHANNELS), timeout_s=HEAL_BOUND_S)
         except TimeoutError:
@@ -245,7 +253,7 @@ class _Round:
         self._note("publishing works")
 
     def _look_at_resources(self) -> None:
-        """R20: what each server uses at its highest."""
+        """R20: record the peak resource use of each server."""
         for node in self._nodes():
             for kind, used in (("memory", node.server.memory_bytes()), ("files", node.server.open_files())):
                 key = f"{kind} of {node.server.name}"
@@ -263,7 +271,7 @@ class _Round:
     # ---- checks
 
     def _finish(self) -> None:
-        """Quiet, then everything that was promised."""
+        """Let the round become quiet, and then check all guarantees."""
         load, result = self._load, self._result
         self._note("publishing ends")
         self._loop.call(load.finish_publishing(), timeout_s=CLIENTS_TIMEOUT_S)
@@ -293,24 +301,24 @@ class _Round:
         result.violations += self._compare_stores()
 
     def _calm(self) -> Calm:
-        """Everything that disturbs: faults, changes of the leader whatever their reason, lost connections of clients."""
+        """Compute the calm periods, which exclude faults, leader changes of any cause and lost client connections."""
         served = [one for cluster in self._clusters for one in cluster.leaderships()]
         changes = [moment for one in served for moment in (one.start_ns, one.end_ns)]
         spans = [*self._disturbed, *self._load.interruptions, *((moment, moment) for moment in changes)]
         return Calm.except_for(spans, before_ns=BEFORE_NS, after_ns=AFTER_NS)
 
     def _forget_order(self, calm: Calm) -> None:
-        """Makes each publish sent outside calm a connection of its own to the check of R5.
+        """Present each publish sent outside a calm period to the R5 check as if it had its own connection.
 
-        A broken link breaks connections between nats-servers, and they still read from one that they gave up (seen): what
-        it held back arrives behind what took the new one.
+        A broken link breaks the connections between nats-servers, and they have been observed to keep reading from an
+        abandoned connection. Messages delayed on it then arrive after messages that took the new connection.
         """
         for publish in self._load.history.publishes.values():
             if not calm.covers(publish.invoked_ns, publish.invoked_ns):
                 publish.worker = f"{publish.worker} {publish.unique_id}"
 
     def _check_contents(self, read: dict[str, list[tuple[int, str]]]) -> list[Violation]:
-        """R2, R4: every subscriber got at a sequence what the reader got there."""
+        """R2, R4: at each sequence number, every subscriber received the same message as the reader."""
         found = []
         for recording in self._load.recordings:
             stored = dict(read[recording.channel])
@@ -330,9 +338,9 @@ class _Round:
         return found
 
     def _compare_stores(self) -> list[Violation]:
-        """R6, after all servers were killed: a moment of silence before, so that all have what the last one logged.
+        """Check R6 after killing all servers. A short idle period first lets every node receive the last entry.
 
-        Where groups share the channels, each must be served by one (O476).
+        With cluster groups, each channel must be served by exactly one of them (O476).
         """
         self._rest(SILENCE_S)
         for node in self._nodes():
@@ -348,7 +356,7 @@ class _Round:
         ]
 
     def _compare_stores_of(self, cluster: Cluster, homes: Mapping[str, set[str]]) -> list[Violation]:
-        """R6. Notes in `homes` the group by the name of each channel that it serves."""
+        """Check R6 for one cluster group, and record it in `homes` under the name of each channel that it serves."""
         group = cluster.settings.group
 
         def digest_of(one: Store) -> str:
@@ -371,7 +379,7 @@ class _Round:
         return comparison.violations
 
     def _check_processes(self) -> list[Violation]:
-        """R19, R20 and what logs must not hold."""
+        """Check R19 and R20, and that the logs contain no forbidden lines."""
         ends = dict.fromkeys(text for cluster in self._clusters for text in cluster.unexpected_ends())
         found = [Violation("R19", CLUSTER, text) for text in ends]
         if all(one.has_crowd for one in self._classes):
@@ -386,7 +394,7 @@ class _Round:
             bad = [
                 text
                 for text in node.server.texts()
-                if SILENT_TEXT in text or COMPUTED_TEXT in text or text.startswith("Traceback")
+                if STUCK_TEXT in text or BLOCKED_TEXT in text or text.startswith("Traceback")
             ]
             if bad:
                 found.append(Violation("log", CLUSTER, f"{node.server.name} logged {len(bad)} times: {bad[0]}"))

@@ -1,4 +1,4 @@
-"""What a fault has to work with: the cluster, the clients, chance, and a list for what it finds itself."""
+"""The context of a fault: the cluster, the clients, a random generator, and a list for violations that it detects."""
 
 import random
 from collections.abc import Coroutine
@@ -25,15 +25,15 @@ class Scene:
     chance: random.Random
     violations: list[Violation] = field(default_factory=list)
     takeovers_s: list[float] = field(default_factory=list)
-    """From the death of a leader to the first PubAck of a message sent after it."""
+    """The times from a leader's death to the first PubAck of a message that was sent after it."""
 
     @property
     def nodes(self) -> list[Node]:
-        """All of them."""
+        """All nodes."""
         return list(self.cluster.nodes.values())
 
     def call(self, work: Coroutine[object, object, T], *, timeout_s: float) -> T:
-        """Runs work of the clients and waits for it."""
+        """Run a coroutine on the client loop and wait for it."""
         return self.loop.call(work, timeout_s=timeout_s)
 
     def leader(self) -> Node:
@@ -47,11 +47,11 @@ class Scene:
         return self.chance.choice(others or self.nodes)
 
     def may_lose_files(self, otherwise: Node) -> Node:
-        """The node whose files are damaged already, if there is one: a majority keeps what it has (the fault model)."""
+        """The node whose files are already damaged, if any. The fault model requires a quorum to keep its data."""
         return next((node for node in self.nodes if node.is_damaged), otherwise)
 
     def leader_or_follower(self) -> Node:
-        """Each equally often."""
+        """The leader or a follower, with equal probability."""
         return self.chance.choice((self.leader, self.follower))()
 
     def some_nodes(self) -> list[Node]:
@@ -66,7 +66,7 @@ class Scene:
         return [other.name for other in self.nodes if other is not node]
 
     def bring_up(self, node: Node) -> str:
-        """Starts what is not running of a node. A node with damaged files may stay down; `Cluster.heal` replaces it."""
+        """Start a node's stopped processes. A node with damaged files may stay down; `Cluster.heal` replaces it."""
         if not node.nats.is_running:
             node.start_nats()
         node.server.collect()
@@ -82,5 +82,5 @@ class Scene:
 
 
 def named(nodes: list[Node]) -> str:
-    """For the timeline."""
+    """Format node names for the timeline."""
     return ", ".join(node.name for node in nodes)

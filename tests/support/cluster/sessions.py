@@ -1,7 +1,7 @@
-"""A STAN client that outlives its NATS connection, as the client libraries do: same ids and inboxes on the next server.
+"""A STAN client that survives its NATS connection, keeping its IDs and inboxes as the client libraries do.
 
-`RawClient` speaks the protocol; a session gives it a new NATS connection whenever the old one is lost or silent.
-Whether a request that got no answer was carried out is unknown: the caller decides what to repeat.
+`RawClient` implements the protocol, and a session gives it a new NATS connection whenever the old one is lost or stops
+responding. The outcome of an unanswered request is unknown, so the caller decides whether to retry.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from tests.support.raw_client import ClientIdentity, RawClient
 from tests.support.raw_nats import ConnectionLostError, Handler, NoRespondersError, RawNats
 
 REQUEST_TIMEOUT_S: Final = 2.0
-"""Bound of one try of a request, seconds."""
+"""The timeout of one attempt of a request, in seconds."""
 
 CONNECT_TIMEOUT_S: Final = 1.5
 PING_PAUSE_S: Final = 0.5
@@ -23,16 +23,19 @@ PING_TIMEOUT_S: Final = 2.0
 """A NATS server that does not answer a ping within this time is given up for another one."""
 
 STREAMING_PING_PAUSE_S: Final = 5.0
-"""As the client libraries have it. Who missed a heartbeat while a network was cut gets redeliveries again with the next ping (B74)."""
+"""The ping interval of the client libraries.
+
+A client that missed a heartbeat during a network partition gets redeliveries again after its next ping (B74).
+"""
 
 RETRY_PAUSE_S: Final = 0.1
 
 FAILURES: Final = (TimeoutError, OSError, ConnectionLostError, NoRespondersError, ValueError)
-"""What connecting or a request may end with while something is broken; ValueError when a greeting is cut off."""
+"""The exceptions that a connect or request may raise during a fault. A truncated greeting raises ValueError."""
 
 
 class Session:
-    """One client. `open` it; `client` is usable while `is_connected`; `close` it, or `crash` it without a word."""
+    """One client. Call `open`, use `client` while `is_connected`, and finish with `close` or `crash`."""
 
     def __init__(self, urls: Sequence[str], client_id: str, cluster_id: str, chance: random.Random) -> None:
         self.client_id = client_id
@@ -60,7 +63,7 @@ class Session:
         return self._client
 
     async def open(self) -> None:
-        """Registers the client, trying until it is accepted; the caller sets a bound."""
+        """Register the client, retrying until it is accepted. The caller applies the timeout."""
         while self._client is None:
             try:
                 # Each try is a client of its own to the server: a half-made one does not answer and is replaced (B404).
@@ -74,7 +77,7 @@ class Session:
         self._keeping = asyncio.create_task(self._keep_connected())
 
     async def close(self) -> None:
-        """Ends the client in order, if it is answered, and the connection."""
+        """Close the client gracefully, if the server responds, and then close the connection."""
         await self._stop_keeping()
         if self._client is not None:
             with suppress(*FAILURES):
@@ -82,7 +85,7 @@ class Session:
             _abort(self._client.nats)
 
     async def crash(self) -> None:
-        """The connection ends without a word to anybody (F15)."""
+        """Drop the connection without closing the client (F15)."""
         await self._stop_keeping()
         if self._client is not None:
             _abort(self._client.nats)
@@ -98,7 +101,7 @@ class Session:
         return self.client
 
     def listen(self, inbox: str, handler: Handler) -> None:
-        """Calls `handler` for what comes to an inbox, on every connection from now on, for good."""
+        """Call `handler` for each message to an inbox, on the current and all later connections."""
         self._inboxes[inbox] = handler
         if self.is_connected:
             self.client.nats.subscribe(inbox, handler)
@@ -115,7 +118,7 @@ class Session:
             self._connected.set()
 
     async def _watch(self, nats: RawNats) -> None:
-        """Returns when the connection is lost or silent."""
+        """Wait until the connection is lost or stops responding."""
         pinged_s = time.monotonic()
         with suppress(*FAILURES):
             while not nats.is_lost:
@@ -153,5 +156,5 @@ class Session:
 
 
 def _abort(nats: RawNats) -> None:
-    """Closes the socket without waiting for what a dead line would never take."""
+    """Close the socket without flushing, because a dead link would never accept the buffered data."""
     nats._writer.transport.abort()

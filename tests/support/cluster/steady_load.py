@@ -1,4 +1,4 @@
-"""One application that publishes while a cluster changes underneath, and then reads everything back."""
+"""An application that publishes while a cluster is being changed, and then reads all messages back."""
 
 import asyncio
 import random
@@ -14,7 +14,7 @@ CHANNEL: Final = "orders"
 
 
 class SteadyLoad:
-    """Publishes through all of it, and reads everything back at the end."""
+    """Publishes throughout a test, and reads all messages back at the end."""
 
     def __init__(self, urls: Sequence[str], cluster_id: str) -> None:
         self.history = History()
@@ -27,7 +27,7 @@ class SteadyLoad:
         self._task = asyncio.create_task(self.publisher.run())
 
     async def wait_acked(self, more: int) -> None:
-        """Return when so many more messages were acknowledged."""
+        """Wait until the given number of additional messages has been acknowledged."""
         wanted = self.history.count(Outcome.OK) + more
         while self.history.count(Outcome.OK) < wanted:
             await asyncio.sleep(0.02)

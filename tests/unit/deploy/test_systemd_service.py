@@ -1,4 +1,4 @@
-"""The unit file of systemd: known to systemd, and in agreement with the program."""
+"""The systemd unit file is valid and consistent with the program."""
 
 import configparser
 import shutil
@@ -9,7 +9,7 @@ import pytest
 
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
-from server.process.signals import EXIT_TERMINATED
+from server.runtime.signals import EXIT_TERMINATED
 
 ROOT = Path(__file__).parents[3]
 UNIT = ROOT / "deploy" / "systemd" / "nats-streaming-server.service"

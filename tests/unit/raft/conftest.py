@@ -1,4 +1,4 @@
-"""Fixtures shared by the tests of raft/: an event loop whose time the test moves."""
+"""Fixtures shared by the tests of raft/: an event loop with a manual clock."""
 
 import pytest
 
@@ -14,7 +14,7 @@ class FakeTimer:
 
 
 class FakeLoop:
-    """Runs scheduled calls in order of time, when told to; counts the timers that were made and rang."""
+    """Runs scheduled callbacks in time order on request, and counts the timers created and fired."""
 
     def __init__(self):
         self.now, self.timers, self.made, self.rung = 100.0, [], 0, 0
@@ -30,7 +30,7 @@ class FakeLoop:
         return self._add(when, callback)
 
     def run(self):
-        """Run what is due now and what that makes due."""
+        """Run the callbacks that are due now, including any that they schedule for now."""
         self.move_to(self.now)
 
     def move_to(self, now):
@@ -59,7 +59,7 @@ def loop():
 
 @pytest.fixture
 def new_log():
-    """Makes a journal as recovered: with these entries, all of them durable."""
+    """Creates a log as if recovered from a journal, with the given entries all durable."""
 
     def make(entries=()):
         return Log(entries, term=entries[-1][2] if entries else 0)

@@ -1,6 +1,7 @@
-"""Production cores with real logs, outboxes and appliers, joined by a queue of messages and a clock that the test moves.
+"""Real cores with real logs, outboxes and appliers, connected by a message queue and driven by a manual clock.
 
-Nothing happens by itself: messages wait in `queue` until delivered, and a peer whose disk is slow syncs when told to.
+The test drives every step: messages wait in `queue` until it delivers them, and a peer with a slow disk fsyncs only on
+request.
 """
 
 import random
@@ -8,7 +9,7 @@ from collections import deque
 
 from raft.consensus.core import CorePorts, RaftCore
 from raft.engine import CONFIGURATION, NO_OP, REGULAR, Role, Timing
-from raft.journal.log import Log
+from raft.journal.log import Log, LogEntry
 from raft.membership import Configuration, Member, decode_configuration
 from raft.messages import AppendEntries, AppendResponse
 from raft.node.applier import Applier
@@ -19,7 +20,7 @@ DELIVERIES_MAX = 20_000
 
 
 def member(name):
-    """The journal of the node `name`: the same one in every test."""
+    """Return the member for the node `name`, with the same journal identity in every test."""
     return Member(name, f"{ord(name[-1]):032x}")
 
 
@@ -34,7 +35,7 @@ def config_entry(index, names, term=0):
 
 
 def founded(names):
-    """What the log of every member of a new cluster begins with."""
+    """Return the entries that begin the log of every member of a new cluster."""
     return [(NO_OP, 1, 0), config_entry(2, names)]
 
 
@@ -90,7 +91,7 @@ class Store:
 
 
 class Peer:
-    """One member: its core, and what surrounds it in a node."""
+    """One member: its core and the components that surround it in a node."""
 
     def __init__(self, cluster, me, log, store, *, seed=1):
         self.cluster, self.me, self.log, self.store = cluster, me, log, store
@@ -135,7 +136,7 @@ class Peer:
 
     @property
     def names(self):
-        """Who counts, as letters."""
+        """The members of the configuration, as letters."""
         return "" if self.core.configuration is None else "".join(self.core.configuration.node_ids)
 
     @property
@@ -150,7 +151,7 @@ class Peer:
         self.work()
 
     def sync(self):
-        """The disk finishes what it was given, and the core goes on with it."""
+        """Complete the pending disk writes and notify the core."""
         group = self.log.take()
         if group is not None:
             self.log.done(group)
@@ -159,7 +160,7 @@ class Peer:
             self.core.tick()
 
     def work(self):
-        """What a node does after each event."""
+        """Do the work that a node does after each event."""
         for _ in range(100):
             if self.is_leader or self.consensus.has_committed_unapplied:
                 self.core.tick()
@@ -170,13 +171,13 @@ class Peer:
         raise AssertionError("work without end")
 
     def take(self):
-        """The messages of this peer under way, taken off the queue: (name of the receiver, message)."""
+        """Remove this peer's messages from the queue and return them as (receiver name, message) pairs."""
         mine = [(to.node_id, message) for source, to, message in self.cluster.queue if source == self.me]
         self.cluster.queue = deque(item for item in self.cluster.queue if item[0] != self.me)
         return mine
 
     def receive(self, name, message):
-        """A message that the test makes up, or repeats."""
+        """Deliver a message that the test has constructed or is repeating."""
         self.core.receive(member(name) if isinstance(name, str) else name, message)
         self.work()
 
@@ -200,7 +201,7 @@ class Cores:
             self.start(name, Log(log, term=log[-1][2] if log else 0), (stores or {}).get(name), seed=number)
 
     def start(self, name, log, store=None, *, seed=1, me=None):
-        """A peer begins, or begins again."""
+        """Start or restart a peer."""
         me = member(name) if me is None else me
         peer = self.peers[name] = Peer(self, me, log, Store() if store is None else store, seed=seed)
         return peer
@@ -218,7 +219,7 @@ class Cores:
             self.down.add(frozenset((name, other)))
 
     def heal(self):
-        """All links are made anew."""
+        """Restore all links."""
         pairs, self.down = self.down, set()
         for pair in pairs:
             first, second = sorted(pair)
@@ -237,7 +238,7 @@ class Cores:
             peer.work()
 
     def settle(self):
-        """Deliver until nothing is under way; how many messages that took."""
+        """Deliver messages until the queue is empty, and return their number."""
         count = 0
         while self.queue:
             self.deliver()
@@ -246,7 +247,7 @@ class Cores:
         return count
 
     def move(self, seconds, *, step=0.05):
-        """Let time pass: every peer ticks when it has to, messages arrive at once."""
+        """Advance the time. Each peer ticks when due, and messages arrive at once."""
         end = self.now + seconds
         while self.now < end:
             self.now = min(end, self.now + step)
@@ -257,7 +258,7 @@ class Cores:
             self.settle()
 
     def elect(self, name):
-        """Make `name` leader by the production rules: all have waited long enough, it asks first."""
+        """Elect `name` by the production rules: all timeouts have expired, and it requests votes first."""
         peer = self[name]
         self.now = max(one.consensus.election_deadline_s for one in self.peers.values()) + 0.01
         for other in self.peers.values():
@@ -276,7 +277,7 @@ class Cores:
 
 def append(term, new=(), *, after=(2, 0), commit=0, number=1):
     """An append of a leader of `term`."""
-    return AppendEntries(term, commit, after[0], after[1], number, list(new))
+    return AppendEntries(term, commit, after[0], after[1], number, [LogEntry(*one) for one in new])
 
 
 def success(term, next_index, number):
@@ -285,10 +286,10 @@ def success(term, next_index, number):
 
 
 def rejection(term, next_index, number):
-    """A follower cannot take an append; the leader should go on at `next_index`."""
+    """Build a follower's rejection of an append, which asks the leader to resume at `next_index`."""
     return AppendResponse(term, next_index, number, is_success=False, is_rejection=True)
 
 
 def sign_of_life(term, next_index, number):
-    """A follower was reached, and says no more than that."""
+    """Build a reply that only confirms that the follower was reached."""
     return AppendResponse(term, next_index, number, is_success=False, is_rejection=False)

@@ -1,4 +1,4 @@
-"""Whole nodes on a loop that the test moves: production links over a switchboard in memory, disks that can be held."""
+"""Complete nodes on an event loop with a manual clock, real links over an in-memory switch, and blockable disks."""
 
 import json
 import random
@@ -16,7 +16,7 @@ WIRE_MAX_BYTES = 1024 * 1024
 
 
 class HeldWriter:
-    """A writer whose writes end when the test says so."""
+    """A writer whose writes complete only when the test allows it."""
 
     def __init__(self):
         self.groups = []
@@ -34,7 +34,7 @@ class HeldWriter:
 
 
 class Disk(HeldWriter):
-    """Writes at once, in the loop's next turn, unless it is held."""
+    """Completes writes in the next loop iteration, unless it is held."""
 
     def __init__(self, loop):
         super().__init__()
@@ -54,7 +54,7 @@ class Disk(HeldWriter):
 
 
 class Harness:
-    """A node alone with its surroundings, and everything it told, in order."""
+    """A single node with its dependencies, and an ordered record of its notifications."""
 
     def __init__(self, loop, log, store=None, *, is_formed=None, **options):
         """`is_formed`: whether the node founds its cluster, by default if log and store are new."""
@@ -73,8 +73,8 @@ class Harness:
                 leading=self._leading,
                 lost=lambda: self.told.append("lost"),
                 fatal=lambda error: self.told.append(("fatal", str(error))),
-                held=lambda: self.told.append("held"),
-                released=lambda: self.told.append("released"),
+                suspended=lambda: self.told.append("held"),
+                resumed=lambda: self.told.append("released"),
             ),
             loop=loop,
             **options,
@@ -87,7 +87,7 @@ class Harness:
         self.on_leading()
 
     def started(self):
-        """Start and become leader; what was told until then is forgotten."""
+        """Start the node, wait until it leads, and clear the recorded notifications."""
         self.node.start()
         self.sync()
         assert self.node.is_serving
@@ -98,14 +98,14 @@ class Harness:
         return self.node.propose([data], lambda outcome: self.told.append((data, outcome)))
 
     def sync(self):
-        """Let the disk finish, and finish what follows from it."""
+        """Complete the pending disk writes and run the resulting callbacks."""
         while self.writer.groups:
             self.writer.complete()
             self.loop.run()
 
 
 class Wire:
-    """A node's carrier: every frame arrives in the loop's next turn, at every process with that node id."""
+    """A node's carrier. Frames arrive in the next loop iteration, at every process with the node ID."""
 
     max_bytes = WIRE_MAX_BYTES
 
@@ -121,7 +121,7 @@ class Wire:
 
 
 class Prepared:
-    """A fetched copy, ready to become the state."""
+    """A fetched snapshot that is ready to be installed."""
 
     def __init__(self, content):
         self.found = json.loads(content)
@@ -144,7 +144,7 @@ class Prepared:
 
 
 class Snapshots:
-    """Makes snapshots of a store in memory, and a store of fetched ones."""
+    """Creates snapshots of an in-memory store, and restores a store from fetched ones."""
 
     def __init__(self, loop, store):
         self.loop, self.store = loop, store
@@ -173,7 +173,7 @@ class Snapshots:
         snapshot = MemorySnapshot(content, number=self.made, index=store.at[0], term=store.at[1])
         self.loop.call_soon(lambda: done(snapshot))
 
-    def _open_sink(self):
+    def _open_sink(self, _size):
         self.sinks.append(MemorySink(Path(f"copy{len(self.sinks)}")))
         return self.sinks[-1]
 
@@ -191,7 +191,7 @@ class Snapshots:
 
 
 class Machine:
-    """One node of `Nodes`, with its store, disk and everything it told."""
+    """One node of `Nodes`, with its store, disk and recorded notifications."""
 
     def __init__(self, nodes, me, log, store, *, has_snapshots=True, **options):
         self.nodes, self.me, self.log, self.store = nodes, me, log, store
@@ -214,8 +214,8 @@ class Machine:
                 leading=lambda term: self.told.append(("leading", term)),
                 lost=lambda: self.told.append("lost"),
                 fatal=lambda error: self.told.append(("fatal", error)),
-                held=lambda: self.told.append("held"),
-                released=lambda: self.told.append("released"),
+                suspended=lambda: self.told.append("held"),
+                resumed=lambda: self.told.append("released"),
                 removed=lambda: self.told.append("removed"),
                 link_changed=self._link_changed,
             ),
@@ -237,12 +237,12 @@ class Machine:
 
     @property
     def data(self):
-        """What the state machine was given, in order."""
+        """The data that the state machine has applied, in order."""
         return [data.decode() for _, data in self.store.applied]
 
     @property
     def names(self):
-        """Who counts, as letters."""
+        """The members of the configuration, as letters."""
         return "" if self.node.configuration is None else "".join(self.node.configuration.node_ids)
 
     @property
@@ -255,7 +255,7 @@ class Machine:
 
 
 class Nodes:
-    """Machines by name on one loop. Machines that are replaced or ended get nothing any more."""
+    """Machines by name on one event loop. A replaced or stopped machine receives nothing more."""
 
     def __init__(self, loop, names="abc", *, of=None, seed=1, **options):
         """`of`: the members at entry 2, by default all; "" for new nodes. Timeouts are drawn from `seed`."""
@@ -270,7 +270,7 @@ class Nodes:
             self.start(name, founded(of) if of else [])
 
     def start(self, name, log_entries=(), store=None, *, me=None, term=None, **options):
-        """A machine begins with this journal and store."""
+        """Start a machine with this journal and store."""
         if isinstance(log_entries, Log):
             log = log_entries
         else:
@@ -312,7 +312,7 @@ class Nodes:
         self.loop.move_to(self.loop.now + seconds)
 
     def until(self, is_so, *, within=30.0, step=0.05):
-        """Move time until something is so."""
+        """Advance the time until a condition holds."""
         end = self.loop.now + within
         self.loop.run()
         while not is_so():
@@ -320,7 +320,7 @@ class Nodes:
             self.move(step)
 
     def leader(self, *, among=None):
-        """Move time until one of the machines serves, and is sure of it; that one."""
+        """Advance the time until a machine serves with a confirmed lease, and return it."""
         found = [*(among or self.machines)]
         self.until(lambda: any(self[name].node.is_confirmed and self[name].node.is_serving for name in found))
         return next(self[name] for name in found if self[name].node.is_confirmed and self[name].node.is_serving)
@@ -330,5 +330,5 @@ class Nodes:
 
 
 def other_journal(name):
-    """The member that a node is once it has lost its journal."""
+    """Return the identity that a node has after losing its journal."""
     return Member(name, f"{ord(name) + 0x1000:032x}")

@@ -18,7 +18,7 @@ def test_tree_in_the_docstring_is_the_tree() -> None:
 
 
 def test_every_class_is_raised() -> None:
-    """A class that nobody raises makes callers handle what cannot happen."""
+    """An exception class that is never raised makes callers handle an impossible case."""
     folder = Path(inspect.getfile(raft)).parent
     sources = [path.read_text() for path in folder.rglob("*.py") if path != folder / "errors.py"]
     raised = {name for source in sources for name in re.findall(r"\b(\w+Error)\(", source)}

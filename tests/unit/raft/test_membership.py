@@ -25,7 +25,7 @@ NODE_IDS = st.text(min_size=1, max_size=20)
 
 @given(NODE_IDS, INCARNATIONS)
 def test_key_names_one_member(node_id, incarnation):
-    """A vote in the journal says who it was for, whatever the node id holds, even an @."""
+    """A vote in the journal identifies its candidate for any node ID, even one that contains an @."""
     assert Member(node_id, incarnation).key.rpartition("@") == (node_id, "@", incarnation)
 
 
@@ -126,7 +126,7 @@ class TestConfigurations:
         assert (known.current, known.index) == (configuration("abcd"), 7)
 
     def test_truncation_brings_the_one_before_back(self):
-        """Section 2.1.12: only what was cut off is undone."""
+        """Only the truncated configuration entries are undone."""
         known = Configurations(configuration("abc"))
         known.added(7, configuration("abcd"))
         known.added(9, configuration("abd"))
@@ -159,7 +159,7 @@ class TestConfigurations:
         assert (known.current, known.index) == (configuration("ab"), 9)
 
     def test_snapshot_brings_its_own(self):
-        """What the log holds behind the snapshot stays above it; what it held before is replaced."""
+        """Configurations in the log after the snapshot override the snapshot's, and earlier ones are replaced."""
         known = Configurations(configuration("abc"))
         known.added(7, configuration("abcd"))
         known.added(15, configuration("abd"))

@@ -1,4 +1,7 @@
-"""Nothing that came over the network or from a file is ever unpickled (reliability: a forged entry of stock PySyncObj ran a command)."""
+"""Data from the network or from a file is never unpickled.
+
+In unmodified PySyncObj, a forged entry can run a command.
+"""
 
 import os
 import pickle
@@ -7,6 +10,7 @@ import pytest
 from pysyncobj import syncobj
 
 from raft.errors import WireError
+from raft.journal.log import LogEntry
 from raft.journal.trailing import TrailingBounds
 from raft.membership import Configuration
 from raft.messages import AppendEntries
@@ -64,7 +68,7 @@ def test_a_cluster_unpickles_nothing(loop, trap):
 @pytest.mark.parametrize("kind", [2, 3, 5, 255])
 def test_command_types_that_carry_pickles_are_refused(kind, trap):
     """PySyncObj's types for membership and version carry pickles: no message with such an entry is taken."""
-    entry = (bytes([kind]) + pickle.dumps(Command()), 6, 3)
+    entry = LogEntry(bytes([kind]) + pickle.dumps(Command()), 6, 3)
     message = b"".join(encode(AppendEntries(3, 4, 5, 3, 8, [entry])))
     with pytest.raises(WireError, match=f"command type {kind}"):
         decode(message)

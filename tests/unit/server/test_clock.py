@@ -1,4 +1,4 @@
-"""The only clock."""
+"""Covers server/clock.py, the server's only source of time."""
 
 import shutil
 import subprocess

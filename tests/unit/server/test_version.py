@@ -1,5 +1,6 @@
-"""What this build calls itself."""
+"""The version and commit that a build reports."""
 
+import re
 import shutil
 import subprocess
 import tomllib
@@ -15,6 +16,30 @@ ROOT = Path(__file__).parents[3]
 def test_version_is_that_of_the_distribution() -> None:
     """The constant and the distribution's metadata never differ."""
     assert tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["version"] == VERSION
+
+
+@pytest.mark.parametrize(
+    ("file", "before"),
+    [
+        ("Dockerfile", 'image.version="'),
+        ("deploy/docker/windows.Dockerfile", 'image.version="'),
+        ("deploy/helm/stan/Chart.yaml", "^version: "),
+        ("deploy/helm/stan/Chart.yaml", "^appVersion: "),
+        ("docs/operate/kubernetes.md", 'newTag: "'),
+        ("docs/operate/kubernetes.md", "image.tag="),
+        ("docs/operate/admin.md", r"^node-\d +\w+ +\d+ +\d+ +"),
+    ],
+)
+def test_version_is_the_same_everywhere(file: str, before: str) -> None:
+    """The images, the chart and the manual name the version that the server reports."""
+    assert set(re.findall(rf"(?m){before}([\w.]+)", (ROOT / file).read_text(encoding="utf-8"))) == {VERSION}
+
+
+def test_version_is_not_that_of_an_earlier_release() -> None:
+    """The changelog gives the commit of each earlier release, and no later build may reuse its version."""
+    released = re.findall(r"(?m)^## ([\d.]+) \(\w+\)$", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"))
+    newest = max(tuple(map(int, version.split("."))) for version in released)
+    assert tuple(map(int, VERSION.split("."))) > newest
 
 
 @pytest.mark.parametrize(
@@ -41,7 +66,10 @@ def test_commit_of_an_installed_package(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed")
 def test_commit_of_a_checkout(tmp_path: Path) -> None:
-    """On a branch, packed or not, without one, and in a second working tree; not that of a repository further up (O203)."""
+    """O203: the commit is found on a branch (packed or not), on a detached HEAD and in a second working tree.
+
+    A repository in a parent directory is ignored.
+    """
 
     def git(*words: str) -> str:
         identity = ("-c", "user.name=n", "-c", "user.email=e")

@@ -31,7 +31,7 @@ class LogEntry(NamedTuple):
     term: int
     data: memoryview
     is_configuration: bool = False
-    made_of: object = None
+    encoded_from: object = None
 
 
 def message(seq: int, *, timestamp_ns: int = START_NS, data: bytes = b"payload") -> bytes:
@@ -59,12 +59,12 @@ def log_entry(index: int, operations: Iterable[Operation], blocks: Sequence[byte
 
 
 def no_op(index: int, *, term: int = 1) -> LogEntry:
-    """The entry a leader begins with."""
+    """The no-op entry that begins a leader's term."""
     return LogEntry(index, term, memoryview(b""))
 
 
 def configuration(index: int, content: bytes, *, term: int = 1) -> LogEntry:
-    """An entry that says who the members are."""
+    """A configuration entry, which lists the members."""
     return LogEntry(index, term, memoryview(content), is_configuration=True)
 
 
@@ -106,7 +106,7 @@ SETUP: tuple[Operation, ...] = (
 
 
 class NoReader:
-    """A durable form without blocks: reading from it is a fault of the test's subject."""
+    """A backend without blocks. Any read from it is a bug in the code under test."""
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
         raise AssertionError(f"read of channel {channel_id}, sequence {seq}")
@@ -123,13 +123,13 @@ class Machine:
         self.results = self.apply(*operations) if operations else []
 
     def apply(self, *operations: Operation, blocks: Sequence[bytes] = ()) -> list[Result]:
-        """Apply one entry; all its results."""
+        """Apply one entry and return all its results."""
         self.index += 1
         data = log_entry(self.index, operations, blocks).data
         return apply_entry(self.state, entry.decode(data), self.index, NoReader())
 
     def one(self, operation: Operation) -> Result:
-        """Apply one operation as an entry; its result."""
+        """Apply one operation as an entry and return its result."""
         (result,) = self.apply(operation)
         return result
 
@@ -141,7 +141,7 @@ class Machine:
 
 
 class Host:
-    """Stands for the event loop: runs what the store posts when told to."""
+    """A stand-in for the event loop, which runs the store's callbacks on request."""
 
     def __init__(self) -> None:
         self.posted: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
@@ -149,12 +149,12 @@ class Host:
         self.fatal: list[BaseException] = []
 
     def run_ready(self) -> None:
-        """Run what was posted so far."""
+        """Run the callbacks posted so far."""
         while not self.posted.empty():
             self.posted.get()()
 
     def run_until(self, condition: Callable[[], bool]) -> None:
-        """Run what is posted until `condition` holds; raises queue.Empty at the deadline."""
+        """Run posted callbacks until `condition` holds. Raises queue.Empty at the deadline."""
         while not condition():
             self.posted.get(timeout=DEADLINE_S)()
 

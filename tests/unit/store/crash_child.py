@@ -1,4 +1,4 @@
-"""Applies a log that its seed determines and prints what became durable. Ends with 3 and the reason on a fatal error.
+"""Applies the log of a seed and prints what became durable. On a fatal error, prints the reason and exits with 3.
 
 usage: python -m tests.unit.store.crash_child <directory> <seed> <entries>
 """
@@ -24,7 +24,7 @@ def log(seed: int, count: int) -> list[LogEntry]:
 
 
 def main(directory: Path, seed: int, count: int) -> None:
-    """Apply it."""
+    """Apply the log of the seed."""
 
     def stop(error: BaseException) -> None:
         print(f"fatal {error}", flush=True)

@@ -1,4 +1,4 @@
-"""Applies the beginning of a log, installs a copy of a later state of it, applies the rest, and prints what it has done.
+"""Applies the start of a log, installs a snapshot of a later state, applies the rest, and prints its progress.
 
 usage: python -m tests.unit.store.install_child <data directory> <directory of the copy> <seed> <entries>
 """
@@ -19,7 +19,7 @@ BEGINNING = 12
 
 
 def main(directory: Path, copy: Path, seed: int, count: int) -> None:
-    """Do it."""
+    """Apply the log, and install the snapshot partway through."""
 
     def stop(error: BaseException) -> None:
         print(f"fatal {error}", flush=True)

@@ -1,6 +1,6 @@
-"""Where tests let a store lie: in a directory, in memory, or in the tables of a database.
+"""The locations of test stores: a directory, memory, or the tables of a database.
 
-Not in `builders`, as the processes that tests start by the dozen need no database drivers.
+This is separate from `builders`, so that the many child processes of the tests do not import database drivers.
 """
 
 from pathlib import Path
@@ -10,7 +10,7 @@ from store.encryption.operator_key import OperatorKey
 from store.lmdb.environment import StoreIdentity
 from store.sql.backend import SqlBackend
 from store.sql.database import Database
-from store.sql.keeper import StoreLeaseKeeper
+from store.sql.lock_keeper import LockKeeper
 from store.sql.opening import find
 from store.sql.source import parse_source
 from tests.support.databases import DRIVERS, created
@@ -36,10 +36,10 @@ class Tables(NamedTuple):
         )
 
     def backend(self, arguments: dict[str, object]) -> SqlBackend:
-        """The store's durable form there, of the identity in `arguments`."""
+        """Create a backend in this database, with the identity in `arguments`."""
         database = self.connect()
         identity = StoreIdentity(*(str(arguments[name]) for name in IDENTITY))
-        keeper = StoreLeaseKeeper(database, print)
+        keeper = LockKeeper(database, print)
         try:
             find(database)
             keeper.take()
@@ -54,7 +54,7 @@ LASTING = ("FILE", *DRIVERS)
 
 
 def place_for(kind: str, directory: Path) -> "Path | Tables | None":
-    """Where a store of that kind lies: `directory`, a new database, or nowhere (MEMORY)."""
+    """Return the location for a store of this kind: `directory`, a new database, or none for MEMORY."""
     if kind in DRIVERS:
         return Tables(kind, created(kind))
     return directory if kind == "FILE" else None

@@ -1,4 +1,4 @@
-"""Makes random logs: mostly operations that make sense, some that are refused, in entries of a few."""
+"""Generates random logs. Each entry has a few operations, most of them valid and some refused."""
 
 from array import array
 from random import Random
@@ -24,7 +24,7 @@ from store.entries.operations import (
     SetLimits,
     Unsubscribe,
 )
-from store.machine import handover
+from store.machine import channel_moves
 from tests.unit.store.builders import (
     LogEntry,
     Machine,
@@ -50,7 +50,7 @@ GROUPS = ("", "", "g", "h")
 
 
 class RandomLog:
-    """Follows the state to know what makes sense next."""
+    """Generates a log, tracking the state in order to choose plausible operations."""
 
     def __init__(self, random: Random, *, message_max_bytes: int = 60) -> None:
         self.random = random
@@ -60,7 +60,7 @@ class RandomLog:
         self.add([InitCluster("c", "t"), CreateChannel(1, "foo", LIMITS[0]), connect("a")])
 
     def extend(self, count: int) -> list[LogEntry]:
-        """Add `count` entries; all of the log."""
+        """Add `count` entries and return the whole log."""
         for _ in range(count):
             index, kind = len(self.entries) + 1, self.random.random()
             if kind < 0.07:
@@ -132,13 +132,13 @@ class RandomLog:
         return random.choice([CleanStop(), BeginLeadership(5)])
 
     def move(self) -> Operation:
-        """A channel comes or goes. One that arrives mostly gets the subscriptions of another one."""
+        """Move a channel in or out. An arriving channel usually gets the subscriptions of another one."""
         state, random = self.machine.state, self.random
         if state.arriving and random.random() < 0.7:
             source = random.choice([*state.channels.values()])
             arriving = state.channels[random.choice([*state.arriving])]
             return AdoptChannel(
-                arriving.channel_id, "here", state.next_subscription_id, handover.encode(state, source)[1]
+                arriving.channel_id, "here", state.next_subscription_id, channel_moves.encode(state, source)[1]
             )
         if random.random() < 0.3:
             return OfferChannel(random.choice([*state.channels_by_id, 99]), random.choice(["there", ""]))
@@ -163,7 +163,7 @@ class RandomLog:
         return self.progress(subscription_id)
 
     def group_progress(self, group_id: int) -> Operation:
-        """Mostly right; now and then with a gap, a slot that is nobody's, or acks beyond what was sent."""
+        """Generate progress that is usually valid, but may have a gap, an unused slot or acks of unsent messages."""
         group, random = self.machine.state.groups[group_id], self.random
         known = group.holders.last
         last_sent = random.randint(known, self.machine.state.channels_by_id[group.channel_id].last_seq)
@@ -181,7 +181,16 @@ class RandomLog:
             tuple((seq, random.choice([*group.members, 7])) for seq in random.sample(held, min(len(held), 2))),
             behind + 1 + (random.random() < 0.03),
             array("H", slots[behind - known :]).tobytes(),
+            *self.counts(group.holders.floor, last_sent),
         )
+
+    def counts(self, floor: int, last_sent: int) -> tuple[tuple[tuple[int, int], ...], int]:
+        """Tallies, some of sequences that are not pending, and a lost count. Half of all reports have neither."""
+        random = Random(f"{len(self.entries)} {floor} {last_sent}")  # tests rely on the logs that certain seeds give
+        if random.random() < 0.5:
+            return (), 0
+        tallies = tuple((random.randint(floor, last_sent + 1), random.choice([0, 1, 2, 65535])) for _ in range(4))
+        return tallies, random.randint(0, 5)
 
     def progress(self, subscription_id: int) -> Operation:
         subscription = self.machine.state.subscriptions[subscription_id]
@@ -194,4 +203,6 @@ class RandomLog:
             return Progress(subscription_id, 0, 0, ((seq, seq),))
         acked = sorted(self.random.sample(range(1, last_sent + 1), min(last_sent, 4)))
         floor = self.random.choice([subscription.floor, min(last_sent, subscription.floor + 2)])
-        return Progress(subscription_id, last_sent, floor, tuple((seq, seq) for seq in acked))
+        return Progress(
+            subscription_id, last_sent, floor, tuple((seq, seq) for seq in acked), *self.counts(floor, last_sent)
+        )

@@ -1,10 +1,10 @@
-"""Copying between dataclasses and messages: what does not fit is found when the codec is made."""
+"""Copying between dataclasses and protobuf messages. A mismatch is detected when the codec is created."""
 
 from dataclasses import dataclass, field, make_dataclass
 
 import pytest
 
-from store.codec import codec_of, registers
+from store.codec import codec_of, oneof_codecs
 from store.entries import entry_pb2 as pb
 from store.entries.operations import CleanStop, Expire, LeaderLimits
 
@@ -41,13 +41,17 @@ def test_what_is_apart_is_given_to_the_reader():
 @pytest.mark.parametrize(
     ("types", "apart", "text"),
     [
-        ({"channel_id": int}, (), r"Value and message Expire do not fit together: \['first_seq'\]"),
-        ({"channel_id": int, "first_seq": int}, ("last_seq",), r"do not fit together: \['last_seq'\]"),
-        ({"channel_id": int, "first_seq": int, "name": str}, (), "Value.name is <class 'str'>, in message Expire None"),
+        ({"channel_id": int}, (), r"Value and message Expire differ in these fields: \['first_seq'\]"),
+        ({"channel_id": int, "first_seq": int}, ("last_seq",), r"differ in these fields: \['last_seq'\]"),
+        (
+            {"channel_id": int, "first_seq": int, "name": str},
+            (),
+            "Value.name is <class 'str'>, but in message Expire it is None",
+        ),
         (
             {"channel_id": int, "first_seq": str},
             (),
-            "Value.first_seq is <class 'str'>, in message Expire <class 'int'>",
+            "Value.first_seq is <class 'str'>, but in message Expire it is <class 'int'>",
         ),
     ],
     ids=["missing", "apart from nothing", "too many", "other type"],
@@ -60,7 +64,7 @@ def test_what_does_not_fit_is_refused(types, apart, text):
 
 def test_repeated_fields_are_not_copied():
     """They have no type in common with a dataclass."""
-    with pytest.raises(TypeError, match=r"Value.acked is <class 'int'>, in message Progress .*Repeated"):
+    with pytest.raises(TypeError, match=r"Value.acked is <class 'int'>, but in message Progress it is .*Repeated"):
         codec_of(value_class(acked=int), pb.Progress, "subscription_id", "last_sent", "floor")
 
 
@@ -69,6 +73,6 @@ def test_each_of_several_needs_its_class():
     with pytest.raises(
         TypeError, match=r"message Operation has fields without a class: .*'append', 'begin_leadership'"
     ):
-        registers(pb.Operation, (CleanStop,), {})
+        oneof_codecs(pb.Operation, (CleanStop,), {})
     with pytest.raises(KeyError, match="Value"):
-        registers(pb.Operation, (value_class(),), {})
+        oneof_codecs(pb.Operation, (value_class(),), {})

@@ -1,4 +1,4 @@
-"""The process dies, or the disk fails, at any write: what was reported durable is there, and the rest is replayed."""
+"""After a crash or disk failure at any write, data reported as durable is present and the rest is replayed."""
 
 import shutil
 import subprocess
@@ -32,7 +32,7 @@ def run(directory, fault, syscall):
 
 
 def check_recovery(directory, lines):
-    """The store has what was reported, is equal to a replay of as much, and takes the rest of the log."""
+    """Check that the store has the reported entries, equals a replay of its prefix, and accepts the rest."""
     reported = max([0, *(int(line.split()[1]) for line in lines if line.startswith("durable"))])
     entries = log(SEED, COUNT)
     with opened(directory) as (store, _), opened(None) as (model, _):

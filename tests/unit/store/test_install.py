@@ -1,4 +1,4 @@
-"""Covers the snapshots of store/store.py: copies beside everything else, and another node's state in place of one's own."""
+"""Covers the snapshots of store/store.py: creating one during other work, and installing another node's state."""
 
 import gc
 import shutil
@@ -13,7 +13,7 @@ from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import CloseClient, DeleteChannel
 from store.errors import IdentityError, InvariantError, StoreError, WriteError
-from store.lmdb.snapshot import LETTING_GO
+from store.lmdb.snapshot import CLOSER_THREAD_NAME
 from store.sql import sizes
 from store.store import open_store
 from tests.support.databases import DRIVERS
@@ -61,7 +61,7 @@ def leader_copy(tmp_path, *, entries=()):
 def held():
     """Threads and descriptors of this process, once those have ended that nobody waits for."""
     for thread in threading.enumerate():
-        if thread.name in (LETTING_GO, sizes.THREAD_NAME):
+        if thread.name in (CLOSER_THREAD_NAME, sizes.THREAD_NAME):
             thread.join(DEADLINE_S)
     return threading.active_count(), len(list(Path("/proc/self/fd").iterdir()))
 
@@ -152,7 +152,10 @@ def test_installed_state_is_the_copys(kind, tmp_path):
 
 @pytest.mark.parametrize("moves_open_files", [True, False])
 def test_encrypted_state(tmp_path, monkeypatch, moves_open_files):
-    """O570: also where the copy must be closed and opened again, as on Windows: the operator's key is forgotten by then."""
+    """O570: this also works where the snapshot must be closed and reopened, as on Windows.
+
+    The operator's key has been discarded by then.
+    """
     for module in ("backend", "snapshot"):
         monkeypatch.setattr(f"store.lmdb.{module}.MOVES_OPEN_FILES", moves_open_files)
     key = OperatorKey(b"k", cipher=Cipher.AES)
@@ -193,7 +196,7 @@ def test_idle_store_tells_of_the_installation(kind, tmp_path):
 
 
 def test_what_was_not_written_is_dropped(tmp_path):
-    """What the old writer says afterwards is not told: it speaks of another state."""
+    """Later notifications of the old writer are suppressed, because they refer to the replaced state."""
     target, expected, applied = leader_copy(tmp_path)
     with opened(tmp_path / "follower", **FOLLOWER) as (store, host):
         store.apply([log_entry(1, SETUP)])
@@ -208,7 +211,7 @@ def test_what_was_not_written_is_dropped(tmp_path):
 
 @kinds
 def test_one_installation_after_another(kind, tmp_path):
-    """Of random states, with random entries between; nothing is held on to."""
+    """Installing snapshots of random states, with random entries in between, leaks no resources."""
     place = place_for(kind, tmp_path / "follower")  # may start the database server
     before = held()
     random = Random(5)
@@ -245,7 +248,10 @@ def test_prepared_copy_that_is_not_installed(tmp_path):
 
 
 def test_what_is_dropped_is_free_at_once(tmp_path):
-    """No record is part of a reference cycle: a full garbage collection of a large state would stop the server, and need never run."""
+    """No record is part of a reference cycle, so a full garbage collection is never needed.
+
+    With a large state, it would stall the server.
+    """
     target, _, _ = leader_copy(tmp_path)
     members = [subscribe(number, queue_group="g", durable="d") for number in (2, 3)]
     gc.collect()
@@ -267,7 +273,7 @@ def test_what_is_dropped_is_free_at_once(tmp_path):
 
 
 def test_older_copy_is_not_installed(tmp_path):
-    """What is applied cannot be taken back; one up to the same entry says the same."""
+    """Applied entries cannot be undone, and a snapshot at the same index adds nothing."""
     target, expected, applied = leader_copy(tmp_path)
     with opened(tmp_path / "follower", **FOLLOWER) as (store, host):
         store.apply([no_op(index, term=3) for index in range(1, applied[0] + 1)])
@@ -279,7 +285,7 @@ def test_older_copy_is_not_installed(tmp_path):
         copied(store, target)
         store.apply([no_op(applied[0] + 1, term=3)])
         prepared = store.prepare(target)
-        with pytest.raises(InvariantError, match=rf"a copy up to entry {applied[0]} is to replace the state after"):
+        with pytest.raises(InvariantError, match=rf"snapshot at entry {applied[0]}: the state is already at"):
             store.install(prepared)
         store.apply([no_op(applied[0] + 2, term=3)])
         prepared.discard()

@@ -1,4 +1,4 @@
-"""The process dies, or the disk fails, while a copy is prepared and installed: the old store is there or the new one."""
+"""A crash or disk failure while a snapshot is prepared and installed leaves either the old store or the new one."""
 
 import re
 import shutil
@@ -64,7 +64,7 @@ def run(leader_copy, tmp_path):
 
 
 def check_recovery(directory, lines):
-    """The store has what was reported, is equal to a replay of as much, and takes the rest of the log."""
+    """Check that the store has the reported entries, equals a replay of its prefix, and accepts the rest."""
     reported = max([0, *(int(line.split()[1]) for line in lines if line.startswith("durable"))])
     entries = log(SEED, COUNT)
     with opened(directory, **FOLLOWER) as (store, _), opened(None) as (model, _):

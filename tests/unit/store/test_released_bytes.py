@@ -1,4 +1,4 @@
-"""What the first release wrote comes out and goes in as it was, byte for byte: other nodes, stores and databases have it."""
+"""The formats of the first release are written and read byte for byte, as nodes, stores and databases hold them."""
 
 import pytest
 
@@ -51,7 +51,7 @@ OPERATIONS = [
 
 @pytest.mark.parametrize(("operation", "released"), OPERATIONS, ids=[type(one).__name__ for one, _ in OPERATIONS])
 def test_operations_of_a_log_entry(operation, released):
-    """Behind the length of the envelope and its version stands the operation."""
+    """The operation follows the length of the envelope and its version."""
     blocks = [b""] if isinstance(operation, Append) else []
     content = bytes.fromhex(released)
     whole = b"\x08\1\x1a%c%b" % (len(content), content)
@@ -66,7 +66,7 @@ STATE = State("c", "t", 5, 6, 7, progress_is_exact=True, configuration=b"m")
 
 
 def test_records():
-    """Of the store on disk."""
+    """The records of the on-disk store keep their released encoding."""
     released = bytes.fromhex("0a026d65120269641a026862200128053003")
     assert (subscribers.encode_client(CLIENT), subscribers.decode_client(2, released)) == (released, CLIENT)
     released = bytes.fromhex("080212026d651a02696e220361636b2a036475723201713809401e4801500858036004")
@@ -81,7 +81,7 @@ def test_records():
 
 
 def test_rows():
-    """Of a database."""
+    """The rows of the SQL store keep their released encoding."""
     released = bytes.fromhex("0a026d65120268621a026964200128053003c03e02")
     assert (rows.encode_client(CLIENT), rows.decode_client(released)) == (released, CLIENT)
     released = bytes.fromhex("c23e15080810092a0174300538064007480152016d5a0163")

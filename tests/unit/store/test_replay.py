@@ -1,4 +1,4 @@
-"""The same entries give the same state and results, in whatever groups and over whatever restarts they come."""
+"""The same entries produce the same state and results, regardless of how they are grouped and of restarts."""
 
 from pathlib import Path
 from tempfile import TemporaryDirectory

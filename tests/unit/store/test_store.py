@@ -1,4 +1,4 @@
-"""The store: applying, writing behind, reading over the boundary, failing, closing."""
+"""The store: applying entries, asynchronous writes, reads that span memory and disk, failures, and closing."""
 
 import threading
 from contextlib import closing
@@ -112,7 +112,7 @@ def test_much_is_collected_in_turns(tmp_path):
 
 
 def test_pending_bytes_are_those_not_written(place):
-    """The bound on memory: what is being written counts as well as what waits."""
+    """The memory bound counts both the bytes being written and those that are waiting."""
     with opened(place) as (store, host):
         (first, one), (second, two) = append(1, 1, messages(1, 5)), append(1, 6, messages(6, 5))
         store.apply([log_entry(1, [*SETUP, first], [one])])  # handed over at once
@@ -170,7 +170,7 @@ def test_tail_without_room_keeps_what_is_not_durable(place):
 
 
 def test_split_messages_can_be_given(place):
-    """Whoever made a block has its messages and may set them: they are what is read."""
+    """The creator of a block may supply its split messages, and reads then return those."""
     with opened(place) as (store, _):
         channel = setup(store)
         content = messages(1, 5)
@@ -182,7 +182,7 @@ def test_split_messages_can_be_given(place):
 
 
 def test_removed_messages_are_skipped(place):
-    """B235: reading goes on at the first message that is left; behind the end there is none."""
+    """B235: reading continues at the first remaining message, and returns nothing past the end."""
     with opened(place) as (store, _):
         channel = setup(store)
         fill(store, 30)
@@ -306,7 +306,7 @@ def test_gap_in_the_log_stops_the_node(place, index):
     store = host.open(place)
     setup(store)
     store.flush()
-    with pytest.raises(InvariantError, match=f"entry {index} is to be applied after 1"):
+    with pytest.raises(InvariantError, match=f"cannot apply entry {index}: the last applied entry is 1"):
         store.apply([no_op(index)])
     with pytest.raises(StoreError, match="the store is broken"):
         store.apply([no_op(2)])
@@ -358,7 +358,7 @@ def test_room_is_what_the_map_has_left(tmp_path, monkeypatch):
 
 
 def test_full_map_is_fatal(tmp_path, monkeypatch):
-    """A transaction that fails is never tried again: the owner is told the reason, once, and nothing more is applied."""
+    """A failed transaction is never retried. The owner is notified of the reason once, and nothing more is applied."""
     monkeypatch.setattr(environment, "MAP_MAX_BYTES", 1 << 20)
     host = Host()
     store = host.open(tmp_path)
@@ -400,7 +400,7 @@ def test_full_disk_is_named():
 
 
 def test_failure_while_waiting_is_raised(tmp_path, monkeypatch):
-    """Who waits for the disk is told by an exception."""
+    """A caller that waits for the disk gets an exception."""
     monkeypatch.setattr(environment, "MAP_MAX_BYTES", 1 << 20)
     host = Host()
     store = host.open(tmp_path)

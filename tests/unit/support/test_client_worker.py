@@ -1,4 +1,4 @@
-"""What a test is told when a client program cannot go on."""
+"""The error that a test receives when a client program fails."""
 
 import sys
 
@@ -15,7 +15,7 @@ for line in sys.stdin:
 
 
 def test_client_that_gave_up():
-    """Its library may print thousands of failures behind that: the wait ends at once, and says why."""
+    """The client library may print thousands of further failures. The wait ends at once with the reason."""
     with ClientWorker(ClientProgram((sys.executable, "-c", GIVES_UP)), "c") as client:
         client.send("load")
         with pytest.raises(ClientEventError, match="c: no 5 acked publishes: it gave its connection up: no answers"):

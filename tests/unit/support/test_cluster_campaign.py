@@ -1,4 +1,4 @@
-"""The campaign's classes, lines and ledger rows say what was run, what could not be, and what broke."""
+"""The campaign's classes, output lines and ledger rows report what ran, what could not run, and what failed."""
 
 from datetime import UTC, datetime
 from pathlib import Path

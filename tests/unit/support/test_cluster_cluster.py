@@ -1,4 +1,4 @@
-"""A cluster of one standalone server starts, dies, loses power and heals; nothing of it stays behind."""
+"""A cluster of one standalone server starts, crashes, loses power, recovers, and is cleaned up completely."""
 
 import asyncio
 import subprocess
@@ -106,7 +106,7 @@ def test_server_that_ends_by_itself_is_told(cluster: Cluster) -> None:
 
 
 def test_damaged_node_that_does_not_start_is_replaced(cluster: Cluster) -> None:
-    """F11: what an operator would do, and it is told."""
+    """F11: the harness replaces the node as an operator would, and reports that it did."""
     node = cluster.leader()
     node.kill()
     for file in node.data_directory.rglob("*.segment"):

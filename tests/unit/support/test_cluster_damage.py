@@ -1,4 +1,4 @@
-"""Every kind of damage changes the file it names, and chance alone decides which."""
+"""Every kind of damage changes the file that it reports, and the choice of file is random."""
 
 import random
 from collections.abc import Callable
@@ -54,7 +54,7 @@ def test_only_files_with_content_are_damaged(directory: Path) -> None:
 
 
 def test_older_copy_takes_the_place(directory: Path, tmp_path: Path) -> None:
-    """F11: what was written after the copy is gone; a lost directory is gone."""
+    """F11: data written after the copy is lost, and a lost directory no longer exists."""
     keep_copy(directory, tmp_path / "copy")
     (directory / "later").write_bytes(b"x")
     put_back(directory, tmp_path / "copy")

@@ -1,4 +1,4 @@
-"""The reference of delivery finds each kind of broken promise, and nothing in a correct run."""
+"""The delivery check detects each kind of violation, and reports none in a correct run."""
 
 import pytest
 
@@ -12,7 +12,7 @@ ACK_WAIT_MS = 2000
 
 
 def got(at_ms: int, sequence: int, count: int = 0, *, member: str = "m", redelivered: bool | None = None) -> Received:
-    """A message; flagged when its count says so, unless told otherwise."""
+    """Build a delivery. By default it is flagged as redelivered according to its count."""
     flag = count > 0 if redelivered is None else redelivered
     return Received(at_ms * MS, member, sequence, flag, count, f"id-{sequence}")
 
@@ -96,7 +96,7 @@ def test_broken_promise_is_found(events: tuple[Event, ...], expected: str) -> No
 
 
 def test_acked_message_of_a_resumed_durable_is_found() -> None:
-    """R12: a durable's position does not go back behind what it acked."""
+    """R12: a durable's position never moves back before the messages that it acked."""
     events = (opened(0), got(10, 1), acked(10, 1), ended(3000), opened(4000, member="n"), got(4010, 1, 1, member="n"))
     assert broken(*events, kind=Kind.DURABLE) == ["R12"]
 

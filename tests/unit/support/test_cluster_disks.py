@@ -1,4 +1,4 @@
-"""A power cut drops what was not synced and keeps what was; a full disk is full until freed; nothing stays behind."""
+"""Test disks: a power cut keeps only fsynced data, a full disk stays full until freed, and cleanup is complete."""
 
 import errno
 import os
@@ -31,7 +31,7 @@ def disk() -> Iterator[ImageDisk]:
 
 @needs_images
 def test_power_cut_keeps_synced_writes_and_drops_the_others(disk: ImageDisk) -> None:
-    """F9: of two writes to one file the synced one is there afterwards, the other is not; nor is a file never synced."""
+    """F9: of two writes to one file, only the fsynced one survives. A file that was never fsynced is lost."""
     file = disk.path / "journal"
     descriptor = os.open(file, os.O_RDWR | os.O_CREAT)
     os.write(descriptor, b"synced")

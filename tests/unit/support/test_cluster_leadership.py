@@ -1,4 +1,4 @@
-"""Leaderships are read from the log as it is, and two that overlap are found (R7)."""
+"""Leaderships are parsed from the real log, and overlapping ones are detected (R7)."""
 
 import time
 from datetime import datetime
@@ -31,7 +31,7 @@ def lines(*texts: str) -> list[Line]:
 
 
 def log_of(*texts: str, ended_ns: int | None = None) -> NodeLog:
-    """Of one run."""
+    """Return the log of a node that ran once."""
     return NodeLog(lines(*texts), [Run(1, 0, 0, ended_ns)], [])
 
 
@@ -104,7 +104,7 @@ def test_terms_one_after_the_other_are_right() -> None:
     ids=["overlap", "same-term", "unknown-term"],
 )
 def test_two_leaders_are_found(found: list[Leadership]) -> None:
-    """R7; terms that are not told are not taken for right."""
+    """R7: leaderships whose terms are not logged are not assumed to be valid."""
     assert [violation.invariant for violation in check(found, {})] == ["R7"]
 
 

@@ -1,4 +1,7 @@
-"""Clients of a round keep their place over lost connections, and what they record passes the reference on a whole server."""
+"""The load clients of a round keep their position across lost connections.
+
+Their recorded history passes the reference check against a real server.
+"""
 
 import asyncio
 import random
@@ -166,7 +169,7 @@ def test_end_of_unknown_outcome_is_asked_for_again(server: ServerProcess, loop: 
 def test_publish_without_answer_is_unknown_and_frees_its_place(
     loop: ClientLoop, server: ServerProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """B214: when nobody answers, the window does not stay full; what comes after has other ids."""
+    """B214: unanswered publishes do not keep the window full, and later publishes have different IDs."""
     monkeypatch.setattr("tests.support.cluster.publishers.PUBLISH_TIMEOUT_S", 0.1)
 
     async def work() -> tuple[History, int]:
@@ -189,7 +192,7 @@ def test_publish_without_answer_is_unknown_and_frees_its_place(
 
 
 def test_session_waits_for_a_server_that_comes_later(loop: ClientLoop) -> None:
-    """A NATS server without a streaming server, or none at all, is no failure of the client: the caller's bound decides."""
+    """A missing NATS server or streaming server is not a client failure: the caller's timeout decides."""
     with NatsProcess() as nats:
         session = Session([nats.url], "early", CLUSTER_ID, random.Random(1))
         with pytest.raises(TimeoutError):

@@ -1,4 +1,4 @@
-"""A cut really cuts, and heals; nothing of a network stays behind, not even after a crash of its maker."""
+"""Test networks: a partition blocks traffic until healed, and cleanup is complete even if the creator crashes."""
 
 import subprocess
 import sys
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from server.natsd.binary import find
+from server.nats.embedded.binary import find
 from tests.support.cluster import capabilities, namespaces
 from tests.support.cluster.capabilities import Capability
 from tests.support.cluster.commands import NAME_PREFIX, CommandError, run
@@ -40,7 +40,7 @@ except TimeoutError:
 except OSError as error:
     print(error.strerror or type(error).__name__)
 """
-"""Connects from a namespace to a nats-server and tells what came of it."""
+"""Connects from a namespace to a nats-server and prints the result."""
 
 SEND_100 = """
 import socket, sys
@@ -183,7 +183,10 @@ def test_slow_link_is_shaped_until_healed(network: Network) -> None:
 @needs_delayed_links
 @needs_firewall
 def test_delayed_link_takes_its_time_until_healed(network: Network) -> None:
-    """F6: a packet passes two links there and two back, none of them sooner than delay less jitter; healing undoes it."""
+    """F6: a packet crosses two links in each direction, each taking at least the delay minus the jitter.
+
+    Healing removes the delay.
+    """
     links = LinkFaults(network)
     ends = [part for node in ("a", "b") for part in (network.namespace_of(node), network.addresses[node])]
     before = run("ip", "-n", network.clients_namespace, "-brief", "link")
@@ -202,7 +205,8 @@ def test_network_of_a_killed_maker_is_removed() -> None:
         "import os, signal, subprocess\n"
         "from tests.support.cluster.namespaces import Network\n"
         "made = Network(['a'])\n"
-        "left = subprocess.Popen([*made.places['a'].prefix, 'sleep', '600'], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)\n"
+        "left = subprocess.Popen([*made.places['a'].prefix, 'sleep', '600'],"
+        " stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)\n"
         "print(made.clients_namespace, made.places['a'].namespace, left.pid, flush=True)\n"
         "os.kill(os.getpid(), signal.SIGKILL)\n"
     )

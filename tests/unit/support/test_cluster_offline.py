@@ -1,4 +1,4 @@
-"""Stores of stopped nodes are compared at one index, in copies, and a difference is found (R6)."""
+"""Copies of the stores of stopped nodes are compared at one index, and a difference is detected (R6)."""
 
 import asyncio
 import shutil
@@ -13,7 +13,7 @@ from tests.support.server_process import ServerProcess
 
 COUNT = 50
 EARLY_OFFSET = 64
-"""Of a byte in the first frame of a journal."""
+"""The offset of a byte in the first frame of a journal."""
 
 
 def fill(directory: Path, text: bytes = b"x", *, is_killed: bool) -> StoppedNode:

@@ -1,4 +1,4 @@
-"""Processes are started, paused, ended and looked at; calls of a running one are made to fail or take long."""
+"""Starting, pausing, stopping and inspecting processes, and injecting errors or delays into their system calls."""
 
 import os
 import signal
@@ -68,7 +68,7 @@ def test_end_by_itself_is_told_from_one_of_ours(process: LoggedProcess) -> None:
 
 
 def test_waiting_ends_with_the_process(process: LoggedProcess) -> None:
-    """Nobody waits for a line of a process that is gone."""
+    """Waiting for a line of output stops when the process exits."""
     start(process, "print('ready')")
     with pytest.raises(ProcessWaitError, match="before it ended"):
         process.wait_for_line("never", timeout_s=60)

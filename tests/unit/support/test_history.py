@@ -1,4 +1,4 @@
-"""The checker finds each kind of broken promise, and nothing in a correct run."""
+"""The history checker detects each kind of violation, and reports none in a correct run."""
 
 import pytest
 from hypothesis import given

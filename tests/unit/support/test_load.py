@@ -1,4 +1,4 @@
-"""Payloads of the load prove their content by their id."""
+"""The content of a load payload can be verified from its ID."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The digest tells stores apart by any part of their content, and not by how it is stored."""
+"""The digest changes with any of a store's content, and does not depend on how the content is stored."""
 
 import pytest
 
@@ -41,13 +41,19 @@ def test_every_difference_counts(operation):
     assert digest_after(operation) != digest_after()
 
 
+def test_tallies_and_lost_count():
+    """The progress is otherwise the same."""
+    counts = ({}, {"lost": 1}, {"tallies": ((2, 1),)}, {"tallies": ((2, 2),)})
+    assert len({digest_after(Progress(1, 3, 0, (), **one)) for one in counts}) == len(counts)
+
+
 def test_refused_operation_does_not_count():
     """It changed nothing."""
     assert digest_after(connect("me")) == digest_after(InitCluster("other", "x")) == digest_after()
 
 
 def test_content_of_messages_counts():
-    """The same number and size of other messages."""
+    """Messages with different content change the digest, even if their number and size are the same."""
     other = [*messages(1, 4), message(5, timestamp_ns=1_700_000_000_000_000_005, data=b"other!!")]
     assert len(other[-1]) == len(messages(5, 1)[0])
     assert digest_after(content=other) != digest_after()

@@ -1,11 +1,11 @@
-"""The timeline sees everything that is sent, at its moment, whoever takes it."""
+"""The timeline records every sent message with its time, regardless of the recipient."""
 
 from tests.support.leader_harness import leading
 from tests.support.timeline import Timeline
 
 
 def test_moments_and_names():
-    """Messages of one write share a moment; redeliveries have their count; each call tells what is new."""
+    """Messages of one write share a time, redeliveries have their count, and each call returns only new events."""
     with leading(hb_interval_ns=10**18) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1)
@@ -19,7 +19,7 @@ def test_moments_and_names():
 
 
 def test_takes_of_others_and_dropped_writes():
-    """What a test takes is still in the timeline; what was written while NATS was away is not, it never left."""
+    """Messages that a test consumes stay in the timeline. Writes made while NATS was down were never sent."""
     with leading(hb_interval_ns=10**18) as leader:
         me = leader.client()
         timeline = Timeline(leader)

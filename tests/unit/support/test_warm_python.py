@@ -1,4 +1,4 @@
-"""Processes that are forked instead of started behave like those that an interpreter starts."""
+"""Forked processes behave like those started in a new interpreter."""
 
 import os
 import select
@@ -43,7 +43,7 @@ def test_signals_end_it(number: signal.Signals, status: int) -> None:
 
 
 def test_environment_is_its_own() -> None:
-    """What is given counts and nothing else; what an interpreter reads when it starts cannot be given."""
+    """The process gets exactly the given environment. Variables read at interpreter startup cannot be given."""
     path = {"PATH": os.environ["PATH"]}
     same = {name: value for name, value in os.environ.items() if name.startswith(READ_AT_START)}
     shown = run("server", ["--version"], environment={**path, **same, "NATS_SERVER_BINARY": "/nowhere"}).stdout

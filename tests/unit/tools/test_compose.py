@@ -1,4 +1,4 @@
-"""docker-compose.yml: three nodes whose command lines our own parser takes, and that fit together."""
+"""docker-compose.yml defines three nodes whose command lines are valid and consistent with each other."""
 
 import re
 import shlex
@@ -19,33 +19,33 @@ NODES = ("node-1", "node-2", "node-3")
 
 
 def services() -> dict[str, dict[str, Node]]:
-    """The nodes by name."""
+    """Return the services of the nodes, by name."""
     return read_nodes(FILE)
 
 
 def texts(service: dict[str, Node], key: str) -> list[str]:
-    """A list of a service."""
+    """Return a list-valued setting of a service."""
     found = service[key]
     assert isinstance(found, list)
     return found
 
 
 def command(service: dict[str, Node]) -> list[str]:
-    """The words of a service's command."""
+    """Return the arguments of a service's command."""
     found = service["command"]
     assert isinstance(found, str)
     return shlex.split(found)
 
 
 def evaluated(service: dict[str, Node]) -> Evaluation:
-    """What our command line makes of a service's command."""
+    """Parse a service's command with the server's own parser."""
     line = parse(command(service), FLAGS)
     assert line.words == ()
     return evaluate(line.given, {})
 
 
 def test_there_are_three_nodes() -> None:
-    """Each service is the node of its name; O274: the commands are the same but for that."""
+    """Each service's name is its node ID. O274: the commands are otherwise identical."""
     assert tuple(services()) == NODES
     for name, service in services().items():
         options = evaluated(service).options
@@ -56,7 +56,7 @@ def test_there_are_three_nodes() -> None:
 
 @pytest.mark.parametrize("name", NODES)
 def test_command_line_is_valid(name: str) -> None:
-    """Our own parser and checks take it, without a warning; peers, routes and directories fit together."""
+    """The server accepts the command without warnings, and its peers, routes and directories are consistent."""
     evaluation = evaluated(services()[name])
     assert evaluation.warnings == ()
     options = evaluation.options
@@ -87,7 +87,7 @@ def test_everything_kept_is_on_the_node_s_own_volume(name: str) -> None:
 
 
 def test_ports_lead_to_what_the_nodes_listen_on() -> None:
-    """Clients and monitoring of each node have a port of this machine of their own, monitoring for this machine only."""
+    """Each node has its own host ports for clients and monitoring. Monitoring is published on loopback only."""
     outside = []
     for service in services().values():
         options = evaluated(service).options
@@ -101,7 +101,7 @@ def test_ports_lead_to_what_the_nodes_listen_on() -> None:
 
 @pytest.mark.parametrize("name", NODES)
 def test_containers_are_started_again_and_stopped_in_order(name: str) -> None:
-    """A stop hands leadership over and closes the store: more than Docker's 10 seconds may be needed."""
+    """Shutdown transfers leadership and closes the store, which may take longer than Docker's default 10 seconds."""
     service = services()[name]
     assert service["image"] == "${STREAMING_IMAGE:-nats-streaming-server}"
     assert service["build"] == "."
@@ -110,7 +110,7 @@ def test_containers_are_started_again_and_stopped_in_order(name: str) -> None:
 
 
 def test_monitoring_is_there_on_demand() -> None:
-    """The profile brings Prometheus, which finds the nodes by name, and Grafana; the files that they get exist."""
+    """The profile adds Grafana and Prometheus, which finds the nodes by name. The files that they mount exist."""
     found = COMPOSE["services"]
     assert isinstance(found, dict)
     extra = {name: one for name, one in found.items() if isinstance(one, dict) and name not in NODES}
@@ -124,8 +124,11 @@ def test_monitoring_is_there_on_demand() -> None:
 
 
 def test_reader_understands_its_part_of_yaml() -> None:
-    """Maps, lists, quoted and folded texts, empty values, comments."""
-    text = '# c\na:\n  b: x y\n  c: >-\n    -st FILE\n    -dir /d\n\n  d:\n    - "1:2"\n    - e:/f\ng:\n  h:\n  i: ${J:-k}\n'
+    """The parser handles maps, lists, quoted and folded strings, empty values and comments."""
+    text = (
+        "# c\na:\n  b: x y\n  c: >-\n    -st FILE\n    -dir /d\n\n"
+        '  d:\n    - "1:2"\n    - e:/f\ng:\n  h:\n  i: ${J:-k}\n'
+    )
     assert parse_compose(text) == {
         "a": {"b": "x y", "c": "-st FILE -dir /d", "d": ["1:2", "e:/f"]},
         "g": {"h": None, "i": "${J:-k}"},
@@ -149,6 +152,6 @@ def test_reader_understands_its_part_of_yaml() -> None:
     ],
 )
 def test_reader_refuses_what_it_does_not_understand(text: str) -> None:
-    """Nothing is misread in silence."""
+    """Unsupported YAML raises an error instead of being misread."""
     with pytest.raises(ComposeError):
         parse_compose(text)

@@ -1,46 +1,53 @@
-"""The generated reference pages: complete, and refused when code and descriptions do not fit. That they are fresh: tests/architecture."""
+"""The reference pages are complete, and generation fails if the code and its descriptions disagree.
 
+tests/architecture checks that the committed pages are up to date.
+"""
+
+import re
 import shutil
 import subprocess
 import sys
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
+from typing import Annotated, Any
 
 import pytest
+import typer
 
+from server.admin.application import app
 from server.cli.flag_table import FLAGS
 from server.config import nats_section, streaming_section
 from server.config.channel_limits import ChannelLimits, EffectiveLimits
 from server.config.file_keys import CHANNEL_KEYS, CHANNELS_TARGET, KEYS, SECTIONS
 from server.config.grammar import parse_file
 from server.config.model import StoreLimits
-from server.config.nats_section import CHILD_KEYS, OWN_KEYS
+from server.config.nats_keys import CHILD_KEYS, OWN_KEYS
 from server.config.units import HOUR_NS
-from server.monitoring.metric_text import Metric, MetricType
-from server.monitoring.prometheus import METRICS
+from server.monitoring.metrics.exposition import Metric, MetricType
+from server.monitoring.metrics.prometheus import METRICS
 from tools.generate_reference import FOLDER, ROOT, main
-from tools.reference import configuration, endpoints, errors, metrics, subjects
+from tools.reference import admin, configuration, endpoints, errors, metrics, subjects
 from tools.reference.document_fields import DOCUMENTS, fields_of
 from tools.reference.markdown import FaultError, code, table
 
-PAGES = ("options.md", "configuration.md", "endpoints.md", "metrics.md", "errors.md", "subjects.md")
+PAGES = ("options.md", "configuration.md", "endpoints.md", "metrics.md", "errors.md", "subjects.md", "stan-admin.md")
 
 
 def run(*words: str) -> subprocess.CompletedProcess[str]:
-    """The generator with these arguments."""
+    """Run the generator with these arguments."""
     command = [sys.executable, str(ROOT / "tools" / "generate_reference.py"), *words]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
 def text_of(name: str) -> str:
-    """The committed page."""
+    """Return the text of a committed page."""
     return (ROOT / FOLDER / name).read_text(encoding="utf-8")
 
 
 @pytest.fixture
 def copy(tmp_path: Path) -> Path:
-    """A root with copies of the committed pages."""
+    """Return a root directory with copies of the committed pages."""
     shutil.copytree(ROOT / FOLDER, tmp_path / FOLDER)
     return tmp_path
 
@@ -55,7 +62,7 @@ def test_unknown_arguments_are_refused() -> None:
 
 
 def test_all_pages_are_written(copy: Path) -> None:
-    """Each page is made anew, whatever was there; then the check passes."""
+    """Deleted pages are recreated, after which the check passes."""
     for name in PAGES:
         (copy / FOLDER / name).unlink()
     assert main([], copy) == 0
@@ -77,23 +84,23 @@ def test_stale_page_is_named(copy: Path, capsys: pytest.CaptureFixture[str], nam
 
 
 def test_missing_page_is_named(copy: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A page that is not there is not fresh either."""
+    """A missing page counts as out of date."""
     (copy / FOLDER / "subjects.md").unlink()
     assert main(["--check"], copy) == 1
     assert "subjects.md is out of date" in capsys.readouterr().err
 
 
 def test_nothing_is_written_after_a_fault(copy: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A fault of one page keeps all from being written."""
+    """A fault in one page prevents all pages from being written."""
     with (copy / FOLDER / "errors.toml").open("a", encoding="utf-8") as file:
         file.write('"no such text" = "advice"\n')
     (copy / FOLDER / "metrics.md").unlink()
     assert main([], copy) == 1
-    assert capsys.readouterr().err == "errors.toml: nothing says 'no such text'\n"
+    assert capsys.readouterr().err == "errors.toml: 'no such text' does not occur in the source\n"
     assert not (copy / FOLDER / "metrics.md").exists()
 
 
-# Complete.
+# Completeness.
 
 
 def test_every_option_is_in_the_reference() -> None:
@@ -111,29 +118,77 @@ def test_every_key_is_in_the_reference() -> None:
 
 
 def test_every_metric_is_in_the_reference() -> None:
-    """Once."""
+    """Each metric is listed exactly once."""
     lines = text_of("metrics.md").splitlines()
     names = [metric.name for metric in METRICS]
     assert {name: sum(line.startswith(f"| `{name}` |") for line in lines) for name in names} == dict.fromkeys(names, 1)
 
 
+def test_every_admin_command_is_in_the_reference() -> None:
+    """Each command has a section, and each of its options is listed there or among the connection options."""
+    sections = {one.partition("\n")[0]: one for one in re.split(r"^#+ ", text_of(admin.NAME), flags=re.MULTILINE)}
+    commands: list[tuple[str, Any]] = [("stan-admin", typer.main.get_command(app))]
+    for name, command in commands:
+        commands += [(f"{name} {word}", one) for word, one in getattr(command, "commands", {}).items()]
+        text = sections[name]
+        if "(#connection-options)" in text:
+            text += sections["Connection options"]
+        words = [word for one in command.params for word in (*one.opts, one.envvar) if word and not word[0].islower()]
+        assert [word for word in words if f"`{word}`" not in text] == [], name
+    assert "stan-admin channels purge" in dict(commands)
+
+
+def test_admin_command_is_rendered_in_full() -> None:
+    """A section has the usage, defaults, range and environment variable, and Markdown in help texts is escaped."""
+    application = typer.Typer(help="Sample.", add_completion=False)
+    application.callback()(lambda: None)
+
+    @application.command()
+    def trim(
+        names: Annotated[list[str], typer.Argument(metavar="NAME", help="Names, or *.")],
+        to: Annotated[Path, typer.Option(help="Target.")],
+        keep: Annotated[int, typer.Option(min=1, envvar="KEEP", help="Messages to keep.")] = 5,
+    ) -> None:
+        """Trim channels."""
+
+    lines = admin.page(application).splitlines()
+    assert "stan-admin trim [OPTIONS] --to PATH NAME..." in lines
+    assert "| `NAME` | Names, or \\*. May be repeated. |" in lines
+    assert "| `--to` | `PATH` | required | Target. |" in lines
+    assert "| `--keep` | `N` | `5` | Messages to keep. Minimum: 1. Environment variable: `KEEP`. |" in lines
+    assert "| `KEEP` | Used if `--keep` is not given. |" in lines
+
+
 # Faults.
+
+
+def test_admin_command_without_help_is_found() -> None:
+    """Every command and option without a help text is reported."""
+    application = typer.Typer(help="Sample.", add_completion=False)
+    application.callback()(lambda: None)
+
+    @application.command()
+    def trim(keep: int = 5) -> None: ...
+
+    with pytest.raises(FaultError) as caught:
+        admin.page(application)
+    assert caught.value.faults == ("stan-admin trim has no help text", "stan-admin trim --keep has no help text")
 
 
 @pytest.mark.parametrize("described", DOCUMENTS, ids=lambda described: described.title)
 def test_field_without_meaning_is_found(described: endpoints.Described) -> None:
-    """Every kind of document is compared with what pages show."""
+    """Every kind of document is compared with real responses."""
     name, *_ = described.meanings
     meanings = {key: text for key, text in described.meanings.items() if key != name}
     with pytest.raises(FaultError) as caught:
         fields_of(replace(described, meanings=meanings))
-    assert str(caught.value) == f"{described.title}: {name!r} has no meaning"
+    assert str(caught.value) == f"{described.title}: {name!r} has no description"
 
 
 def test_meaning_without_field_is_found() -> None:
-    """A field that is gone takes its meaning along."""
+    """The description of a removed field is reported."""
     described = DOCUMENTS[0]
-    with pytest.raises(FaultError, match="'gone' is described and does not exist"):
+    with pytest.raises(FaultError, match="'gone' is described but does not exist"):
         fields_of(replace(described, meanings={**described.meanings, "gone": "was there"}))
 
 
@@ -145,27 +200,27 @@ def test_order_of_fields_is_that_of_the_page() -> None:
 
 
 def test_page_without_path_is_found() -> None:
-    """A JSON page that the table of paths lacks."""
+    """A JSON endpoint that is missing from the table of paths is reported."""
     paths = [one for one in endpoints.PATHS if one.path != "/streaming/storez"]
-    with pytest.raises(FaultError, match="JSON pages: '/streaming/storez' has no meaning"):
+    with pytest.raises(FaultError, match="JSON endpoints: '/streaming/storez' has no description"):
         endpoints.page(paths=paths)
 
 
 def test_parameter_without_meaning_is_found() -> None:
-    """A parameter that the table of parameters lacks."""
+    """A parameter that is missing from the table of parameters is reported."""
     first, *others = endpoints.PATHS
-    with pytest.raises(FaultError, match="parameters: 'colour' has no meaning"):
+    with pytest.raises(FaultError, match="parameters: 'colour' has no description"):
         endpoints.page(paths=[replace(first, names=("colour",)), *others])
 
 
 def test_metric_without_group_is_found() -> None:
-    """A metric whose name begins like no group."""
+    """A metric whose name matches no section is reported."""
     with pytest.raises(FaultError, match=r"^metrics: other_total belongs to no group$"):
         metrics.page([*METRICS, Metric(MetricType.COUNTER, "other_total", "Others.")])
 
 
 def test_group_without_metrics_is_found() -> None:
-    """A group that nothing belongs to any more."""
+    """A section without metrics is reported."""
     with pytest.raises(FaultError, match=r"^metrics: group 'The process' has no metrics$"):
         metrics.page([metric for metric in METRICS if not metric.name.startswith("process_")])
 
@@ -173,34 +228,34 @@ def test_group_without_metrics_is_found() -> None:
 @pytest.mark.parametrize(
     ("clients", "nodes", "expected"),
     [
-        ({"connect": "x"}, subjects.RAFT_MEANINGS, "subjects of clients: 'ping' has no meaning"),
-        (subjects.CLIENT_MEANINGS, {"node": "x"}, "subjects of nodes: 'join' has no meaning"),
-        ({**subjects.CLIENT_MEANINGS, "old": "x"}, subjects.RAFT_MEANINGS, "'old' is described and does not exist"),
+        ({"connect": "x"}, subjects.RAFT_MEANINGS, "subjects of clients: 'ping' has no description"),
+        (subjects.CLIENT_MEANINGS, {"node": "x"}, "subjects of nodes: 'join' has no description"),
+        ({**subjects.CLIENT_MEANINGS, "old": "x"}, subjects.RAFT_MEANINGS, "'old' is described but does not exist"),
     ],
 )
 def test_subjects_and_meanings_must_fit(clients: Mapping[str, str], nodes: Mapping[str, str], expected: str) -> None:
-    """A subject without meaning, and a meaning without subject."""
+    """Both a subject without a description and a description without a subject are reported."""
     with pytest.raises(FaultError, match=expected):
         subjects.page(clients, nodes)
 
 
 def test_texts_of_clients_are_all_explained() -> None:
-    """Those of constants and of functions, and no others."""
+    """The advice must cover exactly the errors that the constants and functions of `responses` produce."""
     first, *others = errors.client_texts()
     assert 'rejecting channel "…" because channel "…" alreay exists (different cases not allowed)' in others
     with pytest.raises(FaultError) as caught:
         errors.page({errors.CLIENTS: dict.fromkeys([*others, "gone"], "meaning")})
     assert caught.value.faults == (
-        f"errors.toml: {errors.CLIENTS}: {first!r} has no meaning",
-        f"errors.toml: {errors.CLIENTS}: 'gone' is described and does not exist",
+        f"errors.toml: {errors.CLIENTS}: {first!r} has no description",
+        f"errors.toml: {errors.CLIENTS}: 'gone' is described but does not exist",
     )
 
 
-# What the pages say is so.
+# Statements on the pages are true.
 
 
 def test_example_of_a_configuration_file() -> None:
-    """It has no unknown keys, and `audit.login` has the limits that the page tells."""
+    """The example has no unknown keys, and `audit.login` has the limits that the page states."""
     root = parse_file("example", {}, lambda _path: configuration.EXAMPLE).root
     streaming, nats = streaming_section.read(root), nats_section.read(root)
     assert (streaming.warnings, nats.own.warnings) == ([], [])
@@ -233,12 +288,12 @@ def test_example_of_a_configuration_file() -> None:
     ],
 )
 def test_effects_of_a_reload(name: str, expected: tuple[str, str]) -> None:
-    """O227: what the page says of a setting is what a reload does with it."""
+    """O227: the documented effect of a reload matches the reload plan."""
     assert configuration.effect_of_reload(name) == expected
 
 
 def test_permissions_are_a_configuration() -> None:
-    """They name the subjects that the code listens to, and are readable."""
+    """The sample permissions parse, and list the subjects that the server subscribes to."""
     root = parse_file("permissions", {}, lambda _path: subjects.permissions("orders")).root
     settings = nats_section.read(root)
     assert settings.own.warnings == []
@@ -261,10 +316,10 @@ def test_permissions_are_a_configuration() -> None:
     ("text", "expected"), [("", ""), ("a|b", "`a|b`"), ("`a`", "`` `a` ``")], ids=["nothing", "plain", "with backticks"]
 )
 def test_code_in_markdown(text: str, expected: str) -> None:
-    """What is shown as it is stays so."""
+    """Inline code preserves its text, including backticks."""
     assert code(text) == expected
 
 
 def test_table_in_markdown() -> None:
-    """Bars within a cell would begin another one."""
+    """A vertical bar in a cell is escaped, because it would otherwise start a new cell."""
     assert table(("a", "b"), [(code("x|y"), "z")]) == "| a | b |\n|---|---|\n| `x\\|y` | z |\n"

@@ -1,4 +1,4 @@
-"""Dockerfile: what must be the same elsewhere. tools/check_containers builds and runs it."""
+"""Checks that the Dockerfile is consistent with the code. tools/check_containers builds and runs the image."""
 
 import re
 from pathlib import Path
@@ -11,12 +11,12 @@ DOCKERFILE = (ROOT / "Dockerfile").read_text(encoding="utf-8")
 
 
 def test_version_of_the_image_is_the_server_s() -> None:
-    """The label is written by hand."""
+    """The version label is maintained manually, so it must be compared with the server's version."""
     assert re.findall(r'image\.version="(.*)"', DOCKERFILE) == [VERSION]
 
 
 def test_health_check_is_a_module_that_is_there() -> None:
-    """And its time-out leaves time for the longest wait for an answer."""
+    """The health check runs an existing module, and Docker's timeout is longer than the module's own."""
     assert f'"{alive_command.__name__}"]' in DOCKERFILE
     (timeout_s,) = re.findall(r"--timeout=(\d+)s", DOCKERFILE)
     assert int(timeout_s) > alive_command.TIMEOUT_S

@@ -1,1 +1,1 @@
-"""The client for asyncio."""
+"""The asyncio implementation of the streaming client."""

@@ -1,4 +1,4 @@
-"""A client of NATS Streaming (STAN) servers, on top of a connection of nats-py."""
+"""A client for NATS Streaming (STAN) servers that runs over a nats-py connection."""
 
 from __future__ import annotations
 
@@ -37,26 +37,26 @@ DEFAULT_DISCOVER_SUBJECT = "_STAN.discover.%s"
 DEFAULT_INBOX_SUBJECT = "_INBOX.%s"
 
 DEFAULT_ACK_WAIT = 30
-"""Seconds that an acknowledgement may take, the server's of a publish and the application's of a message."""
+"""Seconds to wait for an acknowledgement, both of a publish and of a delivered message."""
 DEFAULT_MAX_INFLIGHT = 1024
-"""Messages that a subscription gets without acknowledging any."""
+"""Maximum number of unacknowledged messages that the server sends to a subscription."""
 DEFAULT_CONNECT_TIMEOUT = 2
-"""Seconds that the server may take to answer a request."""
+"""Timeout in seconds of connect, subscribe, unsubscribe and close requests."""
 DEFAULT_MAX_PUB_ACKS_INFLIGHT = 16384
-"""Publishes that may wait for their acknowledgement; the next one waits until there is room."""
+"""Maximum number of unacknowledged publishes. At the limit, `publish` waits."""
 DEFAULT_PENDING_LIMIT = 8192
-"""Messages that may wait for the application; others are dropped, and come again."""
+"""Number of messages buffered for the application. Further ones are dropped, and the server redelivers them."""
 DEFAULT_PING_INTERVAL = 5
-"""Seconds between two questions whether the server still knows this client."""
+"""Seconds between pings, which check that the server still has this client registered."""
 DEFAULT_PING_MAX_OUT = 3
-"""After so many without an answer the connection counts as lost."""
+"""Number of consecutive unanswered pings after which the connection is considered lost."""
 PROTOCOL_ONE = 1
 
 TEMPLATES_MAX = 1000
-"""Channels whose encoded names are kept."""
+"""Maximum number of channels whose encoded names are cached."""
 
-LOOK_S = 0.1
-"""Between two looks for a server that does not listen yet, seconds."""
+DISCOVER_RETRY_S = 0.1
+"""Seconds between connect requests while NATS reports no responders."""
 
 
 class _Request(Protocol):
@@ -71,7 +71,8 @@ class Client:
         await sc.connect("test-cluster", "my-client", nats=nc)
         await sc.publish("orders", b"hello")
 
-    The server stores a message before it acknowledges it, and keeps it for subscribers. At the end call `close`, or use `async with`.
+    The server stores a message before acknowledging it, and retains it for subscribers. Call `close` when you are done,
+    or use `async with`.
     """
 
     def __init__(self) -> None:
@@ -79,12 +80,12 @@ class Client:
         self.unsubscribe_subject = ""
         self.close_subscription_subject = ""
         self.subscriptions: dict[str, Subscription] = {}
-        """By inbox."""
+        """The open subscriptions, keyed by delivery inbox."""
         self._nats: NatsClient | None = None
         self._listening: list[NatsSubscription] = []
         self._pinging: asyncio.Task[None] | None = None
         self._unanswered = 0
-        """Pings in a row without an answer."""
+        """Number of consecutive pings without a reply."""
         self._is_open = False
 
     def __repr__(self) -> str:
@@ -92,12 +93,12 @@ class Client:
 
     @property
     def lane(self) -> Lane:
-        """The way to the server."""
+        """The object that writes and parses this client's NATS messages in batches, bypassing nats-py's slower API."""
         return self._lane
 
     @property
     def nats(self) -> NatsClient:
-        """The connection below. Raises StanError before `connect`."""
+        """The underlying NATS connection. Raises StanError before `connect`."""
         if self._nats is None:
             raise StanError("stan: not connected")
         return self._nats
@@ -114,18 +115,19 @@ class Client:
         conn_lost_cb: Callable[[Exception], Awaitable[object]] | None = None,
         loop: object = None,
     ) -> None:
-        """Begin a session as `client_id`, which no other connected client may have.
+        """Open a session as `client_id`, which must be unique among the connected clients.
 
-        `nats` is a connected client of nats-py; it is not closed with the session. `conn_lost_cb` is called once when the
-        server does not answer any more, or has forgotten this client; then make a new `Client`. `loop` has no effect.
+        `nats` is a connected nats-py client, and stays open when the session closes. `conn_lost_cb` is called once if
+        the server stops answering pings or has dropped this client; create a new `Client` to continue. `loop` is
+        ignored.
 
         Raises:
-            ErrConnectReqTimeout: no server of this cluster ID answered within `connect_timeout` seconds.
-            StanError: it refused, for example since the client ID is in use.
+            ErrConnectReqTimeout: no server with this cluster ID replied within `connect_timeout` seconds.
+            StanError: the server refused the connection, for example because the client ID is in use.
 
         """
         if nats is None:
-            raise StanError("stan: a connected NATS client is needed: nats=…")
+            raise StanError("stan: a connected NATS client is required: pass it as nats=…")
         self._nats, self.client_id, self._timeout_s = nats, client_id, connect_timeout
         self._conn_lost_cb = conn_lost_cb
         self._conn_id = new_guid().encode()
@@ -154,8 +156,8 @@ class Client:
             answer = protocol.ConnectResponse.FromString(payload)
             if answer.error:
                 raise StanError(answer.error)  # noqa: TRY301
-        except BaseException as error:  # cancelled, too: else heartbeats would keep the client ID in use
-            await self._leave(StanError("stan: not connected"))
+        except BaseException as error:  # includes cancellation, or heartbeats would keep the client ID in use
+            await self._shut_down(StanError("stan: not connected"))
             if isinstance(error, (NatsError, asyncio.TimeoutError)):
                 raise ErrConnectReqTimeout(f"stan: failed connecting to '{cluster_id}'") from error
             raise
@@ -169,26 +171,26 @@ class Client:
             pings = self._ping(answer.pingRequests, answer.pingInterval, answer.pingMaxOut)
             self._pinging = asyncio.get_running_loop().create_task(pings)
         else:
-            self._conn_id = b""  # an old server does not know them
+            self._conn_id = b""  # older servers do not support connection IDs
         self._templates: dict[str, tuple[str, bytes]] = {}
-        self._head = encoded_field(b"\n", client_id.encode()) + b"\x12\x16"  # and the guid, which always has 22 bytes
+        self._head = encoded_field(b"\n", client_id.encode()) + b"\x12\x16"  # tag and length of the 22-byte GUID
         self._tail = encoded_field(b"2", self._conn_id)
         self._guid_head = secrets.token_hex(6)
         self._guids = count(1)
 
     async def _discover(self, subject: str, request: protocol.ConnectRequest) -> bytes:
-        """The server's answer. One that is just starting does not listen yet."""
+        """Send the connect request and return the reply, retrying while a starting server has not subscribed yet."""
         end = clock.monotonic() + self._timeout_s
         while True:
             try:
                 return await self.ask(subject, request)
             except NoRespondersError:
-                if clock.monotonic() + LOOK_S > end:
+                if clock.monotonic() + DISCOVER_RETRY_S > end:
                     raise
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(DISCOVER_RETRY_S)
 
     async def ask(self, subject: str, request: _Request) -> bytes:
-        """The server's answer to a request. Raises what nats-py raises."""
+        """Send a protobuf request to the server and return the reply's payload. Errors of nats-py propagate."""
         answer = await self.nats.request(subject, request.SerializeToString(), timeout=self._timeout_s)
         return bytes(answer.data)
 
@@ -201,11 +203,14 @@ class Client:
         ack_handler: AckHandler | None = None,
         ack_wait: float = DEFAULT_ACK_WAIT,
     ) -> protocol.PubAck | None:
-        """Publish to the channel `subject`, and return when the server has stored the message.
+        """Publish to the channel `subject`, and wait for the server's acknowledgement.
 
-        The answer's `error` is empty, or says why the message was refused. With an `ack_handler` this returns at once, and the
-        answer goes there; `max_pub_acks_inflight` of `connect` bounds how many are on their way. Raises ErrTimeoutError when no
-        answer came within `ack_wait` seconds: the message may be stored, or not.
+        The `error` field of the returned PubAck is empty if the message was stored, and otherwise holds the reason.
+        With `ack_handler`, this method returns None without waiting, and the handler receives the PubAck. The
+        `max_pub_acks_inflight` argument of `connect` limits the number of unacknowledged publishes.
+
+        Raises ErrTimeoutError if no acknowledgement arrives within `ack_wait` seconds, in which case the message may or
+        may not have been stored.
         """
         if not self._is_open:
             raise StanError("stan: not connected")
@@ -213,7 +218,7 @@ class Client:
         nats_subject, middle = template
         guid = f"{self._guid_head}{next(self._guids):010x}"
         data = b"".join((b"*", varint(len(payload)), payload)) if payload else b""
-        await self._publishes.room()
+        await self._publishes.wait_capacity()
         answer: asyncio.Future[protocol.PubAck] = asyncio.get_running_loop().create_future()
         self._publishes.add(guid, ack_handler or answer, ack_wait)
         try:
@@ -225,9 +230,9 @@ class Client:
         return await answer if ack_handler is None else None
 
     def _template(self, subject: str) -> tuple[str, bytes]:
-        """Where a channel's publishes go, and the field that names it: the same for each."""
+        """Return and cache a channel's NATS publish subject and its encoded `subject` field."""
         if not all(subject.split(".")) or any(one.isspace() for one in subject):
-            raise StanError(f"stan: invalid subject {subject!r}")  # NATS would cut the line there
+            raise StanError(f"stan: invalid subject {subject!r}")  # it would corrupt the NATS control line
         if len(self._templates) >= TEMPLATES_MAX:
             self._templates.clear()
         template = f"{self._pub_prefix}.{subject}", encoded_field(b"\x1a", subject.encode())
@@ -252,24 +257,25 @@ class Client:
         durable_name: str | None = None,
         pending_limits: int = DEFAULT_PENDING_LIMIT,
     ) -> Subscription:
-        """Get the messages of the channel `subject`.
+        """Subscribe to the channel `subject`.
 
-        They go to `cb`, a coroutine function, one after the other; without it use `async for message in subscription`. A message
-        is acknowledged when it is handled, with `manual_acks` by `message.ack()`. One that is not acknowledged within `ack_wait`
-        seconds comes again.
+        Messages are passed one at a time to the coroutine function `cb`. Without `cb`, use `async for message in
+        subscription`. A message is acknowledged once it has been handled, or, with `manual_acks`, by `message.ack()`.
+        The server redelivers a message that is not acknowledged within `ack_wait` seconds.
 
         Args:
-            start_at: `new_only`, `last_received`, `first`, `sequence` (with `sequence`) or `time` (with `time`, Unix seconds).
-                A durable that exists goes on where it was.
-            deliver_all_available: the same as `start_at="first"`.
-            queue: each message goes to one member of the group of this name.
-            durable_name: the server remembers what was acknowledged, for the next subscription with this name and client ID.
-            error_cb: is told what `cb` raised.
-            max_inflight: messages that may be unacknowledged.
-            pending_limits: messages that may wait for `cb`.
+            start_at: `new_only`, `last_received`, `first`, `sequence` (with `sequence`) or `time` (with `time`, in Unix
+                seconds). An existing durable ignores it and resumes at its own position.
+            deliver_all_available: equivalent to `start_at="first"`.
+            queue: name of the queue group to join. Each message goes to one of its members.
+            durable_name: name of a durable. The server keeps its position for the next subscription with the same name
+                and client ID.
+            error_cb: called with any exception that `cb` raises.
+            max_inflight: maximum number of unacknowledged messages.
+            pending_limits: number of messages that may be buffered for `cb`. At least twice `max_inflight` is used.
 
         Raises:
-            StanError: the server refused.
+            StanError: the server refused the subscription.
 
         """
         request = protocol.SubscriptionRequest(
@@ -289,25 +295,28 @@ class Client:
         if not self._is_open:
             raise StanError("stan: not connected")
         self.subscriptions[request.inbox] = subscription
-        asking: asyncio.Task[bytes] | None = None
+        requesting: asyncio.Task[bytes] | None = None
         try:
             subscription.sid = await self._lane.subscribe(request.inbox, subscription.received)
-            asking = asyncio.get_running_loop().create_task(self.ask(self._subscribe_subject, request))
-            answer = protocol.SubscriptionResponse.FromString(await asyncio.shield(asking))
+            requesting = asyncio.get_running_loop().create_task(self.ask(self._subscribe_subject, request))
+            answer = protocol.SubscriptionResponse.FromString(await asyncio.shield(requesting))
             if answer.error:
                 raise StanError(answer.error)  # noqa: TRY301
         except BaseException as error:
             await subscription.stop()
-            if asking is not None and isinstance(error, asyncio.CancelledError):
-                await self._give_back(subscription, asking)
+            if requesting is not None and isinstance(error, asyncio.CancelledError):
+                await self._close_cancelled(subscription, requesting)
             raise
         subscription.start(answer.ackInbox)
         return subscription
 
-    async def _give_back(self, subscription: Subscription, asking: asyncio.Task[bytes]) -> None:
-        """The server accepts it though nobody wants it any more; a durable would stay in use."""
+    async def _close_cancelled(self, subscription: Subscription, requesting: asyncio.Task[bytes]) -> None:
+        """Clean up after a cancelled `subscribe` call: close the subscription if the server still accepts it.
+
+        Otherwise a durable would remain in use, and the application could not subscribe to it again.
+        """
         with suppress(StanError, NatsError, asyncio.TimeoutError):
-            answer = protocol.SubscriptionResponse.FromString(await asking)
+            answer = protocol.SubscriptionResponse.FromString(await requesting)
             if not answer.error:
                 subscription.ack_inbox = answer.ackInbox
                 await subscription.close()
@@ -316,7 +325,7 @@ class Client:
         """Acknowledge a message of a subscription with `manual_acks`."""
         await msg.ack()
 
-    # ---- the server looks whether we live, and we whether it does
+    # ---- heartbeats and pings
 
     async def _heartbeat(self, message: NatsMsg) -> None:
         await self.nats.publish(message.reply, b"")
@@ -327,37 +336,39 @@ class Client:
             await asyncio.sleep(interval_s)
             self._unanswered += 1
             if self._unanswered > out_max:
-                await self._lose(StanError("stan: connection lost due to PING failure"))
+                await self._connection_lost(StanError("stan: connection lost due to PING failure"))
                 return
             try:
                 await self.nats.publish(subject, ping, reply=self._ping_inbox)
             except NatsError as error:
                 if self.nats.is_closed:
-                    await self._lose(StanError(f"stan: NATS connection closed: {error}"))
+                    await self._connection_lost(StanError(f"stan: NATS connection closed: {error}"))
                     return
 
     async def _ping_answered(self, message: NatsMsg) -> None:
         if message.headers:
-            return  # NATS says that nobody listens
+            return  # a "no responders" status from NATS, not a reply from the server
         answer = protocol.PingResponse.FromString(message.data)
         self._unanswered = 0
         if answer.error:
-            # In a task of its own: this one ends with its subscription.
-            self._losing = asyncio.get_running_loop().create_task(self._lose(StanError(answer.error)))
+            # Use a separate task, because shutting down cancels the task that runs this callback.
+            self._connection_lost_task = asyncio.get_running_loop().create_task(
+                self._connection_lost(StanError(answer.error))
+            )
 
-    async def _lose(self, error: StanError) -> None:
+    async def _connection_lost(self, error: StanError) -> None:
         if not self._is_open:
             return
-        await self._leave(error)
+        await self._shut_down(error)
         if self._conn_lost_cb is not None:
             await self._conn_lost_cb(error)
 
-    # ---- end
+    # ---- shutdown
 
-    async def _leave(self, error: Exception) -> None:
-        """Whoever waits for an answer or a message gets `error`."""
+    async def _shut_down(self, error: Exception) -> None:
+        """Stop all local activity of the session, and fail pending publishes and message iterators with `error`."""
         self._is_open = False
-        self._publishes.lose(error)
+        self._publishes.fail_all(error)
         pinging, self._pinging = self._pinging, None
         if pinging is not None and pinging is not asyncio.current_task():
             pinging.cancel()
@@ -368,13 +379,13 @@ class Client:
             await self._lane.unsubscribe(one)
 
     async def close(self) -> None:
-        """End the session. Subscriptions end, too; durables go on the next time. The NATS connection stays open.
+        """Close the session and its subscriptions. Durables keep their positions, and the NATS connection stays open.
 
-        Does nothing when the session is over already. Raises StanError when the server refuses.
+        Does nothing if the session is already closed or lost. Raises StanError if the server refuses the request.
         """
         if not self._is_open:
             return
-        await self._leave(StanError("stan: connection closed"))
+        await self._shut_down(StanError("stan: connection closed"))
         answer = protocol.CloseResponse.FromString(
             await self.ask(self._close_subject, protocol.CloseRequest(clientID=self.client_id))
         )
@@ -390,19 +401,19 @@ class Client:
         try:
             await self.close()
         except (StanError, NatsError, asyncio.TimeoutError):
-            if error is None:  # else that one says more
+            if error is None:  # otherwise the block's own exception is more informative
                 raise
 
 
 def new_guid() -> str:
-    """Text that nobody else has."""
+    """Return a random, unique 22-character ID."""
     return secrets.token_hex(11)
 
 
 def _start(
     start_at: str | None, sequence: int | None, time: float | None, *, deliver_all_available: bool
 ) -> dict[str, int]:
-    """The fields of a request that say where a subscription begins."""
+    """Return the fields of a subscription request that specify the start position."""
     if deliver_all_available or start_at == "first":
         return {"startPosition": protocol.First}
     if start_at in (None, "new_only"):

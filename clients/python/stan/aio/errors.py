@@ -1,15 +1,15 @@
-"""What the client raises. Whatever goes wrong below comes as an error of nats-py."""
+"""The client's exceptions. Errors of the underlying NATS connection are raised as nats-py's own exceptions."""
 
 import asyncio
 
 
 class StanError(Exception):
-    """The server refused something, with its own words, or the connection to it is lost."""
+    """The server refused a request, or the connection to it was lost. A refusal carries the server's message."""
 
 
 class ErrTimeoutError(asyncio.TimeoutError):
-    """No answer came in time."""
+    """The server did not reply in time."""
 
 
-class ErrConnectReqTimeout(ErrTimeoutError):  # noqa: N818  the name that programs know
-    """No streaming server of this cluster ID answered."""
+class ErrConnectReqTimeout(ErrTimeoutError):  # noqa: N818  the name in asyncio-nats-streaming
+    """No streaming server with the given cluster ID replied to the connect request."""

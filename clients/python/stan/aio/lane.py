@@ -1,8 +1,9 @@
-"""A shorter way through nats-py for the many messages of a streaming client.
+"""A fast path through nats-py for the high-volume traffic of a streaming client.
 
-nats-py passes each message through a parser of regular expressions, a queue and a task, which costs more than all the rest. Here the
-frames of our subscriptions are taken out before that, many at a time, and ours are written as nats-py would write them. That uses
-parts of nats-py that may change; where one is missing, everything goes nats-py's own way.
+nats-py passes each message through a regular-expression parser, a queue and a task, which costs more than all other
+processing together. This module extracts the frames of the client's subscriptions in batches before they reach that
+parser, and writes outgoing frames directly in nats-py's format. It relies on private attributes of nats-py, and falls
+back to the public API if any is missing.
 """
 
 from __future__ import annotations
@@ -15,44 +16,44 @@ if TYPE_CHECKING:
     from nats.aio.msg import Msg as NatsMsg
     from nats.aio.subscription import Subscription as NatsSubscription
 
-Taker = Callable[[Sequence[bytes]], None]
-"""Gets the payloads of one subscription, in their order."""
+PayloadHandler = Callable[[Sequence[bytes]], None]
+"""A callback that receives a batch of one subscription's payloads, in order."""
 
 CRLF = b"\r\n"
 NEEDED = ("_ps", "_pending", "_pending_data_size", "_flush_queue", "_flush_pending", "_send_command", "stats")
-"""What is used of a connection beyond its documented form."""
+"""The private attributes that a nats-py connection must have for this module to bypass its parser and writer."""
 
 LINES_MAX = 4096
-"""Control lines that are remembered: many are the same."""
+"""Maximum number of parsed control lines to cache. Many frames have identical control lines."""
 
 
 class Lane:
-    """The way through one connection."""
+    """Subscribes and publishes on one nats-py connection, bypassing nats-py's slow per-message code where possible."""
 
     def __init__(self, nats: NatsClient) -> None:
         self._nats: Any = nats
         self._frames = _frames_of(nats)
 
-    async def subscribe(self, subject: str, take: Taker) -> NatsSubscription:
-        """Have `take` called for what comes on `subject`."""
+    async def subscribe(self, subject: str, handler: PayloadHandler) -> NatsSubscription:
+        """Subscribe to `subject`, and call `handler` with the payloads that arrive."""
 
         async def one(message: NatsMsg) -> None:
-            take((message.data,))
+            handler((message.data,))
 
         subscription: Any = await self._nats.subscribe(subject, cb=one, pending_msgs_limit=0, pending_bytes_limit=0)
         if self._frames is not None:
-            self._frames.take(subscription, take)
+            self._frames.register(subscription, handler)
         return subscription
 
     async def unsubscribe(self, subscription: NatsSubscription) -> None:
-        """Take nothing more."""
+        """Unregister the subscription's handler, and unsubscribe unless the connection is closed."""
         if self._frames is not None:
-            self._frames.forget(subscription)
+            self._frames.unregister(subscription)
         if not self._nats.is_closed:
             await subscription.unsubscribe()
 
     async def publish(self, subject: str, payload: bytes, reply: str = "") -> None:
-        """As `publish` of nats-py, for subjects that are valid for certain."""
+        """Publish like nats-py's `publish`, but without validating `subject`, which the caller must have checked."""
         nats = self._nats
         if self._frames is None or not nats.is_connected or nats.is_draining or len(payload) > nats.max_payload:
             await nats.publish(subject, payload, reply=reply)
@@ -67,85 +68,95 @@ class Lane:
 
 
 class _Frames:
-    """Stands where the connection has its parser, and passes on to that what is not for us."""
+    """A replacement for nats-py's protocol parser that speeds up the streaming client's subscriptions.
+
+    It passes their payloads directly to the registered handlers, and forwards all other NATS frames to nats-py.
+    """
 
     def __init__(self, nats: Any) -> None:
         self._nats = nats
         self._parser = nats._ps  # noqa: SLF001
-        self.takers: dict[bytes, Taker] = {}
-        """By the number of the subscription, as it stands on the wire."""
-        self._lines: dict[bytes, tuple[int, Taker | None]] = {}
-        """Size of the payload, and who takes it, by control line."""
-        self._rest = b""
+        self.handlers: dict[bytes, PayloadHandler] = {}
+        """The payload handlers, keyed by subscription ID as it appears on the wire."""
+        self._lines: dict[bytes, tuple[int, PayloadHandler | None]] = {}
+        """A cache that maps a control line to its payload size and handler."""
+        self._remainder = b""
         self._resets = 0
 
-    def take(self, subscription: Any, take: Taker) -> None:
-        self.takers[b"%d" % subscription._id] = take  # noqa: SLF001
+    def register(self, subscription: Any, handler: PayloadHandler) -> None:
+        self.handlers[b"%d" % subscription._id] = handler  # noqa: SLF001
         self._lines.clear()
 
-    def forget(self, subscription: Any) -> None:
-        self.takers.pop(b"%d" % subscription._id, None)  # noqa: SLF001
+    def unregister(self, subscription: Any) -> None:
+        self.handlers.pop(b"%d" % subscription._id, None)  # noqa: SLF001
         self._lines.clear()
 
     def reset(self) -> None:
-        """The connection is made anew."""
+        """Discard any partial frame. nats-py calls this when it reconnects."""
         self._resets += 1
-        self._rest = b""
+        self._remainder = b""
         self._parser.reset()
 
     async def parse(self, data: bytes = b"") -> None:
-        """What one read brought."""
-        data = self._rest + data
-        self._rest = b""
+        """Parse the bytes of one socket read, and dispatch the complete frames."""
+        data = self._remainder + data
+        self._remainder = b""
         resets = self._resets
-        position = others = 0  # what is not for us begins at `others`
-        taken: list[bytes] = []
-        taker: Taker | None = None
+        position = foreign_start = 0  # frames for nats-py's parser begin at `foreign_start`
+        batch: list[bytes] = []
+        handler: PayloadHandler | None = None
         while (line_end := data.find(CRLF, position)) >= 0:
             line = data[position:line_end]
-            size, wanted = self._lines.get(line) or self._parsed(line)
+            size, frame_handler = self._lines.get(line) or self._parsed(line)
             start = line_end + 2
             stop = start + size + 2 if size >= 0 else start
             if stop > len(data):
                 break
-            if wanted is not taker and taken:
-                self._hand_over(taker, taken)
-                taken = []
-            taker = wanted
-            if wanted is not None:
-                if others < position:
-                    await self._parser.parse(data[others:position])
+            if frame_handler is not handler and batch:
+                self._deliver(handler, batch)
+                batch = []
+            handler = frame_handler
+            if frame_handler is not None:
+                if foreign_start < position:
+                    await self._parser.parse(data[foreign_start:position])
                     if self._resets != resets:
                         return
-                taken.append(data[start : stop - 2])
-                others = stop
+                batch.append(data[start : stop - 2])
+                foreign_start = stop
             position = stop
-        if taken:
-            self._hand_over(taker, taken)
-        self._rest = data[position:]
-        if others < position:
-            await self._parser.parse(data[others:position])
+        if batch:
+            self._deliver(handler, batch)
+        self._remainder = data[position:]
+        if foreign_start < position:
+            await self._parser.parse(data[foreign_start:position])
 
-    def _parsed(self, line: bytes) -> tuple[int, Taker | None]:
+    def _parsed(self, line: bytes) -> tuple[int, PayloadHandler | None]:
+        """Parse a NATS protocol line such as `MSG ...`, and return the size of its payload and the handler for it.
+
+        The size is -1 if no payload follows. The handler is None if the frame is left to nats-py.
+        """
         words = line.split()
         if len(words) < 4 or words[0] not in (b"MSG", b"HMSG") or not words[-1].isdigit():
             return -1, None
-        found = int(words[-1]), self.takers.get(words[2]) if words[0] == b"MSG" else None
+        found = int(words[-1]), self.handlers.get(words[2]) if words[0] == b"MSG" else None
         if len(self._lines) >= LINES_MAX:
             self._lines.clear()
         self._lines[line] = found
         return found
 
-    def _hand_over(self, taker: Taker | None, payloads: list[bytes]) -> None:
-        assert taker is not None
+    def _deliver(self, handler: PayloadHandler | None, payloads: list[bytes]) -> None:
+        assert handler is not None
         stats = self._nats.stats
         stats["in_msgs"] += len(payloads)
         stats["in_bytes"] += sum(map(len, payloads))
-        taker(payloads)
+        handler(payloads)
 
 
 def _frames_of(nats: Any) -> _Frames | None:
-    """The connection's, made when it is the first time; None where nats-py has changed."""
+    """Return the faster protocol parser that replaces nats-py's own on this connection, installing it on first use.
+
+    Return None if it cannot be installed: nats-py lacks a required private attribute, or is in the middle of a frame.
+    """
     if any(not hasattr(nats, name) for name in NEEDED):
         return None
     if not isinstance(nats._ps, _Frames):  # noqa: SLF001

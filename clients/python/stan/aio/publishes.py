@@ -1,4 +1,4 @@
-"""Publishes that wait for the server's acknowledgement: how many there may be, and how long each waits."""
+"""Tracks unacknowledged publishes, limits their number and enforces their timeouts."""
 
 from __future__ import annotations
 
@@ -14,87 +14,92 @@ from stan.pb.protocol_pb2 import PubAck
 logger = logging.getLogger(__name__)
 
 AckHandler = Callable[[PubAck], Awaitable[object]]
-"""Is told how a publish ended: `error` is empty, or says why the message is not stored for certain."""
+"""A callback for the outcome of a publish. If `error` is not empty, the message may not have been stored."""
 
-Waiting = Union["asyncio.Future[PubAck]", AckHandler]
+Recipient = Union["asyncio.Future[PubAck]", AckHandler]
+"""The future or callback that receives the PubAck of one publish."""
 
 TIMED_OUT = "stan: publish ack timeout"
 
 
 class Publishes:
-    """At most `most` at a time. `settle` is called with the acknowledgements."""
+    """The unacknowledged publishes of a client, at most `limit` at a time. Incoming PubAcks go to `settle`."""
 
-    def __init__(self, most: int) -> None:
-        self._most = most
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
         self._loop = asyncio.get_running_loop()
-        self._waiting: dict[str, Waiting] = {}
-        self._due: dict[float, deque[tuple[float, str]]] = {}
-        """By how long they wait: when each is given up, in that order."""
+        self._waiting: dict[str, Recipient] = {}
+        self._deadlines: dict[float, deque[tuple[float, str]]] = {}
+        """For each timeout value, a queue of (deadline, GUID) in order of deadline."""
         self._timer: asyncio.TimerHandle | None = None
-        self._queue: deque[asyncio.Future[None]] = deque()
-        """Whoever waits for room."""
-        self._told: deque[tuple[AckHandler, PubAck]] = deque()
-        """Handlers that are to be called, one after the other."""
-        self._telling: asyncio.Task[None] | None = None
+        self._capacity_waiters: deque[asyncio.Future[None]] = deque()
+        """One future for each caller that is waiting for the number of unacknowledged publishes to drop below the
+        limit, in order of arrival."""
+        self._handler_calls: deque[tuple[AckHandler, PubAck]] = deque()
+        """The ack handlers that are still to be called, in order, each with its PubAck."""
+        self._handler_task: asyncio.Task[None] | None = None
         self._lost: Exception | None = None
 
-    async def room(self) -> None:
-        """Return when one more may be sent; raises the error by which the connection was lost."""
-        while len(self._waiting) >= self._most and self._lost is None:
-            turn = self._loop.create_future()
-            self._queue.append(turn)
+    async def wait_capacity(self) -> None:
+        """Wait until the number of unacknowledged publishes is below the limit, so that another may be sent.
+
+        If the connection is lost, raise the error that caused the loss.
+        """
+        while len(self._waiting) >= self._limit and self._lost is None:
+            waiter = self._loop.create_future()
+            self._capacity_waiters.append(waiter)
             try:
-                await turn
+                await waiter
             except asyncio.CancelledError:
-                self._let_in()  # the turn may have been given to us
+                self._wake_next()  # pass on a wakeup that this waiter may have consumed
                 raise
         if self._lost is not None:
             raise self._lost
 
-    def add(self, guid: str, waiting: Waiting, wait_s: float) -> None:
-        """`waiting` is told the answer, or that there was none within `wait_s`."""
+    def add(self, guid: str, waiting: Recipient, wait_s: float) -> None:
+        """Register a publish. `waiting` receives its PubAck, or a timeout error after `wait_s` seconds."""
         self._waiting[guid] = waiting
-        due = self._due.get(wait_s)
+        due = self._deadlines.get(wait_s)
         if due is None:
-            due = self._due[wait_s] = deque()
+            due = self._deadlines[wait_s] = deque()
         due_s = self._loop.time() + wait_s
         due.append((due_s, guid))
         if self._timer is None or due_s < self._timer.when():
             self._set_timer(due_s)
 
     def discard(self, guid: str) -> None:
-        """It was not sent."""
+        """Unregister a publish that could not be sent."""
         if self._waiting.pop(guid, None) is not None:
-            self._let_in()
+            self._wake_next()
 
     def settle(self, payloads: Sequence[bytes]) -> None:
-        """The server has answered these."""
+        """Complete the publishes that these serialized PubAcks acknowledge."""
         waiting = self._waiting
         for payload in payloads:
             ack = PubAck.FromString(payload)
             one = waiting.pop(ack.guid, None)
-            if one is not None:  # else it was given up before
-                self._tell(one, ack)
-                self._let_in()
-        for due in self._due.values():
+            if one is not None:  # otherwise it has already timed out
+                self._notify(one, ack)
+                self._wake_next()
+        for due in self._deadlines.values():
             while due and due[0][1] not in waiting:
                 due.popleft()
 
-    def lose(self, error: Exception) -> None:
-        """The connection is lost: nobody waits any more, and nothing more is sent."""
+    def fail_all(self, error: Exception) -> None:
+        """Fail all pending and future publishes with `error`, because the session has ended."""
         self._lost = error
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._give_up(list(self._waiting), error)
-        while self._queue:
-            self._let_in()
+        self._fail(list(self._waiting), error)
+        while self._capacity_waiters:
+            self._wake_next()
 
-    def _let_in(self) -> None:
-        while self._queue:
-            turn = self._queue.popleft()
-            if not turn.done():
-                turn.set_result(None)
+    def _wake_next(self) -> None:
+        while self._capacity_waiters:
+            waiter = self._capacity_waiters.popleft()
+            if not waiter.done():
+                waiter.set_result(None)
                 return
 
     def _set_timer(self, due_s: float) -> None:
@@ -103,41 +108,41 @@ class Publishes:
         self._timer = self._loop.call_at(due_s, self._time_out)
 
     def _time_out(self) -> None:
-        """Those that have waited long enough are told so."""
+        """Fail the publishes whose deadline has passed, and set the timer for the next deadline."""
         self._timer = None
         now_s = self._loop.time()
         late = []
-        for due in self._due.values():
+        for due in self._deadlines.values():
             while due and (due[0][0] <= now_s or due[0][1] not in self._waiting):
                 late.append(due.popleft()[1])
-        self._give_up([guid for guid in late if guid in self._waiting], ErrTimeoutError(TIMED_OUT))
-        self._due = {wait_s: due for wait_s, due in self._due.items() if due}
-        if self._due:
-            self._set_timer(min(due[0][0] for due in self._due.values()))
+        self._fail([guid for guid in late if guid in self._waiting], ErrTimeoutError(TIMED_OUT))
+        self._deadlines = {wait_s: due for wait_s, due in self._deadlines.items() if due}
+        if self._deadlines:
+            self._set_timer(min(due[0][0] for due in self._deadlines.values()))
 
-    def _give_up(self, guids: list[str], error: Exception) -> None:
+    def _fail(self, guids: list[str], error: Exception) -> None:
         for guid in guids:
             one = self._waiting.pop(guid)
             if not isinstance(one, asyncio.Future):
-                self._tell(one, PubAck(guid=guid, error=str(error)))
+                self._notify(one, PubAck(guid=guid, error=str(error)))
             elif not one.done():
                 one.set_exception(error)
-            self._let_in()
+            self._wake_next()
 
-    def _tell(self, waiting: Waiting, ack: PubAck) -> None:
+    def _notify(self, waiting: Recipient, ack: PubAck) -> None:
         if isinstance(waiting, asyncio.Future):
             if not waiting.done():
                 waiting.set_result(ack)
             return
-        self._told.append((waiting, ack))
-        if self._telling is None:
-            self._telling = self._loop.create_task(self._call_handlers())
+        self._handler_calls.append((waiting, ack))
+        if self._handler_task is None:
+            self._handler_task = self._loop.create_task(self._call_handlers())
 
     async def _call_handlers(self) -> None:
-        while self._told:
-            handler, ack = self._told.popleft()
+        while self._handler_calls:
+            handler, ack = self._handler_calls.popleft()
             try:
                 await handler(ack)
             except Exception:
-                logger.exception("the handler of an acknowledgement failed")
-        self._telling = None
+                logger.exception("ack_handler raised an exception")
+        self._handler_task = None

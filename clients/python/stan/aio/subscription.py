@@ -22,15 +22,15 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-TURN_S = 0.01
-"""The application's work on messages may take so long before others have a turn: acknowledgements are sent then, seconds."""
+TIME_SLICE_S = 0.01
+"""Seconds of message handling after which a subscription yields to the event loop, so that acks are flushed."""
 
 OnMessage = Callable[["Msg"], Awaitable[object]]
 OnError = Callable[[Exception], Awaitable[object]]
 
 
 class Msg:
-    """A message. `proto` has all of its fields."""
+    """A delivered message. `proto` is the underlying MsgProto with all its fields."""
 
     __slots__ = ("proto", "sub")
 
@@ -40,36 +40,36 @@ class Msg:
 
     @property
     def subject(self) -> str:
-        """The channel."""
+        """The name of the channel."""
         return self.proto.subject
 
     @property
     def data(self) -> bytes:
-        """What was published."""
+        """The message's payload."""
         return self.proto.data
 
     @property
     def sequence(self) -> int:
-        """Its number in the channel, from 1 on."""
+        """The message's sequence number in its channel, starting at 1."""
         return self.proto.sequence
 
     @property
     def seq(self) -> int:
-        """The same as `sequence`."""
+        """An alias of `sequence`."""
         return self.proto.sequence
 
     @property
     def timestamp(self) -> int:
-        """When the server stored it, nanoseconds since 1970."""
+        """The time at which the server stored the message, in nanoseconds since the Unix epoch."""
         return self.proto.timestamp
 
     @property
     def redelivered(self) -> bool:
-        """Whether it may have been delivered before."""
+        """Whether the message may have been delivered before."""
         return self.proto.redelivered
 
     async def ack(self) -> None:
-        """Acknowledge it; needed only with `manual_acks`."""
+        """Acknowledge the message. This is needed only with `manual_acks`."""
         await self.sub.ack(self)
 
     def __repr__(self) -> str:
@@ -77,9 +77,10 @@ class Msg:
 
 
 class Subscription:
-    """Made by `Client.subscribe`. Messages go to the callback one after the other, or to `async for` where there is none.
+    """A subscription created by `Client.subscribe`.
 
-    With `async with` it is closed at the end; a durable goes on from there the next time.
+    Messages are passed to the callback one at a time. If there is no callback, iterate with `async for`. With `async
+    with`, the subscription is closed when the block exits, and a durable keeps its position.
     """
 
     def __init__(
@@ -103,60 +104,63 @@ class Subscription:
         self.manual_acks = manual_acks
         self.inbox = inbox
         self.ack_inbox = ""
-        """Where acknowledgements go; set when the server has accepted the subscription."""
+        """The subject for acknowledgements. It is set when the server accepts the subscription."""
         self.sid: NatsSubscription | None = None
-        """What nats-py has of it."""
+        """The underlying nats-py subscription to the delivery inbox."""
         self._client = client
         self._pending_limit = pending_limit
         self._messages: deque[bytes] = deque()
-        self._news = asyncio.Event()
-        """Messages have arrived, or the end."""
-        self._turn_ends_s = 0.0
+        self._wakeup = asyncio.Event()
+        """An event that is set when messages arrive or the subscription stops."""
+        self._slice_ends_s = 0.0
         self._task: asyncio.Task[None] | None = None
-        self._is_over = False
-        self._end: Exception | None = None
-        """What ended it, if it was not the application."""
+        self._is_stopped = False
+        self._stop_error: Exception | None = None
+        """The error that stopped the subscription, or None if the application stopped it."""
 
     @property
     def pending_queue_size(self) -> int:
-        """Messages that have arrived and wait for the application."""
+        """The number of received messages that the application has not processed yet."""
         return len(self._messages)
 
     # ---- messages
 
     def received(self, payloads: Sequence[bytes]) -> None:
-        """Messages have arrived."""
+        """Buffer incoming messages for the application, or drop them if the buffer is full."""
         if len(self._messages) >= self._pending_limit:
-            return  # they come again
+            return  # the server redelivers them
         self._messages.extend(payloads)
-        self._news.set()
+        self._wakeup.set()
 
     def start(self, ack_inbox: str) -> None:
-        """The server has accepted it."""
+        """Start delivering messages to the application, once the server has accepted the subscription."""
         self.ack_inbox = ack_inbox
         self._ack_head = encoded_field(b"\n", self.subject.encode()) + b"\x10"
         if self.cb is not None:
             self._task = asyncio.get_running_loop().create_task(self._serve(self.cb))
 
     async def next(self) -> Msg:
-        """The next message; raises what ended the subscription when there is none. The caller acknowledges it."""
-        if time.monotonic() >= self._turn_ends_s:
+        """Wait for the next message and return it. The caller must acknowledge it.
+
+        Once the subscription has stopped, raises the error that stopped it, or StopAsyncIteration.
+        """
+        if time.monotonic() >= self._slice_ends_s:
             await asyncio.sleep(0)
-            self._turn_ends_s = time.monotonic() + TURN_S
+            self._slice_ends_s = time.monotonic() + TIME_SLICE_S
         while not self._messages:
-            if self._is_over:
-                raise self._end or StopAsyncIteration
-            self._news.clear()
-            await self._news.wait()
+            if self._is_stopped:
+                raise self._stop_error or StopAsyncIteration
+            self._wakeup.clear()
+            await self._wakeup.wait()
         return Msg(MsgProto.FromString(self._messages.popleft()), self)
 
     async def _serve(self, handle: OnMessage) -> None:
-        """What the callback raises is told to `error_cb`; that message is not acknowledged, and comes again."""
+        """Pass each message to `handle`. If it raises, call `error_cb` and leave the message unacknowledged."""
         while True:
             try:
                 message = await self.next()
             except (StanError, StopAsyncIteration):
-                return  # the client tells of a lost connection
+                return  # the client reports a lost connection through `conn_lost_cb`
             try:
                 await handle(message)
                 if not self.manual_acks:
@@ -164,13 +168,13 @@ class Subscription:
             except asyncio.CancelledError:
                 if _is_cancelled():
                     raise
-                await self._failed(StanError("stan: something that the callback awaited was cancelled"))
-            except Exception as error:  # noqa: BLE001  the application's
+                await self._failed(StanError("stan: an operation that the callback awaited was cancelled"))
+            except Exception as error:  # noqa: BLE001  the callback may raise anything
                 await self._failed(error)
 
     async def _failed(self, error: Exception) -> None:
         if self.error_cb is None:
-            logger.error("message on %s not handled", self.subject, exc_info=error)
+            logger.error("the callback failed for a message on channel %s", self.subject, exc_info=error)
             return
         try:
             await self.error_cb(error)
@@ -178,29 +182,30 @@ class Subscription:
             logger.exception("Exception in error callback for subscription to '%s'", self.subject)
 
     async def ack(self, message: Msg) -> None:
-        """Tell the server that the message need not come again."""
+        """Acknowledge a message, so that the server does not redeliver it."""
         await self._client.lane.publish(self.ack_inbox, self._ack_head + varint(message.proto.sequence))
 
     def __aiter__(self) -> AsyncIterator[Msg]:
-        """The messages of a subscription without callback. Each is acknowledged when the next one is asked for.
+        """Iterate over the messages of a subscription that has no callback.
 
-        Several tasks may iterate at the same time: each message goes to one of them.
+        Unless `manual_acks` is set, each message is acknowledged when the next one is requested. Several tasks may
+        iterate concurrently, and each message goes to one of them.
         """
         if self.cb is not None:
-            raise StanError("stan: the messages of this subscription go to its callback")
+            raise StanError("stan: cannot iterate over a subscription that has a callback")
         return _Messages(self)
 
-    # ---- end
+    # ---- shutdown
 
     async def unsubscribe(self) -> None:
-        """End it; a durable is forgotten by the server."""
-        await self._leave(self._client.unsubscribe_subject)
+        """Remove the subscription. The server discards the position of a durable."""
+        await self._end_on_server(self._client.unsubscribe_subject)
 
     async def close(self) -> None:
-        """End it; a durable goes on where it was when it is made again."""
-        await self._leave(self._client.close_subscription_subject)
+        """Close the subscription. A durable keeps its position, and resumes there when it is opened again."""
+        await self._end_on_server(self._client.close_subscription_subject)
 
-    async def _leave(self, subject: str) -> None:
+    async def _end_on_server(self, subject: str) -> None:
         await self.stop()
         request = UnsubscribeRequest(
             clientID=self._client.client_id,
@@ -213,13 +218,13 @@ class Subscription:
             raise StanError(answer.error)
 
     async def stop(self, error: Exception | None = None) -> None:
-        """Take no more messages. Whoever waits for one gets `error`; without one `async for` just ends."""
+        """Stop receiving, without notifying the server. Iterators raise `error`, or end normally if it is None."""
         self._client.subscriptions.pop(self.inbox, None)
-        if self._is_over:
+        if self._is_stopped:
             return
-        self._is_over, self._end = True, error
+        self._is_stopped, self._stop_error = True, error
         self._messages.clear()
-        self._news.set()
+        self._wakeup.set()
         if self.sid is not None:
             await self._client.lane.unsubscribe(self.sid)
 
@@ -229,12 +234,16 @@ class Subscription:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if not self._is_over:
+        if not self._is_stopped:
             await self.close()
 
 
 class _Messages:
-    """What one `async for` runs through. It acknowledges its own messages only: others are still being worked on."""
+    """The iterator of one `async for` loop over a subscription.
+
+    Unless `manual_acks` is set, it acknowledges the message that it returned last when the next one is requested. It
+    never acknowledges the messages of other loops, which may still be processing them.
+    """
 
     def __init__(self, subscription: Subscription) -> None:
         self._subscription = subscription
@@ -252,6 +261,6 @@ class _Messages:
 
 
 def _is_cancelled() -> bool:
-    """Whether this task is to end. Python 3.9 and 3.10 cannot tell."""
+    """Return whether the current task is being cancelled. Always True on Python 3.9 and 3.10, which lack the check."""
     task = asyncio.current_task()
     return task is None or not hasattr(task, "cancelling") or task.cancelling() > 0

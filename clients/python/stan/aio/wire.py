@@ -1,13 +1,13 @@
-"""Encodes as protobuf does, where a call of protobuf for each message would be the larger part. Pure."""
+"""Encodes protobuf fields by hand, where calling the protobuf library per message would dominate the cost. Pure."""
 
 
 def encoded_field(tag: bytes, value: bytes) -> bytes:
-    """A field of text or bytes; an empty one is absent."""
+    """Encode a string or bytes field with the given tag. An empty value is omitted, as protobuf does."""
     return b"".join((tag, varint(len(value)), value)) if value else b""
 
 
 def varint(value: int) -> bytes:
-    """A number, not negative."""
+    """Encode a non-negative integer as a protobuf varint."""
     if value < 0x80:
         return bytes((value,))
     if value < 0x4000:

@@ -1,4 +1,4 @@
-{{/* The configuration file of all nodes. */}}
+{{/* The configuration file, which all nodes share. */}}
 {{- define "stan.configuration" -}}
 http: 8222
 {{- if not .Values.stan.nats.url }}
@@ -84,7 +84,7 @@ streaming {
 }
 {{- end -}}
 
-{{/* The part of the nodes' own NATS servers. */}}
+{{/* The part of the configuration file that configures the embedded NATS server. */}}
 {{- define "stan.nats" -}}
 {{- $name := include "stan.name" . -}}
 server_name: $POD_NAME

@@ -1,6 +1,6 @@
 {{/*
-store.sql.source, as JSON: parts, and the reference $(NAME) behind each. The parts are in a secret, and Kubernetes puts in what a
-reference stands for only outside of secrets.
+Splits store.sql.source into its literal parts and the $(NAME) reference after each part, and returns both lists as JSON. Only the
+literal parts are stored in a secret, because Kubernetes does not expand references inside secrets.
 */}}
 {{- define "stan.source" -}}
 {{- $reference := "\\$\\([-._A-Za-z0-9]+\\)" -}}
@@ -8,7 +8,7 @@ reference stands for only outside of secrets.
 {{- dict "parts" (regexSplit $reference $source -1) "references" (append (regexFindAll $reference $source -1) "") | toJson -}}
 {{- end -}}
 
-{{/* The variables that make up the data source. In the last one's outer brackets, which are NATS's grammar, every character stands for itself. */}}
+{{/* The environment variables that assemble the data source. SQL_SOURCE is a parenthesised NATS block string, so nothing needs escaping. */}}
 {{- define "stan.database" -}}
 {{- $source := include "stan.source" . | fromJson -}}
 {{- $secret := .Values.store.sql.secret -}}

@@ -13,19 +13,22 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
-{{/* Name of the fault tolerance group, empty if there is none. */}}
+{{/* The name of the FT group, or an empty string if there is none. */}}
 {{- define "stan.group" -}}
 {{- with .Values.store.ft -}}{{- .group | default "" -}}{{- end -}}
 {{- end -}}
 
-{{/* Whether nodes form a cluster, as a text: empty if not. A memory store has none, nor has a group that shares its store, nor a part of the channels, unless the cluster has a name. */}}
+{{/*
+"yes" if the nodes form a cluster, otherwise an empty string. They do not with a memory store, a single SQL node, an FT group, or
+partitioning without a cluster group name.
+*/}}
 {{- define "stan.clustered" -}}
 {{- $store := .Values.store -}}
 {{- $can := or (eq $store.type "file") (and (eq $store.type "sql") (gt (int .Values.stan.replicas) 1)) -}}
 {{- if and $store.cluster.enabled $can (or $store.cluster.group (not $store.partitioning.enabled)) (not (include "stan.group" .)) -}}yes{{- end -}}
 {{- end -}}
 
-{{/* Whether servers have something on disk, as a text: with a database only the log of a cluster. */}}
+{{/* "yes" if the servers need a data volume, for a file store or a cluster's journal. Otherwise an empty string. */}}
 {{- define "stan.disk" -}}
 {{- if or (eq .Values.store.type "file") (include "stan.clustered" .) -}}yes{{- end -}}
 {{- end -}}
@@ -34,7 +37,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- .Values.stan.image | default (printf "%s:%s" .Values.image.repository .Values.image.tag) -}}
 {{- end -}}
 
-{{/* A map as entries of a configuration file. JSON is NATS's grammar, too; but $NAME is a variable and 10GB a number without quotes only. */}}
+{{/* Renders a map as configuration entries. NATS accepts JSON, but variables ($NAME) and sizes (10GB) must be unquoted. */}}
 {{- define "stan.entries" -}}
 {{- range $key, $value := . }}
 {{- if not (kindIs "invalid" $value) }}
@@ -43,7 +46,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 {{- end -}}
 
-{{/* The files of a certificate, mounted at `path`. */}}
+{{/* A `tls` section for the certificate files mounted at `path`. */}}
 {{- define "stan.certificate" -}}
 tls {
   cert_file: {{ printf "%s/%s" .path (.tls.cert | default "tls.crt") | toRawJson }}
@@ -55,7 +58,7 @@ tls {
 }
 {{- end -}}
 
-{{/* Secrets that are mounted, as JSON: name of the volume, path, and name of the secret of each. */}}
+{{/* The secrets to mount, as JSON. Each item has the volume name, the mount path and the secret name. */}}
 {{- define "stan.secrets" -}}
 {{- $found := list -}}
 {{- with .Values.stan -}}

@@ -1,4 +1,4 @@
-# Names for the nodes, which must find one another before they are ready.
+# DNS names for the pods. They resolve before the pods are ready, so that the nodes can connect to each other.
 apiVersion: v1
 kind: Service
 metadata:

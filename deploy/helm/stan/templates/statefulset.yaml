@@ -19,7 +19,7 @@ spec:
       labels:
         {{- include "stan.selector" . | nindent 8 }}
       annotations:
-        # A change restarts the nodes, one after the other.
+        # A configuration change alters this checksum, which triggers a rolling restart.
         checksum/config: {{ cat (include "stan.configuration" .) .Values.store.sql.source | sha256sum }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}

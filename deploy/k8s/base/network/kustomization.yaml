@@ -1,4 +1,4 @@
-# How nodes and clients reach the nodes, whatever cluster these belong to.
+# The namespace, services and network policy, which all cluster groups share.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: nats-streaming

@@ -1,4 +1,5 @@
-# Clients from everywhere; routes from the nodes alone; monitoring, which has no login, from this namespace and `monitoring`.
+# Allows clients from anywhere and routes only from the nodes. The monitoring port has no authentication, so it is open only to
+# this namespace and the namespace `monitoring`.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

@@ -1,4 +1,4 @@
-# Names for the nodes: stan-0.stan, stan-1.stan … They must find one another before they are ready.
+# DNS names for the pods, such as stan-0.stan. They resolve before the pods are ready, so that the nodes can connect to each other.
 apiVersion: v1
 kind: Service
 metadata:
@@ -22,7 +22,7 @@ spec:
       port: 8222
       targetPort: monitor
 ---
-# For applications: nats://stan-client.nats-streaming:4222
+# Applications connect to nats://stan-client.nats-streaming:4222
 apiVersion: v1
 kind: Service
 metadata:

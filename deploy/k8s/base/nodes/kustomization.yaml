@@ -5,7 +5,7 @@ namespace: nats-streaming
 resources:
   - statefulset.yaml
   - disruption-budget.yaml
-# The name of the map gets a hash of its content, so that a change restarts the nodes, one after the other.
+# kustomize appends a content hash to the ConfigMap's name, so a configuration change triggers a rolling restart.
 configMapGenerator:
   - name: stan-config
     files:

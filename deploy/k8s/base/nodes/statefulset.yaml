@@ -7,9 +7,9 @@ metadata:
 spec:
   serviceName: stan
   replicas: 1
-  # All at once: a new cluster is formed when all its nodes were seen.
+  # Start all pods at once, because a new cluster forms only when all its nodes are running.
   podManagementPolicy: Parallel
-  # Between two nodes of a rolling restart: time to hear of the leader, and to say how far behind it this node is.
+  # During a rolling restart, this gives a node time to contact the leader and report its lag before the next pod stops.
   minReadySeconds: 10
   selector:
     matchLabels:
@@ -21,7 +21,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A leader hands over within 2 s of SIGTERM, by itself.
+      # A leader transfers leadership within 2 s of SIGTERM, so no preStop hook is needed.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -61,7 +61,7 @@ spec:
               containerPort: 6222
             - name: monitor
               containerPort: 8222
-          # Ten minutes to open the data.
+          # Allow ten minutes for opening the store.
           startupProbe:
             httpGet:
               path: /healthz?kind=live
@@ -75,7 +75,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Without `leader=1`: nodes must become ready to elect one, and a rolling restart must go on to mend what prevents it.
+          # Do not add `leader=1`: a rolling restart must be able to proceed, and deliver a fix, while the cluster has no leader.
           readinessProbe:
             httpGet:
               path: /healthz?kind=ready
@@ -104,7 +104,7 @@ spec:
         - name: config
           configMap:
             name: stan-config
-        # Used by the overlay `tls`; empty when there is no such secret.
+        # The `tls` overlay uses this volume. It is empty if the secret does not exist.
         - name: tls
           secret:
             secretName: stan-tls

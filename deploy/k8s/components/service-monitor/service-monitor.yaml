@@ -12,7 +12,7 @@ spec:
   endpoints:
     - port: monitor
       path: /metrics
-      # The old exporter has an address in this label, by which its dashboards pick a server.
+      # Dashboards for prometheus-nats-exporter select a server by the address in this label.
       metricRelabelings:
         - sourceLabels: [__name__, instance]
           regex: (?:nss|gnatsd)_.+;(.+)

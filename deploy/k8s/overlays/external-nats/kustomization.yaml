@@ -1,4 +1,4 @@
-# Three nodes at a NATS server that exists: its address is in nats.conf. Applications connect to that, too.
+# Three nodes that use the external NATS server given in nats.conf. Applications connect to the same NATS server.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: nats-streaming

@@ -1,4 +1,4 @@
-# One node. It is a cluster of one, so that others can join it: docs/operate/kubernetes.md
+# A one-node cluster, which other nodes can join later. See docs/operate/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: nats-streaming

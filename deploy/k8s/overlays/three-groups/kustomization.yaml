@@ -1,4 +1,4 @@
-# Three clusters that divide the channels, on three machines: docs/operate/partitioning.md
+# Three cluster groups that partition the channels, on three machines. See docs/operate/partitioning.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: nats-streaming

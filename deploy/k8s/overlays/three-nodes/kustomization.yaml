@@ -1,4 +1,4 @@
-# Three nodes, each with a NATS server of its own. Any one may die.
+# Three nodes, each with an embedded NATS server. The cluster tolerates the failure of one node.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: nats-streaming

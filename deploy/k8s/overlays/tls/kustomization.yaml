@@ -1,4 +1,4 @@
-# Three nodes with TLS for clients and between nodes, with the certificate in the secret `stan-tls`: docs/operate/kubernetes.md
+# Three nodes with TLS for clients and between nodes. The secret `stan-tls` holds the certificate. See docs/operate/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: nats-streaming

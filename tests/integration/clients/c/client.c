@@ -1,6 +1,7 @@
 /* Drives libnats (compiled with streaming) by commands on standard input; ../README.md has the commands. */
 #include <nats.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,7 +12,7 @@ enum { MAX_SUBSCRIPTIONS = 16, MAX_UNACKED = 256, MAX_WORDS = 9 };
 
 struct subscription {
     char name[64];
-    bool manual;
+    bool manual, fragile;
     stanSubscription *handle;
     stanMsg *unacked[MAX_UNACKED];
     int unacked_count;
@@ -203,6 +204,8 @@ static void on_message(stanConnection *stan, stanSubscription *handle, const cha
            stanMsg_IsRedelivered(message) ? "true" : "false", stanMsg_GetDataLength(message), stanMsg_GetData(message));
     fflush(stdout);
     funlockfile(stdout);
+    if (subscription->fragile && stanMsg_GetDataLength(message) >= 6 && !memcmp(stanMsg_GetData(message), "poison", 6))
+        raise(SIGKILL);
     if (!keep)
         stanMsg_Destroy(message);
 }
@@ -236,6 +239,7 @@ static void do_subscribe(char **words)
     stanSubOptions *options = NULL;
     snprintf(subscription->name, sizeof subscription->name, "%s", words[1]);
     subscription->manual = !strcmp(words[7], "manual");
+    subscription->fragile = !strcmp(words[7], "fragile");
     stanSubOptions_Create(&options);
     if (!set_start(options, words[3]))
         say_error("subscribe", "unknown start position");

@@ -101,6 +101,7 @@ const commands = {
         data: String(message.getData()),
         redelivered: message.isRedelivered()
       })
+      if (mode === 'fragile' && String(message.getData()).startsWith('poison')) process.kill(process.pid, 'SIGKILL')
     })
     await once(subscription, 'ready')
     say('subscribed', { name })

@@ -1,15 +1,16 @@
-"""Covers raft/consensus/admission.py: joining, adding, replacing and removing, at the leader of whole nodes."""
+"""Covers raft/consensus/admission.py: joining, adding, replacing and removing members, with complete nodes."""
 
 from itertools import pairwise
 
 import pytest
 
 from raft.consensus.admission import (
-    APPEARANCE_S,
+    APPEARANCE_TIMEOUT_S,
     INVALID_ID,
-    LEARNER_SILENCE_S,
-    LOST,
-    NEARLY_ENTRIES,
+    LEADERSHIP_LOST,
+    LEARNER_LAG_MAX,
+    LEARNER_TIMEOUT_S,
+    NO_QUORUM,
     NOT_LEADER,
     ONLY_NODE,
     REMOVED,
@@ -44,7 +45,7 @@ class Told:
 def newcomer(nodes, name, *, me=None, log=()):
     """A new node that says hello to everybody."""
     machine = nodes.start(name, log, me=me)
-    machine.node.listen_to([one for one in nodes.machines if one != name])
+    machine.node.set_hello_targets([one for one in nodes.machines if one != name])
     nodes.move(0.6)
     return machine
 
@@ -65,9 +66,12 @@ class TestJoining:
         assert not new.node.is_new
 
     def test_log_comes_first(self, three):
-        """Raft dissertation, section 4.2.1: while a newcomer lacks much the configuration stays, and commits do not wait."""
+        """Raft dissertation, section 4.2.1: the configuration is unchanged while a new node is far behind.
+
+        Commits do not wait for that node.
+        """
         leader, told = three.leader(), Told()
-        for number in range(NEARLY_ENTRIES + 20):
+        for number in range(LEARNER_LAG_MAX + 20):
             leader.propose(str(number))
             three.move(0.01)
         new = newcomer(three, "d")
@@ -87,7 +91,7 @@ class TestJoining:
         """A log that begins late is no obstacle."""
         nodes = Nodes(loop, "abc", trailing=TrailingBounds(0, 0))
         leader = nodes.leader()
-        for number in range(NEARLY_ENTRIES + 20):
+        for number in range(LEARNER_LAG_MAX + 20):
             leader.propose(str(number))
             nodes.move(0.01)
         nodes.move(0.5)
@@ -120,7 +124,7 @@ class TestJoining:
     def test_newcomer_that_falls_silent_is_given_up(self, three):
         """A name that nobody has any more is not waited for, and not sent to."""
         leader = three.leader()
-        for number in range(NEARLY_ENTRIES + 20):
+        for number in range(LEARNER_LAG_MAX + 20):
             leader.propose(str(number))
             three.move(0.01)
         new = newcomer(three, "d")
@@ -128,7 +132,7 @@ class TestJoining:
         leader.node.admit(new.me, Told())
         three.move(0.5)
         three.stop("d")
-        three.move(LEARNER_SILENCE_S + 10)
+        three.move(LEARNER_TIMEOUT_S + 10)
         assert leader.names == "abc"
         assert not leader.node.statistics().peers[2:]
 
@@ -145,7 +149,7 @@ class TestReplacing:
     """A node that comes with another journal."""
 
     def test_lost_journal_is_replaced(self, three):
-        """The old member is removed, then the new one added: an empty disk never counts as the one that acknowledged."""
+        """The old member is removed first, so that the new, empty disk never inherits its acknowledgements."""
         leader = three.leader()
         leader.propose("x")
         three.move(0.5)
@@ -177,7 +181,10 @@ class TestReplacing:
         assert victim.me in leader.node.configuration.members
 
     def test_second_process_does_not_drive_a_running_member_out(self, three):
-        """Started by mistake with an empty directory and a member's id, it says hello first: the links hear it instead."""
+        """A process is started by mistake with an empty directory and a member's ID.
+
+        Its hello arrives first, so the links connect to it instead of the member.
+        """
         leader, told = three.leader(), Told()
         victim = three.followers(leader)[0]
         name = victim.me.node_id
@@ -220,17 +227,20 @@ class TestAdding:
         """A node that is being started is waited for a little, so that it comes with its journal."""
         leader, told = three.leader(), Told()
         leader.node.add_node("d", told)
-        three.move(APPEARANCE_S / 2)
+        three.move(APPEARANCE_TIMEOUT_S / 2)
         assert (leader.names, told.answers) == ("abc", [])
         new = newcomer(three, "d")
         three.move(3)
         assert (leader.node.configuration.find("d"), told.answers) == (new.me, [None])
 
     def test_absent_node_gets_a_place_without_a_voice(self, three):
-        """O430: it makes the majority larger; its journal fills the place when it comes, without being asked for again."""
+        """O430: the absent node enlarges the quorum.
+
+        When it arrives, its journal fills the place without a second request.
+        """
         leader, told = three.leader(), Told()
         leader.node.add_node("d", told)
-        three.move(APPEARANCE_S + 2)
+        three.move(APPEARANCE_TIMEOUT_S + 2)
         assert told.answers == [None]
         assert leader.node.configuration.find("d") == Member("d", "")
         leader.propose("x")
@@ -242,10 +252,10 @@ class TestAdding:
         assert new.data == ["x"]
 
     def test_place_is_filled_by_who_asks_to_join(self, three):
-        """A place is nobody's journal: it does not stand in the way."""
+        """A reserved place has no journal, so it does not block the join."""
         leader = three.leader()
         leader.node.add_node("d", Told())
-        three.move(APPEARANCE_S + 2)
+        three.move(APPEARANCE_TIMEOUT_S + 2)
         new = newcomer(three, "d")
         told = Told()
         leader.node.admit(new.me, told)
@@ -257,7 +267,7 @@ class TestAdding:
         nodes = Nodes(loop, "a", of="a")
         leader, told = nodes.leader(), Told()
         leader.node.add_node("b", told)
-        nodes.move(APPEARANCE_S + 10)
+        nodes.move(APPEARANCE_TIMEOUT_S + 10)
         new = newcomer(nodes, "b")
         nodes.move(10)
         assert leader.node.role is Role.LEADER
@@ -267,12 +277,15 @@ class TestAdding:
         assert leader.data == ["x"]
 
     def test_place_needs_members_that_are_up(self, three):
-        """One of three is down: four would need three, of which two are there. The change waits, and service goes on."""
+        """With one of three members down, a cluster of four would have two of the three nodes that a quorum needs.
+
+        The change waits, and service continues.
+        """
         leader, told = three.leader(), Told()
         three.stop(three.followers(leader)[0].me.node_id)
         three.move(3)
         leader.node.add_node("d", told)
-        three.move(APPEARANCE_S + 5)
+        three.move(APPEARANCE_TIMEOUT_S + 5)
         leader.propose("x")
         three.move(1)
         assert leader.data == ["x"]
@@ -315,9 +328,9 @@ class TestAdding:
         three.cut(leader.me.node_id)
         other = three.followers(leader)[0].me.node_id
         getattr(leader.node, call)("d" if call == "add_node" else other, leader.told.append)
-        three.move(APPEARANCE_S + 5)
-        assert leader.told.index(LOST) > leader.told.index("lost")
-        assert leader.told.count(LOST) == 1
+        three.move(APPEARANCE_TIMEOUT_S + 5)
+        assert leader.told.index(LEADERSHIP_LOST) > leader.told.index("lost")
+        assert leader.told.count(LEADERSHIP_LOST) == 1
 
     def test_one_change_at_a_time(self, three):
         """O434: wishes wait for one another, and every configuration differs from the last by one member."""
@@ -339,7 +352,7 @@ class TestRemoving:
     """O432 and O433."""
 
     def test_member_is_removed(self, three):
-        """It is not told, and disturbs nobody: the rest go on without it."""
+        """The removed member is not notified, and it does not disrupt the remaining members."""
         leader, told = three.leader(), Told()
         victim = three.followers(leader)[0]
         leader.node.remove_node(victim.me.node_id, told)
@@ -393,7 +406,7 @@ class TestRemoving:
         new_leader = three.leader()
         new_leader.propose("x")
         back = three.start(name, Log(old.log[:], term=old.log.getCurrentTerm()), old.store)
-        back.node.listen_to([new_leader.me.node_id])
+        back.node.set_hello_targets([new_leader.me.node_id])
         told = Told()
         three.move(1)
         new_leader.node.add_node(name, told)
@@ -415,7 +428,7 @@ class TestRemoving:
     def test_removing_a_newcomer_gives_it_up(self, three):
         """A node that was to join and is removed does not become a member afterwards."""
         leader = three.leader()
-        for number in range(NEARLY_ENTRIES + 20):
+        for number in range(LEARNER_LAG_MAX + 20):
             leader.propose(str(number))
             three.move(0.01)
         new = newcomer(three, "d")
@@ -429,7 +442,10 @@ class TestRemoving:
         assert (told.answers, leader.names) == ([None], "abc")
 
     def test_late_request_of_a_removed_node_does_not_bring_it_back(self, three):
-        """It was sent before the node knew that it was a member, and would cost the majority once the node is stopped."""
+        """The request was sent before the node learned that it was a member.
+
+        Granting it would cost the quorum once the node is stopped.
+        """
         leader = three.leader()
         new = newcomer(three, "d")
         leader.node.admit(new.me, Told())
@@ -445,8 +461,47 @@ class TestRemoving:
         three.move(2)
         assert (told.answers[2:], leader.names) == ([None], "abcd")
 
+    def test_request_to_join_while_the_removal_is_uncommitted(self, three):
+        """O432: the node is in neither the configuration nor the list of removed nodes at that moment."""
+        leader, told = three.leader(), Told()
+        new = newcomer(three, "d")
+        leader.node.admit(new.me, Told())
+        three.move(1)
+        leader.node.remove_node("d", told)
+        leader.node.admit(new.me, Told())
+        three.move(2)
+        assert (told.answers, leader.names) == ([None], "abc")
+        assert len(leader.node.statistics().peers) == 2
+
+    def test_node_that_appears_while_its_removal_waits(self, three):
+        """O432: it does not fill the place that is about to be removed, and it cannot join afterwards."""
+        leader, told = three.leader(), Told()
+        leader.node.add_node("d", Told())
+        three.move(APPEARANCE_TIMEOUT_S + 1)
+        victim, other = three.followers(leader)
+        other.disk.is_held = True
+        leader.node.remove_node(victim.me.node_id, told)
+        leader.node.remove_node("d", told)
+        new = newcomer(three, "d")
+        other.disk.release()
+        three.move(2)
+        leader.node.admit(new.me, told)
+        three.move(2)
+        assert told.answers == [None, None, REMOVED]
+        assert set(leader.names) == {leader.me.node_id, other.me.node_id}
+
+    def test_refused_removal_does_not_keep_the_node_out(self, three):
+        """O434: a removal that would cost the quorum leaves no trace."""
+        leader, told = three.leader(), Told()
+        down, needed = three.followers(leader)
+        three.stop(down.me.node_id)
+        three.move(5)
+        leader.node.remove_node(needed.me.node_id, told)
+        leader.node.admit(needed.me, told)
+        assert told.answers == [NO_QUORUM, None]
+
     def test_removing_and_adding_again_gives_a_fresh_count(self, three):
-        """What was acknowledged before the removal says nothing afterwards: the member is probed like a new one."""
+        """Acknowledgements from before the removal do not count. The member is probed like a new one."""
         leader, told = three.leader(), Told()
         victim = three.followers(leader)[0]
         leader.node.remove_node(victim.me.node_id, told)
@@ -461,6 +516,65 @@ class TestRemoving:
         assert leader.names == "abc"
 
 
+class TestRemovedNodeKnows:
+    """O640: the leader's hello tells a node that it is not a member."""
+
+    def test_at_once_and_until_it_is_added(self, three):
+        """The loss of the leader does not make it a member again."""
+        leader = three.leader()
+        victim, other = three.followers(leader)
+        leader.node.remove_node(victim.me.node_id, Told())
+        three.loop.run()
+        assert [one.node.statistics().is_member for one in (leader, other, victim)] == [True, True, False]
+        assert victim.node.statistics().leader_id is None
+        three.cut(leader.me.node_id)
+        three.move(10)
+        assert not victim.node.statistics().is_member
+        three.heal()
+        three.leader().node.add_node(victim.me.node_id, Told())
+        three.move(2)
+        assert all(one.node.statistics().is_member for one in (leader, other, victim))
+
+    def test_node_that_was_down_when_it_was_removed(self, three):
+        """Its log still lists it, and the leader that tells it may be a later one."""
+        leader = three.leader()
+        name = three.followers(leader)[0].me.node_id
+        old = three.stop(name)
+        leader.node.remove_node(name, Told())
+        three.move(1)
+        three.cut(leader.me.node_id)
+        three.move(5)
+        three.heal()
+        three.leader()
+        back = three.start(name, Log(old.log[:], term=old.log.getCurrentTerm()), old.store)
+        three.move(1)
+        assert (back.names, back.node.statistics().is_member) == ("abc", False)
+
+    def test_removal_that_is_never_committed(self, three):
+        """The next leader still has the node, which then counts itself a member again."""
+        leader = three.leader()
+        victim, other = three.followers(leader)
+        three.cut(leader.me.node_id, other.me.node_id)
+        leader.node.remove_node(victim.me.node_id, Told())
+        three.loop.run()
+        assert not victim.node.statistics().is_member
+        three.stop(leader.me.node_id)
+        three.leader()
+        three.move(1)
+        assert victim.node.statistics().is_member
+
+
+def test_follower_forgets_a_leader_that_it_does_not_hear(three):
+    """O641: without a quorum no new term begins, so the last leader's name would otherwise stay for ever."""
+    leader = three.leader()
+    last, other = three.followers(leader)
+    assert last.node.statistics().leader_id == leader.me.node_id
+    three.stop(leader.me.node_id)
+    three.stop(other.me.node_id)
+    three.move(2)
+    assert last.node.statistics().leader_id is None
+
+
 def test_wishes_of_a_leadership_end_with_it(three):
     """The next leadership of the same node begins with none."""
     leader = three.leader()
@@ -469,6 +583,6 @@ def test_wishes_of_a_leadership_end_with_it(three):
     leader.node.add_node("d", told)
     three.move(5)
     three.heal()
-    three.move(APPEARANCE_S + 10)
+    three.move(APPEARANCE_TIMEOUT_S + 10)
     assert {machine.names for machine in three.machines.values()} == {"abc"}
-    assert told.answers == [LOST]
+    assert told.answers == [LEADERSHIP_LOST]

@@ -1,4 +1,4 @@
-"""Covers raft/consensus/core.py: appends, answers to them, and what is committed."""
+"""Covers raft/consensus/core.py: appends, their replies, and commits."""
 
 import pytest
 
@@ -42,7 +42,10 @@ class TestCommit:
         assert three["a"].store.applied == [(4, b"x")]
 
     def test_followers_disk_counts_when_it_has_synced(self, three):
-        """Section 1: acknowledged is what is durable. With both followers' disks held nothing is committed."""
+        """A follower acknowledges only durable entries.
+
+        While both followers' disks are blocked, nothing is committed.
+        """
         for name in "bc":
             three[name].is_disk_slow = True
         three["a"].propose("x")
@@ -53,7 +56,7 @@ class TestCommit:
         assert three["a"].store.applied == [(4, b"x")]
 
     def test_leaders_disk_counts_when_it_has_synced(self, three):
-        """Section 1: the leader is one of the majority only with what its own disk has."""
+        """The leader counts towards the quorum only for the entries that are on its own disk."""
         three["a"].is_disk_slow = True
         three["c"].is_disk_slow = True
         three["a"].propose("x")
@@ -64,7 +67,7 @@ class TestCommit:
         assert three["a"].store.applied == [(4, b"x")]
 
     def test_followers_disks_are_enough(self, three):
-        """Section 4.4: the leader's disk works in parallel; two others that have it are a majority."""
+        """The leader writes its disk in parallel with replication, and two followers are a quorum without it."""
         three["a"].is_disk_slow = True
         three["a"].propose("x")
         three.settle()
@@ -76,7 +79,7 @@ class TestAnswers:
     """Which answers count."""
 
     def test_answer_of_an_earlier_leadership_is_not_counted(self):
-        """Section 2.1.1: an acknowledgement that outlived two elections speaks of entries its sender may have lost."""
+        """An acknowledgement that outlived two elections refers to entries that its sender may have lost."""
         cores = Cores("abc")
         a = cores.elect("a")
         cores.cut("a")
@@ -167,7 +170,7 @@ class TestResending:
         ],
     )
     def test_overlapping_resend_cuts_nothing(self, follower, late):
-        """Section 1, 2.1.2, 2.1.3: a late or repeated append, or an empty heartbeat, is no reason to forget entries."""
+        """A late or duplicate append, or an empty heartbeat, does not truncate the log."""
         late = AppendEntries(1, late.commit_index, late.previous_index, late.previous_term, late.round, late.entries)
         before = follower.log[:]
         lsn = follower.log.lsn
@@ -179,7 +182,7 @@ class TestResending:
         assert follower.take() == [("a", success(1, end + 1, 90))]
 
     def test_overlapping_resend_lowers_no_commit_index(self, follower):
-        """Section 2.2.7: what is known to be committed stays so."""
+        """The commit index never decreases."""
         assert follower.consensus.commit_index == 8
         follower.receive("a", append(1, after=(2, 0), commit=8, number=90))
         assert follower.consensus.commit_index == 8
@@ -202,7 +205,7 @@ class TestConvergence:
     """Whatever a follower has, it gets the leader's log, soon."""
 
     def test_rejection_back_off_takes_one_round_trip(self):
-        """Section 2.2.2: a hundred divergent entries cost two rejections at most, not a hundred."""
+        """A hundred divergent entries cost at most two rejections."""
         shared = [*founded("abc"), *entries(3, 10, 1)]
         new = [*shared, *entries(11, 20, 3)]
         cores = Cores(
@@ -224,7 +227,10 @@ class TestConvergence:
         assert len(rejections) == 1
 
     def test_divergent_tail_and_backlog_converge(self):
-        """Section 2.2.1: the stock sender never gets a follower with a divergent tail through a backlog of many batches."""
+        """A follower with a divergent tail catches up on a backlog of many batches.
+
+        PySyncObj's sender livelocks here.
+        """
         shared = [*founded("abc"), *entries(3, 5, 1)]
         new = [(REGULAR + bytes(100_000) + b"%d" % index, index, 2) for index in range(6, 60)]
         lost = entries(6, 30, 1, "lost")
@@ -276,7 +282,7 @@ class TestTerms:
 
     @pytest.mark.parametrize("stale", [append(1, after=(2, 0)), append(0, after=(1, 0))])
     def test_append_of_an_earlier_term_is_answered_with_the_current_one(self, three, stale):
-        """Section 2.2.3: a deposed leader must learn of it, and its entries are not taken."""
+        """The reply notifies the deposed leader of the current term, and its entries are rejected."""
         b = three["b"]
         three.cut("a")
         three.elect("c")
@@ -288,7 +294,7 @@ class TestTerms:
         assert b.consensus.leader == member("c")
 
     def test_deposed_leader_steps_down_when_told(self, three):
-        """Section 2.2.3: the notice ends its leadership at once, and gives nobody its vote."""
+        """A term notice ends the leadership at once, without casting a vote."""
         a = three["a"]
         a.receive("b", TermNotice(5))
         assert (a.consensus.role, a.consensus.term, a.log.getVotedForNodeId()) == (Role.FOLLOWER, 5, None)
@@ -319,7 +325,7 @@ class TestTerms:
             three["a"].core.receive(member("b"), SnapshotRequest(b"", 0, 1))
 
     def test_rejections_of_an_earlier_term_move_nothing(self, three):
-        """Section 2.1.1 for rejections: they speak of another leadership's messages."""
+        """A rejection from an earlier term refers to the messages of another leadership, so it is ignored."""
         a = three["a"]
         before = a.core.sender.find(member("b")).next_index
         a.receive("b", rejection(0, 1, 1))

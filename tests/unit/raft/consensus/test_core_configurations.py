@@ -1,4 +1,4 @@
-"""Covers raft/consensus/core.py: who counts, from when on, and what brings an earlier configuration back."""
+"""Covers raft/consensus/core.py: when a configuration takes effect, and when the previous one is restored."""
 
 import pytest
 
@@ -134,7 +134,7 @@ class TestUndone:
     """What is not committed may be cut off."""
 
     def test_truncation_brings_the_one_before_back(self, four):
-        """Section 2.1.12: a configuration of a deposed leader goes with the entry that held it."""
+        """A deposed leader's configuration is discarded together with the entry that held it."""
         four.cut("a")
         change(four, "abcd")
         assert four["a"].names == "abcd"
@@ -149,7 +149,10 @@ class TestUndone:
         assert four["a"].changes == 2
 
     def test_configuration_that_is_not_contradicted_stays(self, four):
-        """Section 2.1.12: the stock code undoes every membership entry behind the append's position, conflict or not."""
+        """Only a conflict undoes a configuration.
+
+        PySyncObj undoes every membership entry after the append's position.
+        """
         change(four, "abcd")
         four.settle()
         b = four["b"]
@@ -174,7 +177,7 @@ class TestUndone:
         assert (c.names, c.log[-1][1]) == ("abc", 3)
 
     def test_rejected_append_of_before_the_log_brings_nothing(self):
-        """A member whose log begins later than what it is sent, since its state is missing, refuses and goes on."""
+        """A member that lost its state rejects entries from before the start of its log, and keeps running."""
         old = [*founded("abc"), *entries(3, 4, 1), config_entry(5, "abcd", 1), *entries(6, 9, 1)]
         for last in (12, 30):
             cores = Cores("abc", logs={"c": entries(10, last, 1)}, stores={"c": Store(3, 1, "abc")})
@@ -291,3 +294,16 @@ def test_append_carries_configurations_of_the_leader(four):
     change(four, "abcd")
     sent = [message for to, message in four["a"].take() if to == "b" and isinstance(message, AppendEntries)]
     assert [entry for message in sent for entry in message.entries][-1] == config_entry(4, "abcd", 1)
+
+
+def test_deposed_leader_cannot_exclude_a_node():
+    """O640: it may have missed that the node was added, so only the newest known leader is believed."""
+    core = Cores("abc")["b"]
+    core.receive("a", append(3))
+    core.core.excluded(2)
+    assert core.core.is_member
+    core.core.excluded(4)
+    core.receive("a", append(3))
+    assert not core.core.is_member
+    core.receive("c", append(4))
+    assert core.core.is_member

@@ -1,4 +1,4 @@
-"""Covers raft/consensus/core.py: who stands for election, who helps whom, and until when a leader may serve."""
+"""Covers raft/consensus/core.py: candidacy, voting, and how long a leader may serve."""
 
 import pytest
 
@@ -46,7 +46,7 @@ def kinds(sent):
 
 
 class TestPreVote:
-    """Raft dissertation, section 9.6; section 2.2.4."""
+    """Pre-vote, as in the Raft dissertation, section 9.6."""
 
     def test_nobody_raises_its_term_without_a_majority(self, three):
         """A member that is cut off asks for ever and disturbs nobody when it is back."""
@@ -75,7 +75,7 @@ class TestPreVote:
 
     @pytest.mark.parametrize(("voter", "term"), [("b", 0), ("c", 1), ("x", 0), (Member("c", "f" * 32), 0)])
     def test_answers_that_do_not_count(self, voter, term):
-        """The same member twice, another term, a stranger, another journal: five members need three voices."""
+        """Votes from a repeated member, another term, a non-member or another journal do not count toward a quorum."""
         cores = Cores("abcde")
         a = timed_out(cores, "a")
         a.take()
@@ -86,7 +86,7 @@ class TestPreVote:
         assert (a.consensus.role, a.consensus.term) == (Role.CANDIDATE, 1)
 
     def test_answer_that_comes_after_a_leader_was_heard_is_late(self, three):
-        """Whoever hears the leader again does not stand against it on the strength of older answers."""
+        """A node that hears from its leader again does not become a candidate because of older replies."""
         b = timed_out(three, "b")
         b.take()
         b.receive("a", append(1, after=(3, 1), number=90))
@@ -103,7 +103,10 @@ class TestPreVote:
         ],
     )
     def test_answer_needs_a_log_that_is_long_enough(self, three, request_, is_granted):
-        """Raft paper, section 5.4.1, asked before: who could not win does not stand. A refusal is silence."""
+        """Raft paper, section 5.4.1, applied to pre-votes: a node that could not win does not become a candidate.
+
+        A refusal sends no reply.
+        """
         c = three["c"]
         three.now += TIMING.election_min_s + 0.01
         c.receive("b", request_)
@@ -111,7 +114,7 @@ class TestPreVote:
         assert c.consensus.term == 1
 
     def test_question_of_an_earlier_term_is_answered_with_the_current_one(self, three):
-        """Section 2.2.3: whoever asks must know the term to ask for."""
+        """The sender of a pre-vote request needs the current term in order to request the next one."""
         three["c"].receive("b", PreVoteRequest(0, 9, 9))
         assert three["c"].take() == [("b", TermNotice(1))]
 
@@ -123,7 +126,7 @@ class TestPreVote:
 
 
 class TestStickiness:
-    """Raft dissertation, section 4.2.3: nobody deposes a leader that is heard."""
+    """Raft dissertation, section 4.2.3: a leader is not deposed while its followers receive its messages."""
 
     @pytest.mark.parametrize("message", [PreVoteRequest(1, 9, 9), vote_request(5)])
     def test_follower_of_a_living_leader_helps_nobody(self, three, message):
@@ -161,7 +164,10 @@ class TestStickiness:
         assert len(c.take()) == 1
 
     def test_vote_in_a_term_learned_meanwhile_waits_as_well(self, three):
-        """B401: a notice of the later term comes first, then its candidate: the leader heard just before may still serve."""
+        """B401: the notice of a later term arrives before that term's vote request.
+
+        The recent leader may still be serving, so the vote waits.
+        """
         c = three["c"]
         c.receive("a", append(1, after=(3, 1), number=90))
         c.take()
@@ -170,7 +176,7 @@ class TestStickiness:
         assert c.take() == []
 
     def test_forced_request_is_served_at_once(self, three):
-        """The leader itself asked for the election: nobody waits for it to be gone."""
+        """The leader itself requested the election, so voters do not wait for it to time out."""
         c = three["c"]
         c.receive("a", append(1, after=(3, 1), number=90))
         c.take()
@@ -184,7 +190,7 @@ class TestStickiness:
 
 
 class TestVotes:
-    """Section 2.1.4."""
+    """Requesting, granting and counting votes."""
 
     def candidate(self, names="abcde"):
         cores = Cores(names)
@@ -246,7 +252,10 @@ class TestVotes:
         assert a.is_leader
 
     def test_vote_leaves_behind_the_disk(self, three):
-        """Section 1, 4.4: a vote that a power failure could take back would elect two; so would the candidate's own."""
+        """Votes, including the candidate's own, wait for fsync.
+
+        A vote lost in a power failure could elect two leaders.
+        """
         c = three["c"]
         c.is_disk_slow = True
         three.now += 10
@@ -263,7 +272,7 @@ class TestVotes:
         assert kinds(b.take()) == [("a", "VoteRequest"), ("c", "VoteRequest")]
 
     def test_candidate_of_an_earlier_term_is_told(self, three):
-        """Section 2.2.3."""
+        """The reply to a candidate of an earlier term carries the current term."""
         three["c"].receive("b", vote_request(0))
         assert three["c"].take() == [("b", TermNotice(1))]
 
@@ -277,10 +286,10 @@ class TestVotes:
 
 
 class TestStanding:
-    """Who may be a candidate at all."""
+    """Tests of which nodes may become candidates."""
 
     def test_node_without_a_configuration_waits(self):
-        """A new node asks nobody and elects nobody, however long."""
+        """A new node never starts an election."""
         cores = Cores("ab", of="")
         cores.move(30)
         assert [(peer.consensus.role, peer.consensus.term) for peer in cores.peers.values()] == [(Role.FOLLOWER, 0)] * 2
@@ -394,7 +403,7 @@ class TestLease:
         assert a.core.lease_until_s == sent_at + TIMING.lease_s
 
     def test_lone_leader_has_it_for_ever(self):
-        """There is nobody who could be elected."""
+        """No other node could be elected."""
         cores = Cores("a")
         cores["a"].core.start()
         assert cores["a"].core.lease_until_s == float("inf")
@@ -427,7 +436,7 @@ class TestLease:
         assert len(cores.leaders) == 1
 
     def test_silent_leader_gives_up_its_role(self, three):
-        """Section 1: not after 30 s, but after `quorum_silence_s` without a majority."""
+        """A leader steps down after `quorum_silence_s` without a quorum, rather than after 30 s."""
         three.cut("a")
         three.move(TIMING.quorum_silence_s - 0.3)
         assert three["a"].is_leader

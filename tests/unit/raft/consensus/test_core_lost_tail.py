@@ -1,11 +1,14 @@
-"""Covers raft/consensus/sender.py and raft/consensus/core.py where a follower has lost what it had acknowledged."""
+"""Covers raft/consensus/sender.py and raft/consensus/core.py when a follower has lost acknowledged entries."""
 
 from raft.journal.log import Log
 from tests.unit.raft.cores import Cores, Store, member
 
 
 def test_follower_that_lost_an_unsynced_tail():
-    """O418: without sync a power failure takes the end of a follower's journal; it must still catch up with the same leader."""
+    """O418: without fsync, a power failure loses the end of a follower's journal.
+
+    The follower must still catch up with the same leader.
+    """
     cores = Cores()
     a = cores.elect("a")
     a.propose("x", "y", "z")

@@ -1,4 +1,4 @@
-"""Covers raft/consensus/core.py: offers of a snapshot, and what one that was installed does to log and commit."""
+"""Covers raft/consensus/core.py: snapshot offers, and the log and commit index after an installation."""
 
 import pytest
 
@@ -33,10 +33,10 @@ LOG = [*founded("abc"), *entries(3, 10, 2)]
 
 
 class TestOffers:
-    """Section 4.3."""
+    """A follower's handling of snapshot offers."""
 
     def test_what_the_log_lacks_is_fetched(self):
-        """The log ends before the leader's begins: nothing else helps. The leader is told that it was heard, no more."""
+        """The follower's log ends before the leader's begins. Its reply only confirms that it received the offer."""
         c = follower(LOG, (3, 2))
         c.receive("a", offer(20))
         assert c.needed == [(member("a"), 20)]
@@ -44,7 +44,7 @@ class TestOffers:
         assert (c.consensus.leader, c.consensus.term) == (member("a"), 2)
 
     def test_nothing_is_committed_on_a_mere_offer(self):
-        """Section 1: the stock code commits the follower's own tail, which nobody has compared, while a snapshot is sent."""
+        """An offer commits nothing. PySyncObj commits the follower's unverified tail while a snapshot is sent."""
         c = follower([*founded("abc"), *entries(3, 10, 1)], (3, 1))
         c.receive("a", offer(9, base_term=2))
         assert c.consensus.commit_index == 3
@@ -52,7 +52,7 @@ class TestOffers:
 
     @pytest.mark.parametrize("base", [5, 10])
     def test_log_that_has_the_base_needs_no_snapshot(self, base):
-        """Section 2.1.7: the log applies itself up to there, and the leader goes on behind it. Nothing is fetched."""
+        """The follower applies its own log up to the base, and the leader continues from there. Nothing is fetched."""
         c = follower(LOG, (3, 2))
         c.receive("a", offer(base))
         assert c.needed == []
@@ -61,14 +61,14 @@ class TestOffers:
         assert c.log[:] == LOG
 
     def test_other_term_at_the_base_is_not_the_base(self):
-        """The same index with another term is a tail that nobody has committed."""
+        """An entry at the snapshot's base index with a different term belongs to an uncommitted tail."""
         c = follower(LOG, (3, 2))
         c.receive("a", offer(5, term=3, base_term=3))
         assert c.needed == [(member("a"), 5)]
         assert c.consensus.commit_index == 3
 
     def test_state_that_has_the_base_needs_no_snapshot(self):
-        """Section 4.3: applied is applied, whatever the log still holds."""
+        """A state that has applied the base needs no snapshot, regardless of the contents of the log."""
         c = follower([(BASE_COMMAND, 19, 2), (BASE_COMMAND, 20, 2)], (20, 2))
         c.receive("a", offer(15))
         assert c.needed == []
@@ -85,7 +85,7 @@ class TestOffers:
         assert c.take() == [("a", success(2, 13, 6)), ("a", success(2, 13, 7))]
 
     def test_offer_of_an_earlier_term_is_answered_with_the_current_one(self):
-        """Section 2.2.3."""
+        """The reply notifies the deposed leader of the current term."""
         c = follower(LOG, (3, 2))
         c.receive("a", offer(20, term=1))
         assert (c.needed, c.take()) == ([], [("a", TermNotice(2))])
@@ -101,7 +101,7 @@ class TestOffers:
 
 
 class TestInstalled:
-    """Section 2.1.7."""
+    """The log and the state after a snapshot has been installed."""
 
     def installed(self, c, index, term, names="abc"):
         c.store.at, c.store.config = (index, term), configuration(names).encode()
@@ -110,7 +110,7 @@ class TestInstalled:
         c.work()
 
     def test_log_behind_the_snapshot_is_kept(self):
-        """Entries that were acknowledged stay, if the log has the snapshot's last entry; only they are left to apply."""
+        """If the log has the snapshot's last entry, the later entries are kept and remain to be applied."""
         c = follower(LOG, (3, 2))
         c.receive("a", append(2, after=(10, 2)))
         c.take()
@@ -144,7 +144,10 @@ class TestInstalled:
         assert c.take() == [("a", success(2, 21, 0))]
 
     def test_missing_state_is_installed_and_the_journal_kept(self):
-        """A journal that begins behind the store: the snapshot fills the gap, and what was acknowledged is still there."""
+        """The journal begins after the end of the store.
+
+        The snapshot fills the gap, and acknowledged entries are kept.
+        """
         journal = [*entries(10, 12, 2)]
         c = follower(journal, (3, 2))
         c.may_apply = False
@@ -210,7 +213,7 @@ class TestWholeWay:
         assert c.store.applied[-1][1] == b"next"
 
     def test_leader_with_a_reset_log_sends_no_placeholder(self):
-        """Section 4.4: what a new leader's own snapshot stands for, it offers; entries follow behind it."""
+        """A new leader offers a snapshot for the entries that its own snapshot replaced, then sends later ones."""
         base = [(BASE_COMMAND, 19, 2), (BASE_COMMAND, 20, 2)]
         cores = Cores(
             "abc",
@@ -225,14 +228,14 @@ class TestWholeWay:
         assert cores["c"].consensus.role is Role.FOLLOWER
 
     def test_restart_between_store_and_journal(self):
-        """Section 2.1.6: a crash between 'state replaced' and 'journal trimmed' leaves a journal that is used, not cleared."""
+        """After a crash between replacing the state and trimming the journal, the journal is used, not cleared."""
         c = follower(LOG, (8, 2))
         assert c.log[:] == LOG
         c.receive("a", append(2, after=(10, 2), commit=10))
         assert [index for index, _ in c.store.applied] == [9, 10]
 
     def test_log_says_what_it_has(self):
-        """By index and term, placeholders included."""
+        """`log_has` matches entries by index and term, including placeholders."""
         c = follower([(BASE_COMMAND, 19, 2), (BASE_COMMAND, 20, 2), *entries(21, 22, 3)], (20, 2))
         assert c.core.log_has(20, 2)
         assert c.core.log_has(22, 3)

@@ -10,13 +10,13 @@ VOTERS = configuration("abcde")
 
 
 def test_voice_counts_once_per_member():
-    """Section 2.1.4: the same vote delivered twice does not make two."""
+    """A vote that is delivered twice counts once."""
     ballot = Ballot()
     ballot.open(7, member("a"))
-    assert ballot.admits(member("b"), 7, VOTERS)
-    assert not ballot.admits(member("b"), 7, VOTERS)
+    assert ballot.count(member("b"), 7, VOTERS)
+    assert not ballot.count(member("b"), 7, VOTERS)
     assert not ballot.is_won(VOTERS)
-    assert ballot.admits(member("c"), 7, VOTERS)
+    assert ballot.count(member("c"), 7, VOTERS)
     assert ballot.is_won(VOTERS)
 
 
@@ -33,21 +33,21 @@ def test_voice_counts_once_per_member():
     ],
 )
 def test_what_is_no_voice_of_a_member_in_this_term_does_not_count(voter, term, voters):
-    """Section 2.1.4: not a non-member's, nor that of another journal of a member's node, another term, or our own again."""
+    """Ignored votes: from a non-member, from another journal of a member, for another term, or the node's own again."""
     ballot = Ballot()
     ballot.open(7, member("a"))
-    assert not ballot.admits(voter, term, voters)
+    assert not ballot.count(voter, term, voters)
     assert ballot.voters == {member("a")}
 
 
 def test_nothing_counts_before_and_behind_a_ballot():
     """Voices that come late belong to nothing."""
     ballot = Ballot()
-    assert not ballot.admits(member("b"), -1, None)
-    assert not ballot.admits(member("b"), 0, VOTERS)
+    assert not ballot.count(member("b"), -1, None)
+    assert not ballot.count(member("b"), 0, VOTERS)
     ballot.open(7, member("a"))
     ballot.close()
-    assert not ballot.admits(member("b"), 7, VOTERS)
+    assert not ballot.count(member("b"), 7, VOTERS)
     assert not ballot.is_won(VOTERS)
 
 
@@ -56,7 +56,7 @@ def test_reopened_ballot_starts_with_the_own_voice_only():
     ballot = Ballot()
     for _ in range(2):
         ballot.open(7, member("a"))
-        assert ballot.admits(member("b"), 7, VOTERS)
+        assert ballot.count(member("b"), 7, VOTERS)
         assert not ballot.is_won(VOTERS)
 
 
@@ -68,16 +68,19 @@ def test_majority_is_of_the_configuration(names, needed):
     ballot.open(1, member("a"))
     for name in names[1:needed]:
         assert not ballot.is_won(voters)
-        ballot.admits(member(name), 1, voters)
+        ballot.count(member(name), 1, voters)
     assert ballot.is_won(voters)
 
 
 def test_voices_of_former_members_do_not_win():
-    """Who is in the configuration when voices are counted matters, not who was when they came; nor does a non-member's own."""
+    """Votes are counted against the current configuration, not the one in effect when they arrived.
+
+    A non-member's vote for itself does not count either.
+    """
     ballot = Ballot()
     ballot.open(1, member("a"))
-    ballot.admits(member("d"), 1, VOTERS)
-    ballot.admits(member("e"), 1, VOTERS)
+    ballot.count(member("d"), 1, VOTERS)
+    ballot.count(member("e"), 1, VOTERS)
     assert ballot.is_won(VOTERS)
     assert not ballot.is_won(configuration("abc"))
     assert not ballot.is_won(configuration("bcd"))

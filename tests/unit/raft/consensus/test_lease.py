@@ -36,13 +36,19 @@ LEASE_S = 0.5
 def test_lease_ends_a_fixed_time_after_the_newest_moment_that_a_majority_has_answered(
     members, is_member, confirmed, until
 ):
-    """B401, 1 to 5 members: the leader counts itself if it is one; the time is that of sending, of the slowest needed."""
+    """B401, with 1 to 5 members: the leader counts itself if it is a member.
+
+    The lease starts at the send time that the slowest member of the quorum has confirmed.
+    """
     majority = members // 2 + 1
     assert confirmed_until(confirmed, majority=majority, is_member=is_member, lease_s=LEASE_S) == until
 
 
 def test_member_without_voice_confirms_nothing():
-    """A place that no journal fills makes the majority larger and appears among no confirmations: of 4, 2 others are needed."""
+    """A member without a journal enlarges the quorum but confirms nothing.
+
+    With 4 members, the leader needs 2 others.
+    """
     assert confirmed_until([10.0], majority=3, is_member=True, lease_s=LEASE_S) == -math.inf
     assert confirmed_until([10.0, 11.0], majority=3, is_member=True, lease_s=LEASE_S) == 10.5
 

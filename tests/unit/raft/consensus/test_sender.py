@@ -5,7 +5,7 @@ import pytest
 from raft.consensus.sender import (
     APPEND_BYTES,
     APPEND_ENTRIES_MAX,
-    FORGET_S,
+    IN_FLIGHT_TIMEOUT_S,
     ROUNDS_KEPT,
     WINDOW_BYTES,
     WINDOW_MESSAGES,
@@ -106,7 +106,7 @@ def test_success_opens_the_window():
 
 
 def test_what_is_under_way_is_not_sent_again():
-    """Section 2.1.3: a success never lowers the next index, though the stock one does."""
+    """A successful reply never lowers the next index, as it does in PySyncObj."""
     bench = Bench().settled()
     for _ in range(3):
         bench.add(1)
@@ -128,7 +128,7 @@ def test_late_success_lowers_nothing():
 
 
 def test_window_in_messages():
-    """No more than so many appends with entries are under way; each answer makes room for the next ones."""
+    """The number of appends with entries in flight is limited, and each reply allows more to be sent."""
     bench = Bench().settled()
     first = bench.progress.round + 1
     for _ in range(WINDOW_MESSAGES + 5):
@@ -164,7 +164,7 @@ def test_appends_are_bounded_in_bytes_and_entries():
 
 
 def test_probe_carries_one_append_only():
-    """A backlog does not leave before the first answer: section 2.2.1, the livelock, came of sending it all at once."""
+    """A backlog is not sent before the first reply. Sending all of it at once can cause a livelock."""
     bench = Bench()
     bench.add(10, APPEND_BYTES)
     bench.heartbeat()
@@ -174,7 +174,7 @@ def test_probe_carries_one_append_only():
 
 
 def test_rejection_lowers_once_for_all_that_was_under_way():
-    """Section 2.2.1: every message of the window is rejected; only the first rejection says something new."""
+    """Every message in the window is rejected, but only the first rejection carries new information."""
     bench = Bench().settled()
     for _ in range(3):
         bench.add(1)
@@ -197,7 +197,10 @@ def test_rejection_never_lowers_below_what_is_known():
 
 
 def test_rejection_beyond_the_log_goes_to_its_end():
-    """A follower whose divergent log is longer asks for what the leader does not have; its next entry is the last one's."""
+    """A follower with a longer, divergent log requests an entry that the leader does not have.
+
+    The next index is then limited to the end of the leader's log.
+    """
     bench = Bench()
     bench.heartbeat()
     bench.answer(rejection(TERM, 11, 1))
@@ -208,7 +211,7 @@ def test_rejection_beyond_the_log_goes_to_its_end():
 
 @pytest.mark.parametrize("answer", [success(TERM, 5, 99), rejection(TERM, 5, 99), success(TERM, 400, 1)])
 def test_answer_to_nothing_that_was_sent_is_ignored(answer):
-    """A round that was never sent, or entries that do not exist: section 2.1.1 in reverse."""
+    """A reply is ignored if it refers to a round that was never sent or to entries that do not exist."""
     bench = Bench()
     bench.heartbeat()
     bench.sender.answered(B, answer)
@@ -234,7 +237,10 @@ def test_nothing_goes_to_a_member_that_is_not_connected():
 
 
 def test_new_link_is_probed_from_what_is_known():
-    """Section 4.3: what was under way may be lost, so the next message asks, and its rejection counts, older ones not."""
+    """Messages in flight may be lost, so the next message is a probe.
+
+    Its rejection counts, and older rejections do not.
+    """
     bench = Bench().settled()
     bench.add(3)
     bench.flush()
@@ -250,11 +256,11 @@ def test_new_link_is_probed_from_what_is_known():
 
 
 def test_lost_messages_are_found_out_by_a_heartbeat():
-    """After so long without any answer the window is taken for lost; what the heartbeat finds missing is sent again."""
+    """After a timeout without replies the window counts as lost. Entries that a heartbeat finds missing are resent."""
     bench = Bench().settled()
     bench.add(2)
     bench.flush()
-    bench.now += FORGET_S + 0.01
+    bench.now += IN_FLIGHT_TIMEOUT_S + 0.01
     ((number, previous, indexes),) = bench.heartbeat()
     assert (previous, indexes, len(bench.progress.in_flight)) == (12, [], 0)
     assert bench.answer(rejection(TERM, 11, number)) == [(number + 1, 10, [11, 12])]
@@ -265,7 +271,7 @@ def test_silent_member_does_not_get_a_window_with_every_heartbeat():
     bench = Bench().settled()
     bench.add(1)
     bench.flush()
-    bench.now += FORGET_S + 0.01
+    bench.now += IN_FLIGHT_TIMEOUT_S + 0.01
     bench.add(3 * WINDOW_MESSAGES, APPEND_BYTES)
     assert len(bench.heartbeat()) <= 1
     assert bench.flush() == []
@@ -338,7 +344,10 @@ class TestSnapshots:
 
     @pytest.mark.parametrize("is_trimmed", [False, True])
     def test_placeholder_is_never_sent(self, is_trimmed):
-        """Section 4.4: the entry at the base has no content; who needs it needs a snapshot. Behind it appends go."""
+        """The entry at the base has no content, so a follower that needs it gets a snapshot.
+
+        Later entries are appended.
+        """
         log = [(BASE_COMMAND, 19, 2), (BASE_COMMAND, 20, 2), *entries(21, 25, 2)][is_trimmed:]
         for wanted in (19, 20):
             bench = Bench(log)
@@ -365,7 +374,7 @@ class TestSnapshots:
         assert bench.progress.match_index == 26
 
     def test_log_trimmed_beyond_a_member_turns_to_offers(self):
-        """A member that lags behind a trim gets offers instead of entries that are gone."""
+        """A member that needs trimmed entries gets snapshot offers instead."""
         bench = Bench()
         bench.heartbeat()
         bench.answer(rejection(TERM, 3, 1))
@@ -376,7 +385,7 @@ class TestSnapshots:
 
 
 class TestMembers:
-    """Who is sent to."""
+    """Tests of which cluster members the sender replicates to."""
 
     def test_what_is_known_of_those_that_stay_is_kept(self):
         """A change of the configuration makes nobody a stranger."""

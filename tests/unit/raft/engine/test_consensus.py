@@ -1,4 +1,4 @@
-"""Covers raft/engine/consensus.py, kernel.py and parts.py: PySyncObj with its unsafe parts replaced."""
+"""Covers raft/engine/consensus.py, kernel.py and adapters.py: PySyncObj with its unsafe parts replaced."""
 
 import random
 from dataclasses import dataclass, field
@@ -172,7 +172,7 @@ def test_leader_of_three_needs_a_follower():
     ],
 )
 def test_commit_needs_a_majority_of_the_configuration(others, is_member, needed_with_own_disk, needed_without):
-    """For 2 to 5 members, with the leader's disk, without it, and with a leader that is no member itself: never fewer."""
+    """Holds for 2 to 5 members, with or without the leader's disk, and when the leader is not a member."""
     for is_synced, needed in ((True, needed_with_own_disk), (False, needed_without)):
         engine = leader_of("a" + others)
         engine.configure(others + "a" * is_member)
@@ -200,7 +200,7 @@ def test_a_match_below_does_not_commit_what_is_above():
 
 
 def test_new_member_counts_from_nothing_and_a_returned_one_again():
-    """What a node had acknowledged before it was removed says nothing when it is added again."""
+    """Acknowledgements from before a node's removal do not count when it is added again."""
     engine = leader_of_three()
     engine.consensus.propose([b"x"])
     engine.sync()
@@ -238,7 +238,7 @@ def test_copies_of_earlier_terms_commit_nothing():
 
 
 def test_entries_up_to_the_applied_index_are_not_applied_again():
-    """The state machine says where it stands; the journal before that is not replayed."""
+    """The state machine reports its applied index, and the journal up to that index is not replayed."""
     entries = [(NO_OP, 1, 0), (NO_OP, 2, 1), (REGULAR + b"x", 3, 1), (REGULAR + b"y", 4, 1)]
     engine = Engine(log=Log(entries, term=1), applied_index=3)
     engine.consensus.elect()
@@ -264,7 +264,7 @@ def test_propose_inside_apply_is_logged_and_applied_later():
 
 
 def test_log_ends_at_its_real_end_while_applying():
-    """The durable bound is over when the commit part of the tick is: stock code that numbers entries must not see it."""
+    """The durable bound holds only while committing: PySyncObj's code that numbers entries must not see it."""
     engine = Engine().elect_alone()
     engine.consensus.propose([b"synced"])
     engine.sync()
@@ -355,7 +355,7 @@ def test_committed_entry_missing_from_the_log_is_an_error():
 
 
 def test_nothing_is_applied_while_the_state_is_missing():
-    """Commits go on, but what is committed waits until the state machine can take it."""
+    """Commits continue, but the entries wait until the state machine can apply them."""
     engine = Engine().elect_alone()
     engine.may_apply = False
     engine.consensus.propose([b"x"])
@@ -409,7 +409,7 @@ def test_random_source_and_clock_are_each_members_own():
 
 
 def test_stock_sender_never_runs():
-    """A new leader and a due heartbeat call the port for appends; the engine sends none itself (section 2.1.3)."""
+    """A new leader and a due heartbeat call the port for appends. The engine sends none itself."""
     engine = leader_of_three()
     engine.take_sent()
     due = engine.appends_due
@@ -450,7 +450,7 @@ def test_leader_that_hears_one_of_two_stays():
 
 
 def test_append_of_a_newer_leader_is_stored_applied_and_answered():
-    """A deposed leader takes the new leader's entries and applies what that one has committed."""
+    """A deposed leader accepts the new leader's entries and applies the committed ones."""
     engine = leader_of_three()
     engine.take_sent()
     engine.log.begin_append()
@@ -466,7 +466,7 @@ def test_append_of_a_newer_leader_is_stored_applied_and_answered():
 
 
 def test_rejection_asks_for_what_is_behind_the_commit_index():
-    """Section 2.2.2: what is committed matches by leader completeness, so back-off takes one round trip."""
+    """Committed entries match by leader completeness, so backing off takes one round trip."""
     log = Log([(NO_OP, 1, 0), *((REGULAR + b"%d" % index, index, 1) for index in range(2, 20))], term=1)
     engine = Engine(others="bc", log=log, applied_index=5)
     engine.consensus.append(member("b"), append(2, after=(50, 2), number=3))
@@ -477,7 +477,7 @@ def test_rejection_asks_for_what_is_behind_the_commit_index():
 
 
 def test_heartbeat_without_position_commits_and_answers_nothing():
-    """Section 1: the stock handler takes a commit index along with a snapshot message; this one carries none."""
+    """PySyncObj's handler accepts a commit index with a snapshot message, so this message carries none."""
     log = Log([(NO_OP, 1, 0), *((REGULAR + b"%d" % index, index, 1) for index in range(2, 10))], term=1)
     engine = Engine(others="bc", log=log)
     engine.consensus.heartbeat(member("b"), 2)
@@ -486,7 +486,7 @@ def test_heartbeat_without_position_commits_and_answers_nothing():
 
 
 def test_later_term_is_taken_without_a_vote():
-    """Section 2.2.3: a term notice deposes, and leaves the vote of the new term free."""
+    """A term notice deposes the leader and leaves the vote of the new term unused."""
     engine = leader_of_three()
     engine.take_sent()
     engine.consensus.term_seen(member("b"), 7)
@@ -509,7 +509,7 @@ def test_request_to_take_over_begins_a_forced_election():
 
 
 def test_restart_remembers_the_vote():
-    """Section 1: a vote survives in the journal, and no second one is given in that term."""
+    """The vote is stored in the journal, so a restarted node does not vote twice in one term."""
     log = Log([(NO_OP, 1, 0)], term=3, voted_for=member("b").key)
     engine = Engine(others="bc", log=log)
     engine.consensus.vote_request(member("c"), VoteRequest(3, 9, 2, is_forced=False))
@@ -517,14 +517,14 @@ def test_restart_remembers_the_vote():
 
 
 def test_restart_commits_nothing_beyond_what_was_applied():
-    """Section 2.1.5: no commit index of a past life is believed; the journal's tail must be committed anew."""
+    """The commit index from before a restart is not trusted. The journal's tail must be committed again."""
     log = Log([(NO_OP, 1, 0), *((REGULAR + b"%d" % index, index, 1) for index in range(2, 10))], term=1)
     assert Engine(others="bc", log=log, applied_index=4).consensus.commit_index == 4
     assert Engine(others="bc", log=Log(log[:], term=1)).consensus.commit_index == 1
 
 
 def test_installed_snapshot_moves_commit_and_apply_forward():
-    """Section 2.2.7: after a snapshot the commit index is not behind what is applied, and never falls."""
+    """After a snapshot, the commit index is at least the applied index, and it never decreases."""
     log = Log([(NO_OP, 1, 0), *((REGULAR + b"%d" % index, index, 1) for index in range(2, 10))], term=1)
     engine = Engine(others="bc", log=log)
     engine.consensus.raise_commit(9)
@@ -538,7 +538,7 @@ def test_installed_snapshot_moves_commit_and_apply_forward():
 
 
 def test_placeholder_is_handed_out_by_no_apply():
-    """Section 4.4: an apply that needs the content of a placeholder fails; it is not taken for a no-op."""
+    """An apply that needs the content of a placeholder fails instead of treating it as a no-op."""
     log = Log([(BASE_COMMAND, 4, 1), (BASE_COMMAND, 5, 1)], term=1)
     engine = Engine(log=log, applied_index=2)
     engine.consensus.raise_commit(5)
@@ -555,15 +555,15 @@ def test_placeholder_is_handed_out_by_no_apply():
     ],
 )
 def test_forwarding_and_stock_snapshots_are_refused(message):
-    """Section 2.1.9: the stock paths that forward or unpickle end with an error before anything is queued or cleared."""
+    """PySyncObj's code paths that forward or unpickle raise an error before anything is queued or cleared."""
     engine = Engine(others="bc")
-    with pytest.raises(InvariantError, match=r"stock (queue|snapshots)"):
+    with pytest.raises(InvariantError, match=r"command queue|its own snapshot serializer"):
         engine.consensus._receive(member("b"), message)
     assert len(engine.log) == 1
 
 
 def test_no_message_of_ours_becomes_a_pickled_piece():
-    """Section 1: whatever its size, an append carries its entries whole; the stock pieces are never made nor read."""
+    """An append of any size carries whole entries. PySyncObj's pickled fragments are never created or read."""
     engine = Engine(others="bc")
     big = (REGULAR + bytes(131071), 2, 1)
     engine.consensus.append(member("b"), AppendEntries(1, 0, 1, 0, 1, [big]))
@@ -571,7 +571,7 @@ def test_no_message_of_ours_becomes_a_pickled_piece():
 
 
 def test_configuration_entry_is_not_taken_for_a_stock_membership_change():
-    """Section 2.1.12: our configurations have a type of their own, which the engine hands on like any command."""
+    """Configuration entries have their own type, which the engine passes on like any command."""
     engine = Engine().elect_alone()
     engine.consensus.propose([b"members"], CONFIGURATION)
     engine.sync()
@@ -591,6 +591,9 @@ def test_configuration_entry_is_not_taken_for_a_stock_membership_change():
     ],
 )
 def test_timing_that_breaks_elections_is_refused(wrong):
-    """Heartbeats fit three times into an election timeout, a lease ends before another may be elected, a role after it."""
+    """An election timeout spans at least three heartbeats.
+
+    A lease ends before another leader can be elected, and the leader steps down only after its lease has ended.
+    """
     with pytest.raises(ValueError, match="allowed"):
         Timing(**wrong)

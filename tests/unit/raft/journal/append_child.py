@@ -1,7 +1,7 @@
-"""A process of its own that appends to a journal and says what it was told is durable.
+"""A child process that appends to a journal and prints each durability notification.
 
-Arguments: directory, number of entries, largest file in bytes (0: no limit). Lines on standard output:
-`acked INDEX TERM FIRST` after each group, `failed CLASS ERRNO` when the writer failed, `closed` at the end.
+Arguments: directory, number of entries, maximum file size in bytes (0 for no limit). It prints `acked INDEX TERM FIRST`
+after each group of records, `failed CLASS ERRNO` if the writer fails, and `closed` at the end.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Small journals on a real disk for the tests of this folder."""
+"""Small journals on a real disk for the tests in this directory."""
 
 from pathlib import Path
 

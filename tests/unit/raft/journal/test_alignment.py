@@ -36,7 +36,7 @@ def after_reset(index, last, term=2):
     ],
 )
 def test_journal_that_continues_the_store_is_left_alone(log, applied):
-    """The journal holds the next entry to apply, or ends exactly with the last applied one: it is replayed from there."""
+    """A journal that holds the next entry to apply, or ends with the last applied one, is replayed from that point."""
     before = log[:]
     assert align_journal(log, *applied, can_fetch=False) == 0
     assert (log[:], log.is_dirty) == (before, False)
@@ -52,19 +52,24 @@ def test_journal_that_continues_the_store_is_left_alone(log, applied):
     ],
 )
 def test_store_beyond_the_journal_gives_it_a_new_base(log, applied):
-    """What the store has was committed, so the journal begins anew behind it."""
+    """The store's entries were committed, so the journal is reset to start after them."""
     assert align_journal(log, *applied, can_fetch=False) == 0
     assert log[:] == [(BASE_COMMAND, applied[0] - 1, applied[1]), (BASE_COMMAND, applied[0], applied[1])]
 
 
 @pytest.mark.parametrize(("is_member", "level"), [(True, "INFO"), (False, "WARNING")])
 def test_only_a_node_without_others_warns_of_a_short_journal(caplog, is_member, level):
-    """Others may have committed what a killed member had not written yet; a journal that commits alone has lost something."""
+    """Other members may have committed entries that a killed member had not written.
+
+    A short journal means data loss only on a node that commits alone.
+    """
     caplog.set_level("INFO")
     assert align_journal(journal(1, 7), 8, 2, can_fetch=is_member) == 0
     (record,) = caplog.records
     assert record.levelname == level
-    assert record.getMessage().startswith("the journal ends with entry 7 and begins anew behind the store")
+    assert record.getMessage().startswith(
+        "resetting the journal to the store's last entry: the journal ends with entry 7"
+    )
 
 
 @pytest.mark.parametrize(("log", "applied"), [(journal(1, 10), (7, 3)), (after_reset(8, 10), (8, 3))])
@@ -95,7 +100,7 @@ def test_gap_between_store_and_journal_refuses_to_start(log, applied, first):
     ],
 )
 def test_missing_state_is_to_be_fetched_and_the_journal_kept(log, applied, least):
-    """A member of a cluster keeps what it has acknowledged, and needs a snapshot whose last entry its own log can confirm."""
+    """A cluster member keeps its acknowledged entries, and needs a snapshot whose last entry its log can confirm."""
     before = log[:]
     assert align_journal(log, *applied, can_fetch=True) == least
     assert (log[:], log.is_dirty) == (before, False)

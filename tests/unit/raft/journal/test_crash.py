@@ -1,4 +1,4 @@
-"""Kills a process that appends to a journal at its system calls, and lets calls fail: what was acked is found again."""
+"""Acknowledged entries survive when an appending process is killed at a system call, or when a call fails."""
 
 import errno
 import re
@@ -112,7 +112,7 @@ def test_last_frame_is_written_again_at_the_start(tmp_path):
 @pytest.mark.usefixtures("strace")
 @pytest.mark.parametrize("error", [errno.ENOSPC, errno.EIO])
 def test_failed_write_is_final(tmp_path, error):
-    """A refused write is told once; no group is acked or written after it, and what was acked is found again."""
+    """A failed write is reported once. Nothing is acked or written after it, and acked entries are recovered."""
     directory = tmp_path / "j"
     process = traced(directory, "-e", f"inject={WRITES}:error={errno.errorcode[error]}:when=9")
     assert process.returncode == 0, process.stderr

@@ -1,4 +1,4 @@
-"""Covers raft/journal/files.py: segments begun, filled ahead, reused and refused."""
+"""Covers raft/journal/files.py: creating, preallocating, reusing and rejecting segments."""
 
 import os
 from pathlib import Path
@@ -242,7 +242,7 @@ class TestPreparation:
         assert reopened(tmp_path, segment_bytes=size) == before
 
     def test_prepared_spare_becomes_the_next_segment(self, tmp_path):
-        """A roll takes the spare as far as it was filled, and preparation goes on."""
+        """A roll uses the spare segment however far it was preallocated, and preparation continues."""
         journal = open_small(tmp_path)
         while journal.files.can_prepare:
             journal.files.prepare()
@@ -258,7 +258,7 @@ class TestPreparation:
 
 
 class TestOpening:
-    """What an interrupted process has left, and what nothing of ours leaves."""
+    """Opening the files of an interrupted process, and files that this server would never leave."""
 
     def test_interrupted_creation_is_finished(self, tmp_path):
         """A directory with a lock and an empty first segment holds no journal yet."""
@@ -277,7 +277,7 @@ class TestOpening:
         (tmp_path / "identity.json").unlink()
         if left == "spare":
             segments(tmp_path)[0].rename(tmp_path / "1.spare")
-        with pytest.raises(CorruptionError, match="the identity of the segments") as raised:
+        with pytest.raises(CorruptionError, match="an identity file for the existing segments") as raised:
             open_small(tmp_path)
         assert raised.value.file == tmp_path / "identity.json"
 
@@ -290,7 +290,7 @@ class TestOpening:
         assert raised.value.file == tmp_path / "0000000000000001.segment"
 
     def test_missing_segment_in_the_middle_is_named(self, tmp_path):
-        """The error says which file is gone."""
+        """The error names the missing file."""
         journal = open_small(tmp_path)
         append(journal, 1, 20)
         journal.files.close()
@@ -356,7 +356,7 @@ class TestOpening:
 
 
 def test_sync_reaches_every_file_that_was_written(tmp_path, monkeypatch):
-    """O549: without syncs of its own a journal is put on stable storage as a whole, files left behind included; once."""
+    """O549: a journal that does not fsync its writes is flushed once, as a whole, including its earlier files."""
     journal = open_journal(
         tmp_path,
         cluster_id="c1",
@@ -384,11 +384,14 @@ def test_sync_reaches_every_file_that_was_written(tmp_path, monkeypatch):
 
 
 class TestPowerFailure:
-    """O418, O549: without syncs the system writes pages when and in which order it likes, and a power failure takes the rest."""
+    """O418, O549: without fsync, the kernel writes pages at any time and in any order.
+
+    A power failure loses the unwritten pages.
+    """
 
     @pytest.mark.parametrize("lost", [1, 5, 17, 39])
     def test_a_hole_is_the_end(self, tmp_path, lost):
-        """What lies behind a frame that is missing is cut, also from later files, and never comes back."""
+        """Everything after a missing frame is permanently truncated, including later files."""
         journal = open_small(tmp_path, is_synced=False)
         places = {}
         for index in range(1, 41):
@@ -435,7 +438,7 @@ class TestPowerFailure:
         journal.files.close()
 
     def test_damage_of_a_synced_journal_is_refused(self, tmp_path):
-        """Once it was opened with syncs, a missing frame is the disk's fault, and acknowledged messages are gone with it."""
+        """Once a journal was opened with fsync, a missing frame means a disk fault that lost acknowledged messages."""
         open_small(tmp_path, is_synced=False).files.close()
         journal = open_small(tmp_path)
         append(journal, 1, 5)

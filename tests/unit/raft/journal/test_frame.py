@@ -1,4 +1,4 @@
-"""Covers raft/journal/frame.py: frames as bytes, and which bytes are taken for a frame."""
+"""Covers raft/journal/frame.py: encoding frames, and recognising valid ones."""
 
 from random import Random
 
@@ -10,12 +10,12 @@ from raft.journal.frame import (
     HEADER_BYTES,
     decode_content,
     decode_header,
-    encode_again,
     encode_frame,
     find_newer_header,
     frame_size,
     journal_seed,
     read_frame,
+    reencode_frame,
 )
 
 SEED = journal_seed("a" * 32)
@@ -124,15 +124,18 @@ def test_one_flipped_bit_is_put_right():
     for data, bits in ((short, len(short) * 8), (long, HEADER_BYTES * 8)):
         whole = read_frame(data, 0, SEED)
         assert whole is not None
-        assert (encode_again(whole), whole.is_mended) == (data, False)
+        assert (reencode_frame(whole), whole.is_corrected) == (data, False)
         for bit in range(bits):
             mended = read_frame(flipped(data, bit), 0, SEED)
             assert mended is not None
-            assert (encode_again(mended), mended.is_mended) == (data, True)
+            assert (reencode_frame(mended), mended.is_corrected) == (data, True)
 
 
 def test_other_damage_is_not_mended():
-    """Two or three flipped bits never look like one; nor does one in the records of a long frame count, where chance might."""
+    """Two or three flipped bits are never mistaken for one.
+
+    A flipped bit in the records of a long frame is not repaired, because a match could be accidental.
+    """
     short, long, random = frame([b"some records"]), frame([b"x" * 5000]), Random(1)
     for count in (2, 3):
         for _ in range(2000):

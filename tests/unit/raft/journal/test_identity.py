@@ -1,4 +1,4 @@
-"""Covers raft/journal/identity.py: whose journal it is, and who uses it."""
+"""Covers raft/journal/identity.py: the identity of a journal and the lock on its directory."""
 
 import os
 import subprocess
@@ -30,8 +30,8 @@ def test_identity_is_read_back(tmp_path):
 @pytest.mark.parametrize(
     ("cluster_id", "node_id", "text"),
     [
-        ("c2", "n1", "has cluster id 'c1', this node has 'c2': point the node to its own directory"),
-        ("c1", "n2", "has node id 'n1', this node has 'n2': point the node to its own directory"),
+        ("c2", "n1", "has cluster ID 'c1', but this node has 'c2': point the node to its own directory"),
+        ("c1", "n2", "has node ID 'n1', but this node has 'n2': point the node to its own directory"),
     ],
 )
 def test_directory_of_another_node(tmp_path, cluster_id, node_id, text):
@@ -51,7 +51,7 @@ def test_other_format_version_names_both(tmp_path):
     with pytest.raises(VersionError) as raised:
         read_identity(tmp_path)
     assert (raised.value.found, raised.value.supported) == (3, 2)
-    assert str(raised.value) == f"{file} has journal format version 3, this release reads version 2 only"
+    assert str(raised.value) == f"{file} has journal format version 3, but this release reads only version 2"
 
 
 def test_every_changed_byte_is_noticed(tmp_path):
@@ -85,12 +85,15 @@ def test_unusable_values_are_refused(fields):
 
 
 def test_lock_keeps_others_out(tmp_path):
-    """A second user is told the directory, in this process or another; after the first has gone it may enter."""
+    """A second user, in any process, gets an error that names the directory, until the first releases the lock."""
     descriptor = lock_directory(tmp_path)
     with pytest.raises(JournalInUseError) as raised:
         lock_directory(tmp_path)
     assert str(raised.value) == f"journal directory {tmp_path} is in use by another process"
-    program = "import sys, pathlib; from raft.journal.identity import lock_directory; lock_directory(pathlib.Path(sys.argv[1]))"
+    program = (
+        "import sys, pathlib; from raft.journal.identity import lock_directory;"
+        " lock_directory(pathlib.Path(sys.argv[1]))"
+    )
     other = [sys.executable, "-c", program, str(tmp_path)]
     refused = subprocess.run(other, capture_output=True, text=True, timeout=60, check=False)
     assert refused.returncode == 1

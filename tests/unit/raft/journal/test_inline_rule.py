@@ -1,4 +1,4 @@
-"""Covers raft/journal/inline_rule.py: who writes a group."""
+"""Covers raft/journal/inline_rule.py: whether the caller or the writer thread writes a group of records."""
 
 from raft.journal.inline_rule import (
     FAST_SYNC_S,
@@ -15,7 +15,7 @@ FAST, SLOW = FAST_SYNC_S, FAST_SYNC_S * 1.01
 def rule_after(durations, size=200, fast_s=FAST_SYNC_S):
     rule = InlineRule(fast_s)
     for duration in durations:
-        rule.took(size, duration)
+        rule.record(size, duration)
     return rule
 
 
@@ -32,7 +32,7 @@ def test_large_groups_are_for_the_thread():
     assert rule.allows(GROUP_MAX_BYTES)
     assert not rule.allows(GROUP_MAX_BYTES + 1)
     for _ in range(RECENT_WRITES):
-        rule.took(GROUP_MAX_BYTES + 1, SLOW)
+        rule.record(GROUP_MAX_BYTES + 1, SLOW)
     assert rule.allows(1)
 
 
@@ -54,10 +54,10 @@ def test_fast_is_what_the_owner_says():
 def test_one_stall_is_enough():
     """Whoever waits for the disk is not heard by the other nodes meanwhile."""
     rule = rule_after([FAST] * RECENT_WRITES)
-    rule.took(1, STALL_S * 1.01)
+    rule.record(1, STALL_S * 1.01)
     assert not rule.allows(1)
     for _ in range(RECENT_WRITES - 1):
-        rule.took(1, FAST)
+        rule.record(1, FAST)
     assert not rule.allows(1)
-    rule.took(1, FAST)
+    rule.record(1, FAST)
     assert rule.allows(1)

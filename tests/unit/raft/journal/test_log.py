@@ -1,4 +1,4 @@
-"""Covers raft/journal/log.py: what PySyncObj does to the log, what is recorded of it, and what counts as durable."""
+"""Covers raft/journal/log.py: PySyncObj's operations on the log, the records they produce, and the durable index."""
 
 from pathlib import Path
 
@@ -116,7 +116,7 @@ class TestConflictOnlyTruncation:
         assert not log.is_dirty
 
     def test_held_entry_is_kept_not_the_one_received(self):
-        """The same index and term is the same entry: what is on disk stays what is in memory."""
+        """Index and term identify an entry, so keeping the held one leaves memory consistent with the disk."""
         log = log_with(1, 3, 1)
         held = log[2]
         receive(log, 2, [(b"".join([held[0]]), 3, 1)])
@@ -189,7 +189,7 @@ class TestDurability:
     """What is durable follows the groups, one at a time."""
 
     def test_group_holds_what_came_before_take(self):
-        """What is added while a group is under way waits for the next."""
+        """Records added while a group is being written wait for the next group."""
         log = Log()
         log.add(b"a", 1, 0)
         first = log.take()
@@ -318,7 +318,7 @@ class TestReset:
 
     @pytest.mark.parametrize(("index", "term", "prev_term"), [(0, 1, 1), (5, 1, 2)])
     def test_impossible_reset_is_refused(self, index, term, prev_term):
-        """There is no entry 0 to stand behind, and terms never fall."""
+        """A reset cannot be based on entry 0, and terms never decrease."""
         with pytest.raises(InvariantError):
             Log().reset(index, term, prev_term)
 

@@ -1,6 +1,6 @@
-"""Random histories of a journal, with crashes in the middle of a write, against a list.
+"""Compares random journal histories, including crashes during a write, with a plain list.
 
-After any crash the journal holds what it held after some prefix of its groups, and never less than the synced ones.
+After any crash the journal holds a prefix of its groups of records that includes every fsynced group.
 """
 
 import shutil
@@ -19,7 +19,7 @@ Held = tuple[list[tuple[bytes, int, int]], int, str | None]
 
 
 class JournalMachine(RuleBasedStateMachine):
-    """`entries`, `term` and `vote` are what the log must hold; `synced` is what a crash must leave at least."""
+    """The log must hold `entries`, `term` and `vote`. At least `synced` must survive a crash."""
 
     @initialize()
     def create(self) -> None:
@@ -113,7 +113,7 @@ class JournalMachine(RuleBasedStateMachine):
 
     @rule(recycles=st.booleans())
     def reopen(self, recycles: bool) -> None:
-        """End between two groups; what was not taken is gone."""
+        """Stop between two groups of records. Records that were not yet in a group are lost."""
         if recycles:
             self.journal.files.prepare()
         self.open_and_compare([self.synced])

@@ -1,4 +1,4 @@
-"""Covers raft/journal/record.py: each record as bytes and back, and what no release writes."""
+"""Covers raft/journal/record.py: the round trip of each record, and records that no release writes."""
 
 from pathlib import Path
 

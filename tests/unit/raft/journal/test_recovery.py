@@ -1,4 +1,4 @@
-"""Covers raft/journal/recovery.py: what is read back, what is cut, and what is refused."""
+"""Covers raft/journal/recovery.py: which data is recovered, truncated or refused."""
 
 from pathlib import Path
 
@@ -138,7 +138,7 @@ class TestTornEnd:
         assert last_index(recover(contents(tmp_path))) == 10
 
     def test_payload_that_looks_like_newer_frames(self, tmp_path):
-        """What a client has published is never taken for a frame: it does not know the seed."""
+        """A published payload is never mistaken for a frame, because clients do not know the seed."""
         fake = b"".join(encode_frame([b""], sequence=900, previous=0, seed=SEED ^ 1).buffers)
         journal = open_small(tmp_path, segment_bytes=1 << 20)
         append(journal, 1, 3)
@@ -152,16 +152,16 @@ class TestTornEnd:
 
 
 class TestFlippedBit:
-    """Checksums tell which one it is: the frame is taken as it was written, whether it was acked or not."""
+    """The checksums locate a flipped bit, so the frame is restored whether or not it was acked."""
 
     @pytest.mark.parametrize("frame", [0, 2, 4])
     def test_every_bit_of_a_short_frame(self, five_frames, frame):
-        """Of the last one, too, which would else look like a torn end."""
+        """Any flipped bit is corrected, even in the last frame, where it would otherwise look like a torn write."""
         file, data = five_frames
         for bit in range(frame * SECTOR * 8, (frame + 1) * SECTOR * 8):
             recovery = recover([(file, changed(data, bit // 8, bytes([data[bit // 8] ^ 1 << bit % 8])))])
             assert recovery.log.entries == [(command(index), index, 1) for index in range(1, 6)]
-            assert recovery.mended == [(file, frame * SECTOR)]
+            assert recovery.corrected == [(file, frame * SECTOR)]
 
     def test_header_of_a_long_last_frame(self, tmp_path):
         """It is right on the disk after the start."""
@@ -178,7 +178,7 @@ class TestFlippedBit:
             assert file.read_bytes() == data
 
     def test_first_frame_of_a_trimmed_journal(self, reused):
-        """Nothing before it says what its header should be."""
+        """No earlier frame determines the expected header."""
         before, file, data, _ = reused
         (head, head_data), *rest = [*before, (file, data)]
         damaged = changed(head_data, 8, bytes([head_data[8] ^ 2]))
@@ -247,7 +247,7 @@ class TestDamage:
         file, data = five_frames
         record = encode_entry_header(b"\0other", 5, 1) + b"\0other"
         other = b"".join(encode_frame([record], sequence=5, previous=1, seed=SEED).buffers)
-        with pytest.raises(CorruptionError, match="a frame behind checksum") as raised:
+        with pytest.raises(CorruptionError, match="a frame that follows checksum") as raised:
             recover([(file, changed(data, 4 * SECTOR, other))])
         assert raised.value.offset == 4 * SECTOR
 
@@ -313,7 +313,7 @@ class TestMissingFront:
         before, file, data, _ = reused
         assert int((before or [(file, data)])[0][0].stem) > 1
         head, head_data = before[0] if before else (file, data)
-        with pytest.raises(CorruptionError, match="a whole frame") as raised:
+        with pytest.raises(CorruptionError, match="a complete frame") as raised:
             recover([(head, changed(head_data, 60, b"?")), *before[1:]])
         assert (raised.value.file, raised.value.offset) == (head, 0)
 
@@ -350,10 +350,10 @@ HEAD = encode_state(StateRecord(0, None, 1, 1))
         ([[HEAD, entry(1), encode_truncate(3)]], "a truncation above entry 1 and below 2"),
         ([[HEAD, entry(1), encode_truncate(1)]], "a truncation above entry 1 and below 2"),
         ([[HEAD, entry(1), encode_trim(2)]], "a trim at entry 1 or above and below 2"),
-        ([[encode_state(StateRecord(0, None, 5, 4))]], "a first index up to the next one"),
-        ([[entry(1)]], "a state record at the head of a segment, and only there"),
-        ([[HEAD, HEAD]], "a state record at the head of a segment, and only there"),
-        ([[HEAD], [HEAD]], "a state record at the head of a segment, and only there"),
+        ([[encode_state(StateRecord(0, None, 5, 4))]], "a first index that does not exceed the next index"),
+        ([[entry(1)]], "a state record at the start of a segment, and only there"),
+        ([[HEAD, HEAD]], "a state record at the start of a segment, and only there"),
+        ([[HEAD], [HEAD]], "a state record at the start of a segment, and only there"),
     ],
 )
 def test_records_that_cannot_follow_are_refused(groups, expected):

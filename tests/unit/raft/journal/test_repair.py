@@ -1,4 +1,4 @@
-"""Covers raft/journal/repair.py: what is left of a damaged journal, and that it can be used."""
+"""Covers raft/journal/repair.py: which entries of a damaged journal survive, and that the result is usable."""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -51,13 +51,14 @@ def repaired(directory, applied):
 
 @pytest.mark.parametrize(("applied", "kept"), [(0, [1, 2, 3]), (2, [3]), (3, []), (4, [*range(5, 21)]), (20, [])])
 def test_damaged_frame(tmp_path, caplog, applied, kept):
-    """O556: what the store has is not missed; without it nothing behind the damage can be applied. The range is logged."""
+    """O556: damage to entries that the store has is harmless.
+
+    Otherwise nothing after the damage can be applied. The range is logged.
+    """
     file, *_ = filled(tmp_path)
     flip(file, 3 * SECTOR + 100)  # entry 4
     assert repaired(tmp_path, applied) == kept
-    assert (
-        f"dropped what cannot be read of the journal: from byte 1536 of {file} up to byte 2048 of {file}" in caplog.text
-    )
+    assert f"dropped unreadable journal data: from byte 1536 of {file} up to byte 2048 of {file}" in caplog.text
     assert ("dropped entries" in caplog.text) == (applied < 4)
     assert "dropped the end" not in caplog.text
     if applied == 2:
@@ -70,8 +71,8 @@ def test_damaged_end(tmp_path, caplog):
     for number in (1, 2, 3):  # entries 18 to 20
         flip(file, number * SECTOR + 100)
     assert repaired(tmp_path, 10) == [*range(11, 18)]
-    lost = f"from byte 512 of {file} on: entries behind 17 are lost, if there were any"
-    assert f"dropped the end of the journal, which cannot be read, {lost}" in caplog.text
+    lost = f"from byte 512 of {file}: any entries after 17 are lost"
+    assert f"dropped the end of the journal, which is unreadable {lost}" in caplog.text
 
 
 def test_damage_before_a_frame_without_entries(tmp_path, caplog):
@@ -84,7 +85,7 @@ def test_damage_before_a_frame_without_entries(tmp_path, caplog):
     (file,) = segments(tmp_path)
     flip(file, 2 * SECTOR + 100)
     assert repair_journal(tmp_path, 1, 1)
-    assert f"from byte 1024 of {file} on: entries behind 2 are lost" in caplog.text
+    assert f"from byte 1024 of {file}: any entries after 2 are lost" in caplog.text
 
 
 def test_damaged_head_and_missing_segment(tmp_path, caplog):
@@ -93,7 +94,7 @@ def test_damaged_head_and_missing_segment(tmp_path, caplog):
     flip(first, 0)
     second.unlink()
     assert repaired(tmp_path, 16) == [17, 18, 19, 20]
-    assert "dropped what cannot be read of the journal" in caplog.text
+    assert "dropped unreadable journal data" in caplog.text
 
 
 def test_intact_journal_is_left_alone(tmp_path):
@@ -131,7 +132,7 @@ def test_new_segment_that_could_not_be_written(tmp_path, monkeypatch):
 
 
 def test_journal_that_is_nobodys(tmp_path):
-    """Without a readable identity it cannot be told what was written for it."""
+    """Without a readable identity, the data that belongs to the journal cannot be recognised."""
     filled(tmp_path)
     flip(tmp_path / "identity.json", 5)
     with pytest.raises(CorruptionError, match="identity"):
@@ -141,7 +142,7 @@ def test_journal_that_is_nobodys(tmp_path):
 @given(st.lists(st.integers(0, LAST * SECTOR - 1), min_size=1, max_size=4), st.integers(0, LAST))
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=30)
 def test_any_damage(tmp_path_factory, places, applied):
-    """O556: whatever bytes change, what is left continues the store and holds what lies before the first lost entry."""
+    """O556: after any corruption, the journal continues the store and holds all entries before the first lost one."""
     directory = tmp_path_factory.mktemp("j")
     files = filled(directory)
     for at in places:

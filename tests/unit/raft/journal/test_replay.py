@@ -1,4 +1,4 @@
-"""Covers raft/journal/replay.py: records change the log they were recorded for."""
+"""Covers raft/journal/replay.py: replaying records reproduces the changes to the log."""
 
 from raft.journal.log import BASE_COMMAND
 from raft.journal.record import EntryRecord, ResetRecord, StateRecord, TrimRecord, TruncateRecord, VoteRecord
@@ -71,7 +71,7 @@ class TestBehindATrimmedFront:
 
 
 def test_refused_record_changes_nothing():
-    """What cannot follow is answered with what could, and leaves the log as it was."""
+    """A record that cannot follow leaves the log unchanged, and the error states which records could."""
     log = replayed(EntryRecord(1, 2, b""), EntryRecord(2, 2, b""), VoteRecord(4, "n1"))
     before = ReplayedLog(log.entries[:], log.term, log.voted_for, log.first_index, log.next_index)
     for record in (

@@ -39,7 +39,10 @@ def is_readable(directory, index):
 
 
 def test_entries_are_unreadable_and_come_back(tmp_path):
-    """O422: over several files, some begun without a cipher, and after it was turned off; the end is found without a key."""
+    """O422: entries span several files, some begun without a cipher, and stay readable after encryption is turned off.
+
+    The end of the journal is found without a key.
+    """
     cipher = Keyring.new(Cipher.AES)
     fill(tmp_path, None, 1, 3)
     fill(tmp_path, cipher, 4, 12)

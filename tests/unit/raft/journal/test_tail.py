@@ -1,4 +1,4 @@
-"""Covers raft/journal/tail.py: the last entry is found from outside, whatever the files have been through."""
+"""Covers raft/journal/tail.py: the last entry is found without opening the journal, in any state of the files."""
 
 from random import Random
 

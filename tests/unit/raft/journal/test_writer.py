@@ -1,4 +1,4 @@
-"""Covers raft/journal/writer.py: groups become durable one after the other, and the first failure is the last word."""
+"""Covers raft/journal/writer.py: groups of records become durable in order, and the first failure stops writing."""
 
 import asyncio
 import errno
@@ -131,7 +131,10 @@ async def test_memory_writer_posts_done():
 
 
 def test_failed_write_is_reported_once_and_ends_all_writing(tmp_path):
-    """The error of the system is told; nothing is acked or written after it, and the next start finds what was acked."""
+    """The OS error is reported, and nothing is acknowledged or written after it.
+
+    The next start finds every acknowledged entry.
+    """
     said = run_child(tmp_path, 20, file_max_bytes=3 * 512 + 100)
     acked = [words for words in said if words[0] == "acked"]
     assert [int(words[1]) for words in acked] == [1, 2, 3]
@@ -263,7 +266,7 @@ class Scripted(InlineRule):
 
 
 def reuse(descriptor, file):
-    """What another part of the process may do once the journal has closed `descriptor`: open a file that gets its number."""
+    """Open a file that reuses `descriptor` after the journal has closed it, as other code in the process might."""
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.fstat(descriptor)
     opened = os.open(file, os.O_RDWR | os.O_CREAT)
@@ -273,7 +276,7 @@ def reuse(descriptor, file):
 
 
 def test_nothing_is_written_after_close(tmp_path):
-    """A small group of the caller that comes after `close` goes nowhere, least of all into a file that got the descriptor."""
+    """A small group submitted after `close` is discarded. It must not reach a file that reuses the descriptor."""
     journal = open_small(tmp_path / "j")
     told = []
 
@@ -291,7 +294,10 @@ def test_nothing_is_written_after_close(tmp_path):
 
 
 def test_nothing_is_written_after_the_thread_has_ended(tmp_path):
-    """Whatever ended the thread, such as a loop that takes no more calls: it is told, and the caller writes nothing more."""
+    """Any exit of the thread, such as one caused by a closed event loop, is reported.
+
+    The caller then writes nothing more.
+    """
     journal = open_small(tmp_path / "j")
     failures = SimpleQueue()
 

@@ -5,7 +5,7 @@ import pytest
 from raft.engine import CONFIGURATION, NO_OP, REGULAR
 from raft.errors import InvariantError
 from raft.journal.log import BASE_COMMAND
-from raft.node.applier import APPLY_S, Applier
+from raft.node.applier import APPLY_SLICE_S, Applier
 from raft.state_machine import CommittedEntry
 
 
@@ -52,7 +52,10 @@ def test_entries_are_handed_over_without_their_type_byte_and_uncopied():
 
 
 def test_configurations_are_told_apart():
-    """A configuration reaches the state machine as such, since a snapshot must hold it; commands that look alike do not."""
+    """A configuration reaches the state machine as a configuration, because snapshots must hold it.
+
+    Commands with similar bytes do not.
+    """
     state_machine = RecordingStateMachine(index=4, term=1)
     applier_of(state_machine).apply([(CONFIGURATION + b"abc", 5, 2), (REGULAR + b"abc", 6, 2)])
     assert [(bytes(entry.data), entry.is_configuration) for entry in state_machine.applied] == [
@@ -74,7 +77,7 @@ def test_gap_or_repetition_reaches_no_state_machine(indexes):
     """Entries apply once and without gap; the whole batch is refused before any of it is applied."""
     state_machine = RecordingStateMachine(index=4, term=1)
     applier = applier_of(state_machine)
-    with pytest.raises(InvariantError, match="was to be applied after"):
+    with pytest.raises(InvariantError, match=r"cannot apply entry \d+ after"):
         applier.apply([(REGULAR, index, 1) for index in indexes])
     assert (state_machine.applied, applier.index) == ([], 4)
 
@@ -83,7 +86,7 @@ def test_gap_or_repetition_reaches_no_state_machine(indexes):
 def test_placeholder_and_pickled_types_are_never_applied(type_byte):
     """A placeholder has lost its content: applying it as a no-op would drop a committed entry."""
     state_machine = RecordingStateMachine(index=4, term=1)
-    with pytest.raises(InvariantError, match=f"entry 6 of type 0x{type_byte.hex()} was to be applied"):
+    with pytest.raises(InvariantError, match=f"cannot apply entry 6 of type 0x{type_byte.hex()}"):
         applier_of(state_machine).apply([(REGULAR, 5, 1), (type_byte, 6, 1)])
     assert state_machine.applied == []
 
@@ -114,7 +117,7 @@ def test_missing_result_is_an_error():
 def test_no_entry_is_begun_when_the_time_is_over(share, taken):
     """Other nodes are heard between the steps of a long replay; one entry, however large, is always applied."""
     state_machine = RecordingStateMachine(index=4, term=1)
-    state_machine.entry_s = share * APPLY_S
+    state_machine.entry_s = share * APPLY_SLICE_S
     applier = applier_of(state_machine)
     assert applier.apply([(REGULAR + b"%d" % index, index, 1) for index in range(5, 14)]) == [
         b"%d" % index for index in range(5, 5 + taken)

@@ -1,4 +1,4 @@
-"""Covers raft/node/node.py: one member on its own, driven by a loop and a disk that the test moves."""
+"""Covers raft/node/node.py: a single member, with an event loop and a disk that the test controls."""
 
 import asyncio
 import random
@@ -10,7 +10,7 @@ from raft.errors import NotLeaderError, RecoveryError
 from raft.journal.writer import MemoryWriter
 from raft.membership import Configuration
 from raft.node import NodeEvents, RaftNode
-from raft.node.applier import APPLY_S
+from raft.node.applier import APPLY_SLICE_S
 from raft.node.proposals import Applied, Unknown
 from tests.support.moved_loop import NS, MovedLoop
 from tests.unit.raft.cores import GENESIS, Store, config_entry, entries, founded, member
@@ -61,7 +61,7 @@ def test_outcome_comes_after_the_sync_and_not_before(harness):
 
 
 def test_node_alone_may_wait_for_its_disk(harness):
-    """Nobody takes over from it while it does."""
+    """No other node can take over in the meantime."""
     harness.started()
     harness.propose(b"first")
     assert harness.writer.may_block
@@ -180,7 +180,7 @@ def test_statistics_show_where_the_log_stands(harness):
     assert (statistics.last_index, statistics.durable_index) == (4, 3)
     assert (statistics.commit_index, statistics.last_applied, statistics.waiting_proposals) == (3, 3, 1)
     assert statistics.journal_bytes_in_memory > 0
-    assert (statistics.members, statistics.peers, statistics.is_held) == (("a",), (), False)
+    assert (statistics.members, statistics.peers, statistics.is_suspended) == (("a",), (), False)
 
 
 @pytest.mark.parametrize("applied", [(0, 0), (1, 0), (2, 0), (3, 1), (5, 1), (6, 1)])
@@ -211,11 +211,11 @@ def test_leading_is_told_after_a_long_replay(loop, new_log):
 
 
 def test_long_replay_goes_on_in_steps_however_much_is_heard():
-    """Each turn of the loop applies what its time allows, and messages that come meanwhile add no turns."""
+    """Each loop iteration applies entries for one time slice, and incoming messages add no further slices."""
     loop, store = MovedLoop(), Store()
 
     def on_applied():
-        loop.now_ns += round(APPLY_S * NS)
+        loop.now_ns += round(APPLY_SLICE_S * NS)
 
     store.on_applied = on_applied
     node = Nodes(loop, "").start("a", [*founded("a"), *entries(3, 50, 1)], store).node
@@ -230,7 +230,7 @@ def test_long_replay_goes_on_in_steps_however_much_is_heard():
 
 
 def test_full_state_machine_is_not_waited_for():
-    """While its disk is slow a node goes on hearing others, and applies when it is told that more is durable."""
+    """A node with a slow disk keeps handling messages, and resumes applying once more entries are durable."""
     loop, store = MovedLoop(), Store()
 
     def on_applied():
@@ -298,7 +298,7 @@ def test_apply_error_is_fatal_and_nothing_more_is_applied(harness):
 
 
 def test_error_of_a_done_is_fatal(harness):
-    """Whoever waits for an outcome must not fail: the entry is applied, the node stops and says why."""
+    """A completion callback must not raise. The entry is applied, and the node stops and reports the reason."""
     harness.started()
 
     def broken(outcome):
@@ -436,7 +436,7 @@ def test_founding_needs_a_journal_that_never_belonged_to_a_cluster(loop, new_log
 
 
 def test_foundation_survives_a_crash_right_behind_it(loop, new_log):
-    """What the bootstrap node has synced is all it takes: after a restart it is a cluster of one, and leads."""
+    """The bootstrap node's fsynced state is sufficient: after a restart it leads a cluster of one."""
     first = Harness(loop, new_log())
     first.sync()
     assert first.log[:2] == founded("a")
@@ -445,7 +445,7 @@ def test_foundation_survives_a_crash_right_behind_it(loop, new_log):
 
 
 def test_new_node_waits_for_its_cluster(loop, new_log):
-    """Without a configuration a node elects nobody, however long it takes."""
+    """A node without a configuration never starts an election."""
     harness = Harness(loop, new_log(), is_formed=False)
     harness.node.start()
     harness.sync()
@@ -455,7 +455,7 @@ def test_new_node_waits_for_its_cluster(loop, new_log):
 
 @pytest.mark.parametrize("seed", range(25))
 def test_crashes_lose_nothing_acked_and_apply_nothing_twice(loop, new_log, seed):
-    """However much of the unsynced journal and of the unsynced store a crash takes: what was acked is applied, once."""
+    """However much unsynced journal and store data a crash loses, every acked entry is applied exactly once."""
     chance = random.Random(seed)
     acked, sent = [], 0
     log, store = new_log(), Store()

@@ -1,4 +1,4 @@
-"""Covers raft/node/node.py: several nodes over production links, on a loop and disks that the test moves."""
+"""Covers raft/node/node.py: several nodes over real links, with an event loop and disks that the test controls."""
 
 import asyncio
 
@@ -10,8 +10,7 @@ from raft.journal.log import BASE_COMMAND, Log
 from raft.journal.trailing import TrailingBounds
 from raft.membership import Configuration
 from raft.messages import AppendResponse
-from raft.node import node as node_module
-from raft.node.lease_keeper import DELIVERED_S
+from raft.node.lease_keeper import DRAIN_S
 from raft.node.proposals import Applied, Unknown
 from raft.node.statistics import PeerStatistics
 from raft.peers.frame import FrameKind, decode_frame
@@ -54,7 +53,7 @@ class TestReplication:
         assert leader.told[1:] == [(text, Applied(text.encode())) for text in "xyz"]
 
     def test_proposals_of_one_turn_leave_before_the_disk_is_asked(self, three):
-        """Section 4.4: the leader's disk and those of the followers work at the same time."""
+        """The leader and its followers write to their disks in parallel."""
         leader = three.leader()
         leader.disk.is_held = True
         leader.propose("x")
@@ -66,7 +65,7 @@ class TestReplication:
         assert leader.node.statistics().durable_index == leader.node.last_applied
 
     def test_needs_one_follower_of_two(self, three):
-        """With both gone nothing is committed, and nothing is told."""
+        """With both followers down, nothing is committed and no outcome is reported."""
         leader = three.leader()
         three.cut(leader.me.node_id)
         leader.propose("x")
@@ -77,7 +76,7 @@ class TestReplication:
         assert all_data(three) == ["x"]
 
     def test_only_the_leader_takes_proposals(self, three):
-        """The others say who leads."""
+        """The other nodes respond with the leader's identity."""
         leader = three.leader()
         for follower in three.followers(leader):
             with pytest.raises(NotLeaderError) as raised:
@@ -110,7 +109,7 @@ class TestReplication:
 
 
 class TestLosingLeadership:
-    """What the owner is told, and in which order."""
+    """The notifications that the owner receives, and their order."""
 
     def test_lost_comes_before_unknown_outcomes(self, three):
         """Whoever hears of an unknown outcome must know already that it leads no more."""
@@ -123,7 +122,7 @@ class TestLosingLeadership:
             leader.propose("z")
 
     def test_unknown_outcome_may_still_be_committed(self, three):
-        """Section 2.1.9: it is never forwarded; it is in the log of the next leader, or it is not."""
+        """A proposal is never forwarded. The log of the next leader may or may not contain it."""
         leader = three.leader()
         for follower in three.followers(leader):
             three.cuts.add((follower.me.node_id, leader.me.node_id))
@@ -140,7 +139,7 @@ class TestLosingLeadership:
         assert leader.told[-2:] == [("x", Unknown()), ("lost", Unknown())]
 
     def test_new_leader_serves_when_its_own_noop_is_applied(self, three):
-        """Section 4.5: until then it has committed entries that it has not applied."""
+        """Until its no-op is applied, a new leader has committed entries that it has not applied."""
         old = three.leader()
         old.propose(*map(str, range(20)))
         three.cut(old.me.node_id)
@@ -181,7 +180,7 @@ class TestLease:
             assert not any(machine.node.is_serving for machine in three.followers(leader))
             three.move(0.002)
         assert leader.told[1:] == ["held"]
-        assert leader.node.statistics().is_held
+        assert leader.node.statistics().is_suspended
         assert three.loop.now <= end
 
     def test_short_silence_is_followed_by_released(self, loop):
@@ -225,7 +224,7 @@ class TestLease:
         assert leader.told[1:] == ["held"]
 
     def test_slow_disk_of_a_follower_does_not_end_the_lease(self, three):
-        """The sign of life: a follower that has got an append and cannot sync it says at once that it heard the leader."""
+        """A follower that has received an append but cannot fsync it confirms at once that it heard from the leader."""
         leader = three.leader()
         other, cut = three.followers(leader)
         three.cut(cut.me.node_id)
@@ -252,7 +251,7 @@ class TestLease:
         """A leader that was alone is confirmed by nobody once there is another member that does not answer."""
         nodes = Nodes(loop, "ab", of="a")
         leader = nodes.leader()
-        nodes["b"].node.listen_to(["a"])
+        nodes["b"].node.set_hello_targets(["a"])
         nodes.move(1)
         leader.node.admit(member("b"), lambda refusal: None)
         nodes.until(lambda: leader.names == "ab")
@@ -262,11 +261,11 @@ class TestLease:
 
 
 class TestJournalAndSnapshots:
-    """What is kept, and what is fetched."""
+    """Which entries are kept, and when a snapshot is fetched."""
 
-    def lagging(self, loop, *, tail=5):
+    def lagging(self, loop, *, tail=5, hold_bytes=10**9):
         """Three nodes that keep a tail of so many entries; one of them has missed the last 40."""
-        nodes = Nodes(loop, "abc", trailing=TrailingBounds(tail, 10**9))
+        nodes = Nodes(loop, "abc", trailing=TrailingBounds(tail, 10**9, hold_bytes))
         leader = nodes.leader()
         lagging = nodes.followers(leader)[0]
         nodes.cut(lagging.me.node_id)
@@ -276,7 +275,7 @@ class TestJournalAndSnapshots:
         return nodes, leader, lagging
 
     def test_tail_is_kept_for_members_that_lag(self, loop):
-        """Section 2.2.5, O419: a short absence needs no snapshot; a cluster keeps more than a lone node does."""
+        """O419: a short absence needs no snapshot, because a cluster keeps more entries than a single node does."""
         nodes, leader, lagging = self.lagging(loop, tail=41)
         leader.node.trim(leader.node.last_applied)
         assert leader.log[0][1] == 3
@@ -312,10 +311,9 @@ class TestJournalAndSnapshots:
         leader.node.trim(leader.node.last_applied)
         assert leader.log[0][1] <= base
 
-    def test_what_is_kept_for_a_fetch_is_bounded(self, loop, monkeypatch):
+    def test_what_is_kept_for_a_fetch_is_bounded(self, loop):
         """A member that never finishes must not fill the leader's memory."""
-        monkeypatch.setattr(node_module, "SNAPSHOT_HOLD_BYTES", 3000)
-        nodes, leader, lagging = self.lagging(loop)
+        nodes, leader, lagging = self.lagging(loop, hold_bytes=3000)
         leader.node.trim(leader.node.last_applied)
         base = leader.node.last_applied
         nodes.heal()
@@ -359,7 +357,7 @@ class TestJournalAndSnapshots:
 
     @pytest.mark.parametrize("end", [18, 19])
     def test_snapshot_that_the_journal_cannot_confirm_is_not_taken(self, loop, end):
-        """Section 2.1.7: the log is kept only if it has the snapshot's last entry, so one that ends before it waits."""
+        """The log is kept only if it has the snapshot's last entry, so a snapshot that ends before the log waits."""
         nodes, leader, back, journal = self.without_store(loop, leaders_snapshot_ends=end)
         nodes.move(4)
         assert back.log[: len(journal)] == journal
@@ -382,7 +380,7 @@ class TestJournalAndSnapshots:
             nodes.start("a", [*entries(20, 24, 1), (founded("a")[1][0], 25, 1)], Store(5, 1, "a"))
 
     def test_members_of_long_ago_do_not_count(self, loop):
-        """A store that lacks entries may say that this node is alone, as it was when it began: it elects nobody by that."""
+        """An outdated store may list this node as the only member. The node must not elect itself on that basis."""
         nodes = Nodes(loop, "a", of="a")
         nodes.stop("a")
         machine = nodes.start("a", entries(20, 25, 1), Store(5, 1, "a"))
@@ -425,7 +423,7 @@ class TestDisk:
     """What waits for it."""
 
     def test_nothing_is_acknowledged_before_it_is_synced(self, three):
-        """Section 1, O522: with both followers' disks held nothing is committed, whatever was received."""
+        """O522: while both followers' disks are blocked, nothing is committed, although the entries were received."""
         leader = three.leader()
         for follower in three.followers(leader):
             follower.disk.is_held = True
@@ -463,7 +461,7 @@ class TestDisk:
         assert follower.data == ["x"]
 
     def test_only_a_node_that_serves_nobody_may_wait_for_its_disk(self, three):
-        """R16: a leader's loop goes on, or what it has decided to deliver leaves behind its successor's."""
+        """R16: a leader's loop must not block, or its deliveries could be sent after those of its successor."""
         leader = three.leader()
         leader.propose("x")
         three.move(0.5)
@@ -474,7 +472,7 @@ class TestDisk:
         three.leader().propose("y")
         three.move(0.5)
         assert not leader.disk.may_block  # what it has decided to deliver may still be on its way
-        three.move(DELIVERED_S)
+        three.move(DRAIN_S)
         three.leader().propose("z")
         three.move(0.5)
         assert leader.disk.may_block
@@ -539,12 +537,12 @@ class TestRestart:
         """New nodes find one another; one founds; the others learn from the log that they are members."""
         nodes = Nodes(loop, "abc", of="")
         for machine in nodes.machines.values():
-            machine.node.listen_to(list("abc"), 5)
+            machine.node.set_hello_targets(list("abc"), 5)
         nodes.move(3)
         assert {machine.node.role for machine in nodes.machines.values()} == {Role.FOLLOWER}
         assert all(machine.node.is_new for machine in nodes.machines.values())
-        infos = nodes["a"].node.infos()
-        assert {(info.is_fresh, info.genesis, info.peers_digest) for info in infos.values()} == {(True, b"", 5)}
+        peer_infos = nodes["a"].node.peer_infos()
+        assert {(info.is_fresh, info.genesis, info.peers_digest) for info in peer_infos.values()} == {(True, b"", 5)}
         nodes["a"].node.form(Configuration.of(GENESIS, [member(name) for name in "abc"]))
         nodes.leader().propose("x")
         nodes.move(2)
@@ -558,14 +556,16 @@ class TestRestart:
         leader = nodes.leader()
         foreign = [(NO_OP, 1, 0), (founded("x")[1][0].replace(GENESIS, b"another genesis!"), 2, 0)]
         other = nodes.start("x", [*foreign, *entries(3, 50, 9)], Store(), term=9)
-        other.node.listen_to(list("abc"))
+        other.node.set_hello_targets(list("abc"))
         nodes.move(5)
         assert nodes.leader(among="abc") is leader
         assert (leader.node.term, leader.names) == (1, "abc")
-        assert leader.node._up_members() == [machine.me for machine in nodes.followers(leader) if machine is not other]
+        assert leader.node._admission.up_members() == [
+            machine.me for machine in nodes.followers(leader) if machine is not other
+        ]
 
     def test_connection_made_anew_loses_nothing(self, three):
-        """The carrier's connection is new: links begin anew, what was under way is sent again."""
+        """After the carrier reconnects, the links are re-established and the messages in flight are resent."""
         leader = three.leader()
         leader.propose("x")
         leader.node.link_restarted()

@@ -1,4 +1,4 @@
-"""Covers raft/node/node.py: memory of a member that lacks its state."""
+"""Covers raft/node/node.py: the memory use of a member that has lost its state."""
 
 from raft.journal.log import Log
 from raft.journal.trailing import TrailingBounds
@@ -7,7 +7,7 @@ from tests.unit.raft.nodes import Nodes
 
 
 def test_log_of_a_member_that_fetches_its_state_is_bounded(loop, monkeypatch):
-    """R20: while a member whose store is lost waits for a snapshot, its log in memory does not grow with every entry."""
+    """R20: while a member that lost its store waits for a snapshot, its in-memory log stays bounded."""
     monkeypatch.setattr("raft.consensus.core.UNAPPLIED_MAX_BYTES", 500_000)
     nodes = Nodes(loop, "abc", trailing=TrailingBounds(entries_max=3, bytes_max=10_000))
     leader = nodes.leader()

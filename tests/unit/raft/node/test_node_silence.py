@@ -1,4 +1,4 @@
-"""Covers raft/node/node.py: leaders that are left alone, and links that are slow."""
+"""Covers raft/node/node.py: isolated leaders and slow links."""
 
 from raft.node.proposals import Applied
 from tests.unit.raft.nodes import Nodes
@@ -40,7 +40,7 @@ def slow(nodes, bytes_per_s):
 
 
 def test_large_entries_over_slow_links_cost_no_leader(loop):
-    """R19, F6: an entry of 4 MiB takes 0.8 s on a link of 5 MB/s; who receives it all the time hears its leader."""
+    """R19, F6: a 4 MiB entry takes 0.8 s at 5 MB/s. Receiving it counts as contact with the leader throughout."""
     nodes = Nodes(loop, "abc")
     leader = nodes.leader()
     nodes.move(1.0)

@@ -1,4 +1,4 @@
-"""Nodes with nothing but links, joined in memory; the test decides what time it is and which frames arrive."""
+"""Nodes that consist only of links, connected in memory. The test controls the clock and which frames arrive."""
 
 from raft.membership import Member
 from raft.messages import TermNotice
@@ -7,7 +7,7 @@ from raft.peers.links import Links
 
 
 class Node:
-    """One process: its links, and what they told. Sends to `network` whatever the links send."""
+    """One process: its links and their notifications. Outgoing frames go to `network`."""
 
     def __init__(self, network, node_id, *, incarnation=None, secret=None, cluster_id="orders", session=None):
         self.member = Member(node_id, incarnation or node_id[-1] * 32)
@@ -29,7 +29,7 @@ class Node:
         network.nodes.append(self)
 
     def send(self, node_id, parts):
-        """The carrier's side."""
+        """Act as the carrier."""
         if self.is_connected:
             self.network.frames.append((node_id, b"".join(parts)))
 
@@ -50,19 +50,19 @@ class Node:
     def on_gap(self, member):
         self._tell("gap", member)
 
-    def on_part(self, member):
-        """Told of every slice but a message's last: of no interest here."""
+    def on_fragment(self, member):
+        """Ignore the notification for a slice that is not the last of its message."""
 
     def on_message(self, member, message):
         self._tell("message", member, message)
 
     def take_told(self):
-        """What was told since the last call."""
+        """Return the notifications since the last call."""
         told, self.told = self.told, []
         return told
 
     def terms(self):
-        """The terms of all notices that came, in order: what the tests send."""
+        """The terms of all received notices, in order. The tests use notices as their messages."""
         return [event[2].term for event in self.told if event[0] == "message"]
 
     def notify(self, other, *terms):
@@ -85,7 +85,7 @@ class Network:
         return Node(self, node_id, **settings)
 
     def pair(self, **settings):
-        """Two nodes that are up for one another, with nothing told so far."""
+        """Return two connected nodes with no recorded notifications."""
         one, two = self.node("n1", **settings), self.node("n2", **settings)
         one.links.set_targets(["n1", "n2"])
         two.links.set_targets(["n1", "n2"])
@@ -94,7 +94,7 @@ class Network:
         return one, two
 
     def deliver(self):
-        """Everything under way arrives, and what that brings about."""
+        """Deliver all frames in flight, and any frames that they cause."""
         for _ in range(1000):
             if not self.frames:
                 return
@@ -102,13 +102,13 @@ class Network:
         raise AssertionError("the nodes never fall silent")
 
     def arrive(self, node_id, data):
-        """One frame arrives at every process that has the node id."""
+        """Deliver one frame to every process that has the node ID."""
         for node in self.nodes:
             if node.member.node_id == node_id and node.is_connected and not self.lose(node_id, data):
                 node.links.receive(data)
 
     def run(self, seconds, *, lose=None):
-        """Let time pass from deadline to deadline; meanwhile frames that `lose` names do not arrive."""
+        """Advance the time from deadline to deadline, dropping the frames that `lose` selects."""
         before, self.lose = self.lose, lose or self.lose
         end = self.now + seconds
         while True:

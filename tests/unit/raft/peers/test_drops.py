@@ -1,10 +1,10 @@
-"""Covers raft/peers/drops.py: counts by reason, and how often the log tells."""
+"""Covers raft/peers/drops.py: counting dropped frames by reason, and rate-limiting the log lines."""
 
 import logging
 
 import pytest
 
-from raft.peers.drops import QUIET_S, DropReason, Drops
+from raft.peers.drops import LOG_INTERVAL_S, DropReason, Drops
 
 
 class Clock:
@@ -21,7 +21,7 @@ def clock():
 
 
 def test_everything_is_counted_by_reason(clock):
-    """Counts do not depend on what is logged, and name only what occurred."""
+    """Counts are independent of logging, and include only the reasons that occurred."""
     drops = Drops(clock)
     assert drops.counts() == {}
     for reason in (DropReason.REPEATED, DropReason.MALFORMED, DropReason.REPEATED):
@@ -35,13 +35,13 @@ def test_the_first_is_logged_at_once_and_then_one_per_interval(clock, caplog):
     for at in range(5):
         drops.note(DropReason.MALFORMED, f"bad {at}")
     assert caplog.messages == ["bad 0 reason=malformed suppressed=0"]
-    clock.now += QUIET_S - 0.001
+    clock.now += LOG_INTERVAL_S - 0.001
     drops.note(DropReason.MALFORMED, "bad 5")
     assert len(caplog.messages) == 1
     clock.now += 0.001
     drops.note(DropReason.MALFORMED, "bad 6")
     drops.note(DropReason.MALFORMED, "bad 7")
-    clock.now += QUIET_S
+    clock.now += LOG_INTERVAL_S
     drops.note(DropReason.MALFORMED, "bad 8")
     assert caplog.messages[1:] == ["bad 6 reason=malformed suppressed=5", "bad 8 reason=malformed suppressed=1"]
 
@@ -66,7 +66,7 @@ def test_reasons_do_not_silence_one_another(clock, caplog):
     ],
 )
 def test_levels_say_who_must_act(clock, caplog, reason, level):
-    """What an operator must mend is an error, what is wrong a warning, what every reconnect brings is for debugging."""
+    """Problems for the operator are errors, anomalies are warnings, and the effects of a reconnect are debug lines."""
     with caplog.at_level(logging.DEBUG, logger="raft.peers.drops"):
         Drops(clock).note(reason, "text")
     assert [record.levelno for record in caplog.records] == [level]

@@ -3,7 +3,7 @@
 import pytest
 
 from raft.membership import Member
-from raft.peers.formation import Form, Join, Mixed, Wait, decide, peers_digest
+from raft.peers.formation import Form, Join, PeerListMismatch, Wait, decide, peers_digest
 from raft.peers.frame import NodeInfo
 from tests.unit.raft.cores import GENESIS, member
 
@@ -14,12 +14,12 @@ USED = NodeInfo(is_fresh=False, peers_digest=DIGEST)
 """A node that holds entries of a cluster whose configuration it was never told."""
 
 
-def seen(**infos):
-    return {member(name): info for name, info in infos.items()}
+def seen(**peer_infos):
+    return {member(name): info for name, info in peer_infos.items()}
 
 
 @pytest.mark.parametrize(
-    ("me", "infos", "decision"),
+    ("me", "peer_infos", "decision"),
     [
         ("a", {}, Wait(("b", "c"))),
         ("a", seen(b=NEW), Wait(("c",))),
@@ -32,16 +32,19 @@ def seen(**infos):
         ("a", seen(b=NEW, c=USED), Join("c")),
         ("a", seen(b=NEW, c=NEW, d=OLD), Join("d")),
         ("a", seen(b=NEW, c=NEW, d=NEW), Form((member("a"), member("b"), member("c")))),
-        ("a", seen(b=NodeInfo(is_fresh=True, peers_digest=DIGEST + 1)), Mixed("b")),
-        ("a", seen(b=NEW, c=NodeInfo(is_fresh=True)), Mixed("c")),
+        ("a", seen(b=NodeInfo(is_fresh=True, peers_digest=DIGEST + 1)), PeerListMismatch("b")),
+        ("a", seen(b=NEW, c=NodeInfo(is_fresh=True)), PeerListMismatch("c")),
         ("a", seen(b=OLD, c=NodeInfo(is_fresh=True)), Join("b")),
     ],
 )
-def test_decision(me, infos, decision):
-    """All peers and none used: the lowest id founds; an existing cluster is joined, whoever knows it; other lists found nothing."""
+def test_decision(me, peer_infos, decision):
+    """If all peers are present and unused, the lowest ID founds the cluster.
+
+    An existing cluster is joined, whichever peer reports it. Peers with different lists do not found a cluster.
+    """
     peers = sorted({"a", "b", "c"} - {me})
-    assert decide(member(me), peers, infos) == decision
-    assert decide(member(me), [*peers, me], infos) == decision
+    assert decide(member(me), peers, peer_infos) == decision
+    assert decide(member(me), [*peers, me], peer_infos) == decision
 
 
 def test_a_majority_does_not_found_a_cluster():
@@ -58,7 +61,7 @@ def test_founded_are_the_journals_that_were_seen():
 
 
 def test_node_without_peers_founds_alone():
-    """A list that names nobody else waits for nobody."""
+    """A node whose peer list names no other node does not wait."""
     assert decide(member("a"), [], {}) == Form((member("a"),))
     assert decide(member("a"), ["a"], {}) == Form((member("a"),))
     assert decide(member("a"), [], seen(b=OLD)) == Join("b")

@@ -1,4 +1,4 @@
-"""Covers raft/peers/frame.py: frames as bytes, who can have made them, and messages cut into slices."""
+"""Covers raft/peers/frame.py: encoding and authenticating frames, and splitting messages into slices."""
 
 import dataclasses
 import hashlib
@@ -15,28 +15,28 @@ from raft.errors import WireError
 from raft.membership import Member
 from raft.peers import wire_pb2 as pb
 from raft.peers.frame import (
+    FRAGMENT_MIN_BYTES,
     FRAGMENTS_MAX,
     JOIN_BELOW_BYTES,
     MAC_BYTES,
     RELEASE_MAX_BYTES,
-    SLICE_MIN_BYTES,
     Frame,
     FrameKind,
     Header,
     NodeInfo,
     authenticate,
-    cut,
     decode_frame,
     decode_info,
+    derive_key,
     encode_frame,
     encode_info,
-    key_of,
-    slice_max,
+    fragment_max_bytes,
+    split_fragments,
 )
 from raft.peers.wire import INTEGER_MAX, MESSAGE_MAX_BYTES
 
 N1 = Member("n1", "1" * 32)
-KEY = key_of(b"secret", "orders")
+KEY = derive_key(b"secret", "orders")
 DATA = Header(
     kind=FrameKind.DATA,
     source=N1,
@@ -70,7 +70,7 @@ def headers(draw):
     )
 
 
-infos = st.builds(
+peer_infos = st.builds(
     NodeInfo,
     genesis=st.sampled_from([b"", bytes(range(16))]),
     is_fresh=st.booleans(),
@@ -94,12 +94,12 @@ def test_every_frame_comes_back(header, body, key):
         assert decode_frame(content) == Frame(header, body)
 
 
-@given(infos)
+@given(peer_infos)
 @settings(max_examples=100)
 def test_every_info_comes_back(info):
-    """What a node says about itself arrives unchanged, and fits into the smallest body that can be carried."""
+    """A node's info survives the round trip, and fits into the smallest supported body."""
     assert decode_info(encode_info(info)) == info
-    assert len(encode_info(info)) <= SLICE_MIN_BYTES
+    assert len(encode_info(info)) <= FRAGMENT_MIN_BYTES
 
 
 def test_the_largest_info_fits():
@@ -111,7 +111,7 @@ def test_the_largest_info_fits():
         release="x" * RELEASE_MAX_BYTES,
         settings_digest=2**32 - 1,
     )
-    assert len(encode_info(info)) <= SLICE_MIN_BYTES
+    assert len(encode_info(info)) <= FRAGMENT_MIN_BYTES
 
 
 @pytest.mark.parametrize("info", [NodeInfo(genesis=b"short"), NodeInfo(release="x" * (RELEASE_MAX_BYTES + 1))])
@@ -148,7 +148,7 @@ def test_a_slice_of_the_largest_size_fits(is_authenticated, length):
         fragment_number=FRAGMENTS_MAX - 1,
         fragment_count=FRAGMENTS_MAX,
     )
-    room = slice_max(1_000_000, source, header.destination, is_authenticated=is_authenticated)
+    room = fragment_max_bytes(1_000_000, source, header.destination, is_authenticated=is_authenticated)
     assert 990_000 < room < 1_000_000
     assert len(as_bytes(header, bytes(room), KEY if is_authenticated else None)) <= 1_000_000
 
@@ -162,20 +162,20 @@ WHOLE = b"abcdefghijklmnop"
 @pytest.mark.parametrize("limit", [1, 2, 3, 4, 5, 7, 8, 15, 16, 17, 100])
 def test_slices_are_full_but_the_last(limit):
     """A message is cut at every limit into full slices and a rest, as many as are announced."""
-    slices = [b"".join(pieces) for pieces in cut(PARTS, limit)]
+    slices = [b"".join(pieces) for pieces in split_fragments(PARTS, limit)]
     assert slices == [WHOLE[at : at + limit] for at in range(0, len(WHOLE), limit)]
     assert len(slices) == -(-len(WHOLE) // limit)
 
 
 def test_an_empty_part_at_the_end_makes_no_slice():
     """A chunk without data behind a head that fills a slice is not another slice."""
-    assert [b"".join(pieces) for pieces in cut([b"abcd", b""], 4)] == [b"abcd"]
+    assert [b"".join(pieces) for pieces in split_fragments([b"abcd", b""], 4)] == [b"abcd"]
 
 
 def test_whole_parts_are_not_copied():
     """A part that lies within a slice is passed on as it is."""
     part = b"x" * 1000
-    (pieces,) = cut([b"head", part], 2000)
+    (pieces,) = split_fragments([b"head", part], 2000)
     assert any(piece is part for piece in pieces)
 
 
@@ -192,8 +192,8 @@ def test_a_frame_is_authenticated_as_documented():
 @pytest.mark.parametrize(
     "data",
     [
-        as_bytes(DATA, b"body", key_of(b"another secret", "orders")),
-        as_bytes(DATA, b"body", key_of(b"secret", "payments")),
+        as_bytes(DATA, b"body", derive_key(b"another secret", "orders")),
+        as_bytes(DATA, b"body", derive_key(b"secret", "payments")),
         as_bytes(DATA, b"body"),
         b"",
         b"x" * (MAC_BYTES - 1),
@@ -203,7 +203,9 @@ def test_a_frame_is_authenticated_as_documented():
 )
 def test_strangers_are_refused(data):
     """A node with a secret takes no frame that was not made with it, for its cluster."""
-    with pytest.raises(WireError, match=f"frame of {len(data)} bytes is not authenticated; allowed: frames made with"):
+    with pytest.raises(
+        WireError, match=f"frame of {len(data)} bytes is not authenticated; allowed: frames signed with"
+    ):
         authenticate(data, KEY)
 
 
@@ -221,8 +223,10 @@ def test_every_byte_is_authenticated():
 
 
 def test_a_node_without_secret_refuses_authenticated_frames():
-    """A frame with a code is not taken by a node that cannot check it, and the text says why."""
-    with pytest.raises(WireError, match=r"32 bytes behind its body of 4, an authentication code.* no cluster secret"):
+    """A node that cannot verify an authentication code rejects the frame, and the error gives the reason."""
+    with pytest.raises(
+        WireError, match=r"32 bytes after its body of 4, apparently an authentication code.* no cluster secret"
+    ):
         decode_frame(as_bytes(DATA, b"body", KEY))
 
 
@@ -267,10 +271,13 @@ MALFORMED = {
     "fragment": (frame(fragment_number=3), "fragment_number 3; allowed: 0 to 2"),
     "cut hello": (frame(kind=1, fragment_number=0, fragment_count=2), "fragment_count 2; allowed: 1 to 1"),
     "empty data": (frame(b""), f"body_size 0; allowed: 1 to {MESSAGE_MAX_BYTES}"),
-    "trailing": (frame() + b"x", "body of 5 bytes; allowed: 4, as the header says"),
-    "missing": (frame()[:-1], "body of 3 bytes; allowed: 4, as the header says"),
+    "trailing": (frame() + b"x", "body of 5 bytes; allowed: 4, the size in the header"),
+    "missing": (frame()[:-1], "body of 3 bytes; allowed: 4, the size in the header"),
     "huge body": (frame(body_size=2**64 - 1), f"body of 4 bytes; allowed: {2**64 - 1}"),
-    "checksum": (frame()[:-1] + b"x", "checksum 0x[0-9a-f]{8}; allowed: 0x[0-9a-f]{8}, that of header and body"),
+    "checksum": (
+        frame()[:-1] + b"x",
+        "checksum 0x[0-9a-f]{8}; allowed: 0x[0-9a-f]{8}, the checksum of header and body",
+    ),
     "no checksum": (
         b"\4\0" + pb.FrameHeader(version=1, body_size=4).SerializeToString() + b"body",
         "checksum 0x00000000",
@@ -320,7 +327,7 @@ def test_no_prefix_is_a_frame(header):
 
 @pytest.mark.parametrize("header", [DATA, HELLO], ids=["data", "hello"])
 def test_every_bit_counts(header):
-    """Without a secret, too, a frame with a flipped bit is refused: a damaged session number could shut its node out."""
+    """A frame with a flipped bit is refused even without a secret: a corrupt session number could lock its node out."""
     data = bytearray(as_bytes(header, b"body of a frame"))
     for at in range(len(data)):
         for bit in range(8):

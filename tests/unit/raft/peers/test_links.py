@@ -1,4 +1,4 @@
-"""Covers raft/peers/links.py: who is up for whom, what is told, and what becomes of frames that must not count."""
+"""Covers raft/peers/links.py: link state, notifications, and the handling of invalid frames."""
 
 import dataclasses
 import logging
@@ -9,18 +9,18 @@ from raft.journal.log import LogEntry
 from raft.membership import Member
 from raft.messages import AppendEntries, TermNotice
 from raft.peers.frame import (
-    SLICE_MIN_BYTES,
+    FRAGMENT_MIN_BYTES,
     FrameKind,
     NodeInfo,
     decode_frame,
+    derive_key,
     encode_info,
-    key_of,
 )
 from raft.peers.links import HELLO_S, SILENCE_S, LinksStatistics, PeerLinkStatistics
 from tests.unit.raft.peers.network import NO_INFO, Network
 
 INFO = NodeInfo(genesis=bytes(16), is_fresh=True, peers_digest=7, release="1.2.3")
-KEY = key_of(b"secret", "orders")
+KEY = derive_key(b"secret", "orders")
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def network():
 
 
 def append(*sizes: int) -> AppendEntries:
-    entries: list[LogEntry] = [(b"\0" + bytes([at]) * (size - 1), 11 + at, 3) for at, size in enumerate(sizes)]
+    entries: list[LogEntry] = [LogEntry(b"\0" + bytes([at]) * (size - 1), 11 + at, 3) for at, size in enumerate(sizes)]
     return AppendEntries(3, 10, 10, 2, 7, entries)
 
 
@@ -80,7 +80,7 @@ def test_silence_is_noticed_when_due(network):
     network.run(SILENCE_S - 0.001)
     assert one.links.is_up(two.member)
     network.run(0.001)
-    assert one.take_told() == [("down", two.member, f"silent for {SILENCE_S} s")]
+    assert one.take_told() == [("down", two.member, f"no response for {SILENCE_S} s")]
     assert one.links.up_members() == []
     assert network.now == pytest.approx(began + SILENCE_S)
     network.run(SILENCE_S)
@@ -104,18 +104,18 @@ def test_idle_nodes_stay_up(network):
 
 
 def test_a_node_that_does_not_hear_us_is_down(network):
-    """When only one direction is cut, both sides are told: the other one says in its hellos that it hears nobody."""
+    """When one direction is cut, both sides are notified, because hellos report that their sender hears nothing."""
     one, two = network.pair()
     network.run(SILENCE_S + HELLO_S, lose=lambda node_id, data: node_id == "n2")
-    assert two.take_told() == [("down", one.member, f"silent for {SILENCE_S} s")]
-    assert one.take_told() == [("down", two.member, "it does not hear us")]
+    assert two.take_told() == [("down", one.member, f"no response for {SILENCE_S} s")]
+    assert one.take_told() == [("down", two.member, "the node is not receiving our frames")]
     network.run(HELLO_S)
     assert two.take_told() == [("up", one.member, NO_INFO)]
     assert one.take_told() == [("up", two.member, NO_INFO)]
 
 
 def test_after_silence_it_comes_up_again_without_a_gap(network):
-    """What was lost in between is covered by coming up anew."""
+    """The new up notification covers any messages that were lost in between."""
     one, two = network.pair()
     two.notify(one, 1)
     network.run(2 * SILENCE_S, lose=lambda node_id, data: True)
@@ -127,18 +127,18 @@ def test_after_silence_it_comes_up_again_without_a_gap(network):
 
 
 def test_a_reconnect_is_told_to_both(network):
-    """Our connection was made anew: everyone is down for us, we are for them, and all come up at once."""
+    """After a reconnect, all links go down on both sides and come up again at once."""
     one, two = network.pair()
     before = one.links.statistics().session
     one.links.restart()
-    assert one.take_told() == [("down", two.member, "our connection was made anew")]
+    assert one.take_told() == [("down", two.member, "the connection to NATS was lost or re-established")]
     assert not one.links.is_up(two.member)
     assert one.links.statistics().session > before
     hello = decode_frame(network.frames[0][1]).header
     assert (hello.source_session, hello.destination_session) == (one.links.statistics().session, 0)
     network.deliver()
     assert one.take_told() == [("up", two.member, NO_INFO)]
-    assert two.take_told() == [("down", one.member, "it has begun a new session"), ("up", one.member, NO_INFO)]
+    assert two.take_told() == [("down", one.member, "the node started a new session"), ("up", one.member, NO_INFO)]
 
 
 def test_a_process_that_started_anew_is_told(network):
@@ -148,7 +148,7 @@ def test_a_process_that_started_anew_is_told(network):
     again = network.node("n2")
     again.links.set_targets(["n1"])
     network.deliver()
-    assert one.take_told() == [("down", two.member, "it has begun a new session"), ("up", two.member, NO_INFO)]
+    assert one.take_told() == [("down", two.member, "the node started a new session"), ("up", two.member, NO_INFO)]
     assert again.take_told() == [("up", one.member, NO_INFO)]
     assert dropped(one) == {}
 
@@ -160,9 +160,9 @@ def test_another_incarnation_is_another_member(network):
     reborn = network.node("n2", incarnation="f" * 32)
     reborn.links.set_targets(["n1"])
     network.deliver()
-    assert one.take_told() == [("down", two.member, "another incarnation runs"), ("up", reborn.member, NO_INFO)]
+    assert one.take_told() == [("down", two.member, "the node has a new incarnation"), ("up", reborn.member, NO_INFO)]
     assert one.links.up_members() == [reborn.member]
-    assert (one.links.is_up(two.member), one.links.info_of(two.member)) == (False, None)
+    assert (one.links.is_up(two.member), one.links.peer_info(two.member)) == (False, None)
     one.notify(two, 1)
     assert network.frames == []
     assert dropped(one) == {"unreachable": 1}
@@ -220,7 +220,7 @@ def test_a_former_target_stays_up_while_it_is_heard(network):
 
 
 def test_a_target_that_was_forgotten_is_heard_when_it_comes_back(network):
-    """Our frames to it go on in sequence, so that they are not taken for repeated ones (found by simulation seed 12055)."""
+    """Frames to the target keep their sequence, so they are not mistaken for duplicates (simulation seed 12055)."""
     one, two = network.node("n1"), network.node("n2")
     network.lose = lambda node_id, _data: node_id == "n1"
     two.links.set_targets(["n1"])
@@ -253,12 +253,12 @@ def test_targets_get_hellos_whether_heard_or_not(network):
 
 
 def test_info_that_changed_is_told_at_once(network):
-    """New info goes out without waiting for a timer, is told once, and the same info again is no news."""
+    """Changed info is sent without waiting for a timer and is reported once. Unchanged info is not reported."""
     one, two = network.pair()
     one.links.set_info(INFO)
     network.deliver()
     assert two.take_told() == [("info", one.member, INFO)]
-    assert two.links.info_of(one.member) == INFO
+    assert two.links.peer_info(one.member) == INFO
     one.links.set_info(dataclasses.replace(INFO))
     assert network.frames == []
     network.run(SILENCE_S)
@@ -266,12 +266,12 @@ def test_info_that_changed_is_told_at_once(network):
 
 
 def test_info_of_who_is_down_is_not_known(network):
-    """What a node said before it went down may have changed: nobody decides by it."""
+    """The info of a node that is down may be stale, so it is not available for decisions."""
     one, two = network.pair()
     two.is_connected = False
     network.run(SILENCE_S)
-    assert one.links.info_of(two.member) is None
-    assert one.links.info_of(Member("n9", "9" * 32)) is None
+    assert one.links.peer_info(two.member) is None
+    assert one.links.peer_info(Member("n9", "9" * 32)) is None
 
 
 def test_callbacks_may_send_and_set(network):
@@ -292,7 +292,7 @@ def test_callbacks_may_send_and_set(network):
     two.notify(one, 7)
     network.deliver()
     assert two.terms() == [1, 8]
-    assert two.links.info_of(one.member) == INFO
+    assert two.links.peer_info(one.member) == INFO
     two.links.set_info(INFO)
     network.deliver()
     assert [peer.node_id for peer in one.links.statistics().peers] == ["n2", "n3", "n4"]
@@ -305,7 +305,7 @@ def test_callbacks_may_send_and_set(network):
 
 
 def test_messages_arrive_in_order(network):
-    """What is sent to a member that is up arrives once, in order, and is told with its sender."""
+    """Messages to a member that is up arrive once, in order, and with their sender."""
     one, two = network.pair()
     one.notify(two, 1, 2, 3)
     one.links.send(two.member, append(20, 30))
@@ -356,7 +356,7 @@ def test_the_limit_of_the_carrier_may_change(network):
 
 
 def test_a_carrier_with_too_small_messages_is_an_error(network, caplog):
-    """When not even a hello fits, nothing is sent, and the log says what is allowed."""
+    """When not even a hello fits, nothing is sent and the allowed size is logged."""
     one, two = network.pair()
     one.max_bytes = 300
     one.notify(two, 1)
@@ -365,7 +365,7 @@ def test_a_carrier_with_too_small_messages_is_an_error(network, caplog):
     assert two.terms() == []
     assert dropped(one)["carrier_limit"] > 4
     (message,) = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
-    assert "has 300 bytes; allowed: at least 422" in message
+    assert "raise max_payload by at least 122 bytes" in message
     one.max_bytes = 422
     network.run(HELLO_S)
     assert two.links.is_up(one.member)
@@ -445,7 +445,7 @@ def test_hello_names_the_session_that_is_heard(network):
     one.links.set_targets(["n2"])
     frame = decode_frame(network.frames[0][1])
     assert (frame.header.destination_session, frame.body) == (0, encode_info(INFO))
-    assert len(frame.body) <= SLICE_MIN_BYTES
+    assert len(frame.body) <= FRAGMENT_MIN_BYTES
     network.arrive(*network.frames.pop(0))
     answer = decode_frame(network.frames[0][1])
     assert answer.header.destination_session == frame.header.source_session

@@ -1,12 +1,14 @@
-"""Covers raft/peers/links.py over a network that loses, repeats and reorders frames while processes reconnect.
+"""Covers raft/peers/links.py over a network that loses, duplicates and reorders frames while processes reconnect.
 
-Whatever happens, each side is told up and down in turn; messages come once, in order and only from who is up; and no message
-is missing between two others without a gap or a new beginning in between. In the end the link heals.
+Each side receives alternating up and down notifications. Messages arrive once, in order, and only from a peer that is
+up. A message is never missing between two others unless a gap or a restart was reported between them. In the end the
+link recovers.
 """
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from raft.journal.log import LogEntry
 from raft.messages import AppendEntries
 from raft.peers.links import SILENCE_S
 from tests.unit.raft.peers.network import Network
@@ -37,7 +39,7 @@ def send(network, side, count):
         if sender.links.is_up(receiver.member):
             network.serials[side] += 1
             serial = network.serials[side]
-            entries = [(bytes(MESSAGE_BYTES), 2, 1)] if serial % 2 else []
+            entries = [LogEntry(bytes(MESSAGE_BYTES), 2, 1)] if serial % 2 else []
             sender.links.send(receiver.member, AppendEntries(1, 1, 1, 1, serial, entries))
 
 

@@ -1,4 +1,4 @@
-"""Covers raft/peers/links.py: frames that must not count, and two processes with one node id."""
+"""Covers raft/peers/links.py: frames that must be rejected, and two processes with one node ID."""
 
 import dataclasses
 import logging
@@ -9,21 +9,21 @@ from raft.errors import WireError
 from raft.journal.log import LogEntry
 from raft.membership import Member
 from raft.messages import AppendEntries
-from raft.peers.drops import QUIET_S
+from raft.peers.drops import LOG_INTERVAL_S
 from raft.peers.frame import (
     FrameKind,
     Header,
     NodeInfo,
     authenticate,
     decode_frame,
+    derive_key,
     encode_frame,
-    key_of,
 )
 from raft.peers.links import FORGET_S, HELLO_S, PEERS_MAX, SILENCE_S
 from tests.unit.raft.peers.network import NO_INFO, Network
 
 INFO = NodeInfo(genesis=bytes(16), is_fresh=True, peers_digest=7, release="1.2.3")
-KEY = key_of(b"secret", "orders")
+KEY = derive_key(b"secret", "orders")
 
 
 @pytest.fixture
@@ -32,7 +32,7 @@ def network():
 
 
 def append(*sizes: int) -> AppendEntries:
-    entries: list[LogEntry] = [(b"\0" + bytes([at]) * (size - 1), 11 + at, 3) for at, size in enumerate(sizes)]
+    entries: list[LogEntry] = [LogEntry(b"\0" + bytes([at]) * (size - 1), 11 + at, 3) for at, size in enumerate(sizes)]
     return AppendEntries(3, 10, 10, 2, 7, entries)
 
 
@@ -44,7 +44,7 @@ def dropped(node) -> dict[str, int]:
 
 
 def forged(one, two, *, kind=FrameKind.DATA, body=b"body", key=None, **changes) -> bytes:
-    """A frame as the next one from `one` to `two`, but for what `changes` say."""
+    """Build the next frame from `one` to `two`, modified by `changes`."""
     mine, theirs = one.links.statistics(), two.links.statistics()
     header = Header(
         kind=kind,
@@ -115,7 +115,7 @@ def test_frames_from_before_our_restart_are_never_taken(network):
 
 
 def test_a_replay_is_never_taken(network):
-    """Everything that was sent, played again within the session, behind a restart of the sender, and behind ours."""
+    """All frames are replayed within the session, after the sender restarts, and after the receiver restarts."""
     one, two = network.pair()
     one.max_bytes = 1000
     one.links.send(two.member, append(3000))
@@ -170,7 +170,7 @@ def test_a_flood_of_bad_frames_is_one_line(network, caplog):
     one, _ = network.pair(secret=b"secret")
     for _ in range(100):
         one.links.receive(b"noise" * 20)
-    network.now += QUIET_S
+    network.now += LOG_INTERVAL_S
     one.links.receive(b"noise" * 20)
     lines = [record.getMessage() for record in caplog.records]
     assert [line.rpartition(" ")[2] for line in lines] == ["suppressed=0", "suppressed=99"]
@@ -228,7 +228,7 @@ def test_the_newer_of_two_processes_is_heard(network, caplog):
     new = network.node("n2", incarnation="f" * 32)
     new.links.set_targets(["n1"])
     network.run(3 * SILENCE_S)
-    assert one.take_told() == [("down", old.member, "another incarnation runs"), ("up", new.member, NO_INFO)]
+    assert one.take_told() == [("down", old.member, "the node has a new incarnation"), ("up", new.member, NO_INFO)]
     assert new.take_told() == [("up", one.member, NO_INFO)]
     assert [event[0] for event in old.take_told()] == ["down"]
     warnings = [record.getMessage() for record in caplog.records if record.name == "raft.peers.links"]
@@ -285,7 +285,7 @@ def test_another_process_with_our_node_id_is_an_error(network, caplog):
     errors = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
     assert len(errors) == 2
     for error in errors:
-        assert "another running node has our node id 'n1'" in error
+        assert "another running node uses this node's ID 'n1'" in error
         assert "a" * 32 in error
         assert "b" * 32 in error
     assert dropped(first)["own_node_id"] == dropped(second)["own_node_id"] >= 2
@@ -300,7 +300,7 @@ def test_a_copy_of_our_journal_is_an_error(network):
 
 
 def test_our_own_hellos_are_no_error(network):
-    """What we send to our own node id is ignored, also when it arrives after a reconnect."""
+    """Frames that a node sends to its own ID are ignored, even when they arrive after a reconnect."""
     one, _ = network.pair()
     network.now = one.links.next_deadline()
     one.links.tick()
@@ -322,7 +322,7 @@ def test_the_member_is_heard_of_two_processes(network, caplog):
     assert not one.links.is_alive(Member("n2", "e" * 32))
     assert one.links.is_alive(twin.member)
     assert dropped(one)["rival"] > 0
-    assert sum("two processes seem to run" in line for line in caplog.messages) <= 2
+    assert sum("two processes appear to use" in line for line in caplog.messages) <= 2
     network.nodes.remove(two)
     network.run(SILENCE_S + 3 * HELLO_S)
     assert not one.links.is_alive(two.member)
@@ -350,4 +350,4 @@ def test_the_secret_is_of_the_cluster(network):
         assert node_id == "n2"
         assert decode_frame(authenticate(data, KEY)).header.source == one.member
         with pytest.raises(WireError):
-            authenticate(data, key_of(b"secret", "payments"))
+            authenticate(data, derive_key(b"secret", "payments"))

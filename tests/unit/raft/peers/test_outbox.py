@@ -49,7 +49,7 @@ def name_of(message):
 
 @pytest.mark.parametrize("message", ASSERTING, ids=name_of)
 def test_what_asserts_the_disk_waits_for_it(message):
-    """Raft paper, section 5.1; section 4.4: votes, requests for them and answers to appends leave behind the sync."""
+    """Raft paper, section 5.1: votes, vote requests and replies to appends are sent only after the fsync."""
     disk = Disk()
     assert not disk.box.put(B, message, 3)
     disk.sync(2)
@@ -71,7 +71,7 @@ def test_what_is_synced_already_leaves_at_once(message):
 
 @pytest.mark.parametrize("message", OTHERS, ids=name_of)
 def test_what_asserts_nothing_leaves_at_once(message):
-    """Section 4.4: the leader's disk and those of its followers work at the same time."""
+    """The leader and its followers write to their disks in parallel."""
     disk = Disk()
     assert disk.box.put(B, message, 99)
     assert disk.sent == [(B, message)]
@@ -96,7 +96,7 @@ def test_what_follows_to_the_same_member_waits_behind():
 
 
 def test_dropped_member_gets_nothing_of_before():
-    """What waited for a link that is gone is meant for another time; others are not concerned."""
+    """Messages queued for a link that went down are stale and discarded. Other links are unaffected."""
     disk = Disk()
     disk.box.put(B, VoteResponse(1), 3)
     disk.box.put(C, VoteResponse(1), 3)

@@ -92,7 +92,7 @@ def pair(sides, *, genesis=GENESIS):
 
 
 def test_members_find_each_other_and_talk(sides):
-    """Whoever is in the configuration gets hellos; its messages arrive, with who sent them."""
+    """Every member of the configuration gets hellos, and its messages arrive with their sender."""
     first, second = pair(sides)
     assert first.take() == [("connected", "b")]
     assert first.peers.is_up(member("b"))
@@ -106,45 +106,48 @@ def test_members_find_each_other_and_talk(sides):
 def test_info_tells_what_a_node_is(sides):
     """Genesis, whether it is new, and the digest of its peers: what a bootstrap decides by."""
     first, second = pair(sides)
-    second.peers.listen_to(["a"], 77)
+    second.peers.set_hello_targets(["a"], 77)
     second.configure(configuration("ab"), is_new=False)
     run(sides, 0.5)
-    info = first.peers.infos()[member("b")]
+    info = first.peers.peer_infos()[member("b")]
     assert (info.genesis, info.is_fresh, info.peers_digest) == (GENESIS, False, 77)
     assert first.changes == 2
 
 
 def test_accepted_node_tells_its_list_still(sides):
-    """It listens to the leader only, and is new until the configuration comes: others must not think that it had no list."""
+    """An accepted node accepts messages only from the leader, and is new until the configuration arrives.
+
+    Other nodes must not conclude that it has no peer list.
+    """
     first, second = Side(sides, member("a"), None), Side(sides, member("b"), None)
     for side in (first, second):
-        side.peers.listen_to(["a", "b"], 5)
+        side.peers.set_hello_targets(["a", "b"], 5)
         side.configure(None, is_new=True)
     run(sides, 1)
-    second.peers.listen_to(["a"], 0)
+    second.peers.set_hello_targets(["a"], 0)
     second.configure(None, is_new=True)
     run(sides, 1)
-    assert first.peers.infos()[member("b")].peers_digest == 5
+    assert first.peers.peer_infos()[member("b")].peers_digest == 5
 
 
 def test_settings_are_told(sides):
     """Their digest reaches the others whenever it changes."""
     first, second = pair(sides)
-    assert first.peers.infos()[member("b")].settings_digest == 0
+    assert first.peers.peer_infos()[member("b")].settings_digest == 0
     second.settings_digest = 5
     run(sides, 0.5)
-    assert first.peers.infos()[member("b")].settings_digest == 5
+    assert first.peers.peer_infos()[member("b")].settings_digest == 5
 
 
 def test_new_nodes_listen_to_their_peers(sides):
-    """Before there is a configuration the list of peers says who gets hellos; it may name the node itself."""
+    """Until there is a configuration, hellos go to the peer list, which may include the node itself."""
     first, second = Side(sides, member("a"), None), Side(sides, member("b"), None)
     for side in (first, second):
-        side.peers.listen_to(["a", "b"], 5)
+        side.peers.set_hello_targets(["a", "b"], 5)
         side.configure(None, is_new=True)
     run(sides, 1)
-    assert first.peers.infos() == {
-        member("b"): NodeInfo(is_fresh=True, peers_digest=5, release=first.peers.infos()[member("b")].release)
+    assert first.peers.peer_infos() == {
+        member("b"): NodeInfo(is_fresh=True, peers_digest=5, release=first.peers.peer_infos()[member("b")].release)
     }
 
 
@@ -160,7 +163,7 @@ def test_newcomers_get_hellos(sides):
 
 
 def test_nodes_of_clusters_that_began_apart_never_mix(sides, caplog):
-    """Whatever their names: a foreign node is not up, and what it says is dropped; the operator is told once."""
+    """A foreign node never comes up, whatever its name. Its messages are dropped, and this is logged once."""
     with caplog.at_level(logging.ERROR, logger="raft.peers.peers"):
         first, second = pair(sides, genesis=OTHER_GENESIS)
         second.peers.send(member("a"), TermNotice(99))
@@ -168,15 +171,15 @@ def test_nodes_of_clusters_that_began_apart_never_mix(sides, caplog):
     assert not first.peers.is_up(member("b"))
     assert first.peers.up_members() == []
     assert not [told for told in first.take() if told[0] == "b"]
-    assert [record.message for record in caplog.records if "began apart" in record.message] != []
-    assert len([record for record in caplog.records if '"b" belongs' in record.message]) == 1
-    assert member("b") in first.peers.infos()
+    assert [record.message for record in caplog.records if "separately formed" in record.message] != []
+    assert len([record for record in caplog.records if '"b": it belongs' in record.message]) == 1
+    assert member("b") in first.peers.peer_infos()
 
 
 def test_node_becomes_foreign_when_this_one_learns_where_it_belongs(sides):
     """A new node heard everybody; once it has a configuration, the other cluster's nodes are strangers."""
     first, second = Side(sides, member("a"), None), Side(sides, member("b"), "b", genesis=OTHER_GENESIS)
-    first.peers.listen_to(["b"], 0)
+    first.peers.set_hello_targets(["b"], 0)
     first.configure(None, is_new=True)
     run(sides, 1)
     assert first.peers.is_up(member("b"))
@@ -188,7 +191,7 @@ def test_node_becomes_foreign_when_this_one_learns_where_it_belongs(sides):
 
 
 def test_silence_ends_a_link_and_a_word_begins_it_anew(sides):
-    """Both are told: what waited is dropped, and the member is probed when it is back."""
+    """Both events are reported. Queued messages are dropped, and the member is probed when it returns."""
     first, second = pair(sides)
     first.take()
     del sides["b"]
@@ -201,7 +204,7 @@ def test_silence_ends_a_link_and_a_word_begins_it_anew(sides):
 
 
 def test_loss_is_told_like_a_new_link(sides):
-    """Section 4.6: a gap is survivable, and whoever sends should probe at once."""
+    """The protocol tolerates a gap, and the sender should probe at once."""
     first, second = pair(sides)
     first.take()
     second.peers.send(member("a"), TermNotice(1))
@@ -212,7 +215,7 @@ def test_loss_is_told_like_a_new_link(sides):
 
 
 def test_own_connection_made_anew_ends_all_links(sides):
-    """What was under way on the old one may be lost."""
+    """Messages in flight on the old connection may be lost."""
     first, _ = pair(sides)
     first.take()
     first.peers.restart()
@@ -239,7 +242,7 @@ def test_member_that_is_silent_for_long_is_reported_once(sides, caplog):
 
 
 def test_removed_member_is_not_reported(sides, caplog):
-    """Whoever is no member any more may be gone for good."""
+    """A removed member may stay down permanently."""
     first, _ = pair(sides)
     del sides["b"]
     run(sides, 5)

@@ -1,4 +1,4 @@
-"""Covers raft/peers/session.py: which frames of a node are taken, and how slices become messages."""
+"""Covers raft/peers/session.py: which frames of a node are accepted, and how slices are reassembled."""
 
 import dataclasses
 
@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from raft.membership import Member
 from raft.peers import session as session_module
 from raft.peers.drops import DropReason
-from raft.peers.frame import Frame, FrameKind, Header, cut
-from raft.peers.session import Arrival, LinkSession, Opening
+from raft.peers.frame import Frame, FrameKind, Header, split_fragments
+from raft.peers.session import AcceptedHello, FragmentResult, LinkSession
 from raft.peers.wire import MESSAGE_MAX_BYTES
 
 N1 = Member("n1", "1" * 32)
@@ -37,38 +37,38 @@ def data(sequence: int, body: bytes = b"body", number: int = 0, count: int = 1, 
     return Frame(header, body)
 
 
-def take_hello(session: LinkSession, header: Header, *, is_forgotten: bool = False) -> Opening | DropReason:
-    return session.take_hello(header, own_session=OURS, is_forgotten=is_forgotten)
+def accept_hello(session: LinkSession, header: Header, *, is_forgotten: bool = False) -> AcceptedHello | DropReason:
+    return session.accept_hello(header, own_session=OURS, is_forgotten=is_forgotten)
 
 
 @pytest.fixture
 def opened():
     """A session that has taken a hello with sequence 1."""
     session = LinkSession()
-    assert take_hello(session, hello(1)) == Opening(is_new=True, is_gap=False)
+    assert accept_hello(session, hello(1)) == AcceptedHello(is_new=True, is_gap=False)
     return session
 
 
-def receive(session: LinkSession, *frames: Frame) -> list[Arrival]:
+def receive(session: LinkSession, *frames: Frame) -> list[FragmentResult]:
     """What the frames bring, all of them allowed."""
     arrivals = []
     for frame in frames:
-        assert session.refusal(frame.header, OURS) is None
-        arrivals.append(session.take(frame))
+        assert session.drop_reason(frame.header, OURS) is None
+        arrivals.append(session.accept(frame))
     return arrivals
 
 
-def brought(message: bytes | None = None, *, is_gap: bool = False, dropped: DropReason | None = None) -> Arrival:
-    return Arrival(message, is_gap, dropped)
+def brought(message: bytes | None = None, *, is_gap: bool = False, dropped: DropReason | None = None) -> FragmentResult:
+    return FragmentResult(message, is_gap, dropped)
 
 
 # ---- sessions
 
 
 def test_the_first_hello_opens_wherever_the_stream_is():
-    """What came before the first hello that was heard is none of our business: no gap."""
+    """Frames from before the first received hello are irrelevant, so no gap is reported."""
     session = LinkSession()
-    assert take_hello(session, hello(9)) == Opening(is_new=True, is_gap=False)
+    assert accept_hello(session, hello(9)) == AcceptedHello(is_new=True, is_gap=False)
     assert (session.member, session.session, session.last_sequence) == (N1, 17, 9)
     assert receive(session, data(10)) == [brought(b"body")]
 
@@ -76,8 +76,8 @@ def test_the_first_hello_opens_wherever_the_stream_is():
 def test_a_higher_session_replaces_the_known_one(opened):
     """After a restart of the node everything before is forgotten, and its frames count from 1 again."""
     receive(opened, data(2), data(3))
-    assert take_hello(opened, hello(1, session=18)) == Opening(is_new=True, is_gap=False)
-    assert opened.refusal(data(4).header, OURS) is DropReason.OLD_SESSION
+    assert accept_hello(opened, hello(1, session=18)) == AcceptedHello(is_new=True, is_gap=False)
+    assert opened.drop_reason(data(4).header, OURS) is DropReason.OLD_SESSION
     assert receive(opened, data(2, source_session=18)) == [brought(b"body")]
 
 
@@ -94,37 +94,37 @@ def test_a_higher_session_replaces_the_known_one(opened):
 )
 def test_lower_sessions_are_dropped(opened, header, is_forgotten):
     """A hello that was delayed or recorded does not bring an old session back."""
-    assert take_hello(opened, header, is_forgotten=is_forgotten) is DropReason.OLD_SESSION
+    assert accept_hello(opened, header, is_forgotten=is_forgotten) is DropReason.OLD_SESSION
     assert (opened.member, opened.session, opened.last_sequence) == (N1, 17, 1)
 
 
 def test_a_node_whose_clock_was_set_back_comes_back(opened):
-    """A lower session is taken from a node that hears our current session."""
-    assert take_hello(opened, hello(3, session=5), is_forgotten=False) == Opening(is_new=True, is_gap=False)
+    """A lower session number is accepted from a node that confirms the receiver's current session."""
+    assert accept_hello(opened, hello(3, session=5), is_forgotten=False) == AcceptedHello(is_new=True, is_gap=False)
     assert (opened.session, opened.last_sequence) == (5, 3)
 
 
 def test_a_session_that_was_replaced_comes_back_only_after_long_silence(opened):
     """A hello of a session before the last restart, delayed or recorded, is not the node that runs now."""
-    assert take_hello(opened, hello(3, session=5)) == Opening(is_new=True, is_gap=False)
-    assert take_hello(opened, hello(4, session=17), is_forgotten=False) == Opening(is_new=True, is_gap=False)
-    assert take_hello(opened, hello(9, session=5), is_forgotten=False) is DropReason.OLD_SESSION
-    assert take_hello(opened, hello(9, session=5), is_forgotten=True) == Opening(is_new=True, is_gap=False)
+    assert accept_hello(opened, hello(3, session=5)) == AcceptedHello(is_new=True, is_gap=False)
+    assert accept_hello(opened, hello(4, session=17), is_forgotten=False) == AcceptedHello(is_new=True, is_gap=False)
+    assert accept_hello(opened, hello(9, session=5), is_forgotten=False) is DropReason.OLD_SESSION
+    assert accept_hello(opened, hello(9, session=5), is_forgotten=True) == AcceptedHello(is_new=True, is_gap=False)
 
 
 def test_another_incarnation_is_another_session(opened):
     """A node that lost its journal comes back with a higher session; the earlier incarnation is not taken any more."""
-    assert take_hello(opened, hello(1, session=18, source=REBORN)) == Opening(is_new=True, is_gap=False)
+    assert accept_hello(opened, hello(1, session=18, source=REBORN)) == AcceptedHello(is_new=True, is_gap=False)
     assert opened.member == REBORN
-    assert opened.refusal(data(5, source_session=18).header, OURS) is DropReason.OLD_SESSION
+    assert opened.drop_reason(data(5, source_session=18).header, OURS) is DropReason.OLD_SESSION
 
 
 def test_hellos_are_taken_once(opened):
     """A hello that was repeated or overtaken is dropped."""
-    assert take_hello(opened, hello(1)) is DropReason.REPEATED
-    assert take_hello(opened, hello(2)) == Opening(is_new=False, is_gap=False)
+    assert accept_hello(opened, hello(1)) is DropReason.REPEATED
+    assert accept_hello(opened, hello(2)) == AcceptedHello(is_new=False, is_gap=False)
     receive(opened, data(3))
-    assert take_hello(opened, hello(3)) is DropReason.REPEATED
+    assert accept_hello(opened, hello(3)) is DropReason.REPEATED
 
 
 @pytest.mark.parametrize(
@@ -146,16 +146,16 @@ def test_data_is_refused_unless_it_is_of_this_link(opened, changes, reason):
     """Data needs the known session, our current one, and a sequence above the last: nothing from before a restart."""
     receive(opened, data(2))
     header = dataclasses.replace(data(3).header, **changes)
-    assert opened.refusal(header, OURS) is reason
+    assert opened.drop_reason(header, OURS) is reason
 
 
 def test_data_before_any_hello_is_refused():
     """A node that has not said hello is not listened to."""
-    assert LinkSession().refusal(data(1).header, OURS) is DropReason.NO_HELLO
+    assert LinkSession().drop_reason(data(1).header, OURS) is DropReason.NO_HELLO
 
 
 def test_our_frames_are_numbered_per_session():
-    """Our sequences count from 1 in every session of ours."""
+    """Outgoing sequences start at 1 in every session."""
     session = LinkSession()
     assert [session.next_sequence() for _ in range(3)] == [1, 2, 3]
     session.restarted()
@@ -166,7 +166,7 @@ def test_our_frames_are_numbered_per_session():
 
 
 def test_a_jump_is_told_once_and_the_stream_goes_on(opened):
-    """Behind a lost frame the next one tells of the gap and is taken; what follows is as usual."""
+    """The frame after a lost one is accepted and reports the gap. Later frames are handled normally."""
     arrivals = receive(opened, data(2), data(5, b"five"), data(6, b"six"), data(9, b"nine"))
     assert arrivals == [brought(b"body"), brought(b"five", is_gap=True), brought(b"six"), brought(b"nine", is_gap=True)]
 
@@ -174,8 +174,8 @@ def test_a_jump_is_told_once_and_the_stream_goes_on(opened):
 def test_a_hello_shows_that_the_last_message_was_lost(opened):
     """A hello takes a sequence too: when it is not the next one, something before it was lost."""
     receive(opened, data(2))
-    assert take_hello(opened, hello(4)) == Opening(is_new=False, is_gap=True)
-    assert take_hello(opened, hello(5)) == Opening(is_new=False, is_gap=False)
+    assert accept_hello(opened, hello(4)) == AcceptedHello(is_new=False, is_gap=True)
+    assert accept_hello(opened, hello(5)) == AcceptedHello(is_new=False, is_gap=False)
     assert receive(opened, data(6)) == [brought(b"body")]
 
 
@@ -212,10 +212,10 @@ def test_slices_of_two_messages_are_never_joined(opened):
 
 
 def test_a_hello_within_a_message_tears_it(opened):
-    """Nobody says hello in the middle of a message: what was put together is dropped, and it is a gap."""
+    """A hello cannot occur within a message, so the partial message is dropped and a gap is reported."""
     one, two, three = slices(2, 3)
     receive(opened, one)
-    assert take_hello(opened, hello(3)) == Opening(is_new=False, is_gap=True)
+    assert accept_hello(opened, hello(3)) == AcceptedHello(is_new=False, is_gap=True)
     moved = [dataclasses.replace(frame, header=dataclasses.replace(frame.header, sequence=at)) for at, frame in
              [(4, two), (5, three)]]  # fmt: skip
     assert receive(opened, *moved, data(6)) == [
@@ -226,7 +226,7 @@ def test_a_hello_within_a_message_tears_it(opened):
 
 
 def test_a_new_session_of_ours_tears_a_message(opened):
-    """After a reconnect of ours the rest of a message does not complete what came before."""
+    """After the receiver reconnects, the remaining slices do not complete an earlier partial message."""
     first, second = slices(2, 2)
     receive(opened, first)
     opened.restarted()
@@ -281,8 +281,8 @@ def test_the_bound_is_that_of_a_message(opened):
 def test_what_was_cut_comes_together(message, limit):
     """At every limit the slices of a message bring it back as a whole, and nothing earlier."""
     session = LinkSession()
-    take_hello(session, hello(1))
-    bodies = [b"".join(pieces) for pieces in cut([message[:7], message[7:]], limit)]
+    accept_hello(session, hello(1))
+    bodies = [b"".join(pieces) for pieces in split_fragments([message[:7], message[7:]], limit)]
     frames = [data(2 + at, body, at, len(bodies)) for at, body in enumerate(bodies)]
     arrivals = receive(session, *frames)
     assert [arrival.message for arrival in arrivals] == [None] * (len(bodies) - 1) + [message]
@@ -296,14 +296,14 @@ events = st.lists(st.tuples(st.sampled_from(["hello", "data"]), st.integers(1, 1
 def test_whatever_order_frames_come_in_messages_come_in_theirs(frames):
     """Lost, repeated and overtaken frames never bring a message twice, nor after a later one."""
     session, sequences = LinkSession(), []
-    take_hello(session, hello(1))
+    accept_hello(session, hello(1))
     for kind, sequence, number in frames:
         if kind == "hello":
-            take_hello(session, hello(sequence))
+            accept_hello(session, hello(sequence))
             continue
         frame = data(sequence, str(sequence).encode().zfill(2), number if number < 2 else 0, 2 if number < 2 else 1)
-        if session.refusal(frame.header, OURS) is None:
-            message = session.take(frame).message
+        if session.drop_reason(frame.header, OURS) is None:
+            message = session.accept(frame).message
             if message is not None:
                 body = bytes(message).decode()
                 sequences += [int(body[at : at + 2]) for at in range(0, len(body), 2)]

@@ -1,4 +1,4 @@
-"""Covers raft/peers/wire.py: every message comes back as it was, and nothing else is taken."""
+"""Covers raft/peers/wire.py: every message survives a round trip, and all other input is rejected."""
 
 import struct
 from dataclasses import replace
@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from raft.constants import ENTRY_MAX_BYTES
 from raft.errors import WireError
-from raft.journal.log import BASE_COMMAND
+from raft.journal.log import BASE_COMMAND, LogEntry
 from raft.messages import (
     SNAPSHOT_KEY_MAX_BYTES,
     AppendEntries,
@@ -60,7 +60,8 @@ def appends(draw):
     )
     previous = draw(st.integers(1, INTEGER_MAX - len(commands)))
     entries = [
-        (command, previous + 1 + at, term) for at, (command, term) in enumerate(zip(commands, terms[1:-1], strict=True))
+        LogEntry(command, previous + 1 + at, term)
+        for at, (command, term) in enumerate(zip(commands, terms[1:-1], strict=True))
     ]
     return AppendEntries(terms[-1], draw(integers), previous, terms[0], draw(integers), entries)
 
@@ -99,7 +100,9 @@ messages = st.one_of(
 )
 
 EXAMPLES = [
-    AppendEntries(3, 10, 10, 2, 7, [(b"\0first", 11, 2), (b"\1", 12, 3), (b"\4members", 13, 3)]),
+    AppendEntries(
+        3, 10, 10, 2, 7, [LogEntry(b"\0first", 11, 2), LogEntry(b"\1", 12, 3), LogEntry(b"\4members", 13, 3)]
+    ),
     AppendEntries(3, 10, 10, 2, 8, []),
     AppendResponse(3, 14, 7, is_success=True, is_rejection=False),
     VoteRequest(4, 13, 3, is_forced=True),
@@ -171,7 +174,7 @@ def test_commands_and_data_come_in_as_bytes():
 
 def test_a_large_entry_comes_back():
     """An entry of several megabytes is one command, and fits into a message at its largest allowed size."""
-    append = AppendEntries(3, 10, 10, 2, 7, [(b"\0" + bytes(4 * 1024 * 1024), 11, 3)])
+    append = AppendEntries(3, 10, 10, 2, 7, [LogEntry(b"\0" + bytes(4 * 1024 * 1024), 11, 3)])
     assert decode(as_bytes(append)) == append
     assert ENTRY_MAX_BYTES + len(encode(append)[0]) < MESSAGE_MAX_BYTES
 
@@ -187,9 +190,9 @@ def test_a_long_reason_loses_its_end():
 @pytest.mark.parametrize(
     "message",
     [
-        AppendEntries(3, 10, 10, 2, 7, [(b"\0", 12, 3)]),
-        AppendEntries(3, 10, 10, 2, 7, [(b"\0", 11, 3), (b"\0", 13, 3)]),
-        AppendEntries(3, 10, 10, 2, 7, [(b"", 11, 3)]),
+        AppendEntries(3, 10, 10, 2, 7, [LogEntry(b"\0", 12, 3)]),
+        AppendEntries(3, 10, 10, 2, 7, [LogEntry(b"\0", 11, 3), LogEntry(b"\0", 13, 3)]),
+        AppendEntries(3, 10, 10, 2, 7, [LogEntry(b"", 11, 3)]),
         AppendResponse(3, 14, 7, is_success=True, is_rejection=True),
         SnapshotRequest(b"short", 0, 1),
         SnapshotGone(b"short", ""),
@@ -238,7 +241,7 @@ def response(**fields) -> bytes:
 
 def test_the_malformed_cases_start_from_valid_ones():
     """The builders of the cases below give messages that decode."""
-    assert decode(append()) == AppendEntries(5, 9, 9, 3, 1, [(b"\0a", 10, 4), (b"\0bc", 11, 5)])
+    assert decode(append()) == AppendEntries(5, 9, 9, 3, 1, [LogEntry(b"\0a", 10, 4), LogEntry(b"\0bc", 11, 5)])
     assert decode(chunk()) == chunk_of(b"data", offset=100)
     assert decode(response(term=1, next_index=1, is_success=True)) == AppendResponse(1, 1, 0, True, False)
 
@@ -322,11 +325,23 @@ for kind, field, cls in [
     data = message_of(head(**{kind: cls(**{field: TOO_LARGE})}))
     MALFORMED[f"{kind} {field}"] = (data, f"{field} {TOO_LARGE}; allowed: . to {INTEGER_MAX}")
 for name, data, text in [
-    ("request id", head(snapshot_request=pb.SnapshotRequest(snapshot_id=b"x" * 15)), "snapshot_id of 15 bytes; allowed: 0 or 16"),
-    ("gone id", head(snapshot_gone=pb.SnapshotGone(snapshot_id=b"x" * 17)), "snapshot_id of 17 bytes; allowed: 0 or 16"),
+    (
+        "request id",
+        head(snapshot_request=pb.SnapshotRequest(snapshot_id=b"x" * 15)),
+        "snapshot_id of 15 bytes; allowed: 0 or 16",
+    ),
+    (
+        "gone id",
+        head(snapshot_gone=pb.SnapshotGone(snapshot_id=b"x" * 17)),
+        "snapshot_id of 17 bytes; allowed: 0 or 16",
+    ),
     ("reason", head(snapshot_gone=pb.SnapshotGone(reason="é" * 513)), "reason of 1026 bytes; allowed: at most 1024"),
     ("offer of nothing", head(snapshot_offer=pb.SnapshotOffer(term=1)), "base_index 0; allowed: 1 to"),
-    ("offer above", head(snapshot_offer=pb.SnapshotOffer(term=1, base_index=1, base_term=2)), "base_term 2; allowed: 0 to 1"),
+    (
+        "offer above",
+        head(snapshot_offer=pb.SnapshotOffer(term=1, base_index=1, base_term=2)),
+        "base_term 2; allowed: 0 to 1",
+    ),
 ]:  # fmt: skip
     MALFORMED[name] = (message_of(data), text)
 

@@ -1,4 +1,4 @@
-"""A snapshot and a sink in memory, and two members: what the tests of snapshot transfer share."""
+"""Shared by the snapshot transfer tests: an in-memory snapshot, an in-memory sink, and two members."""
 
 from pathlib import Path
 
@@ -9,7 +9,7 @@ FOLLOWER = Member("c", "2" * 32)
 
 
 class MemorySnapshot:
-    """A snapshot whose bytes are given. Fails to read when told to."""
+    """A snapshot with given bytes, whose reads can be made to fail."""
 
     def __init__(self, content=b"0123456789", *, number=1, index=10, term=2, key=b"key"):
         self.snapshot_id = number.to_bytes(16)
@@ -31,7 +31,7 @@ class MemorySnapshot:
 
 
 class MemorySink:
-    """Keeps what is written. Fails when told to."""
+    """A sink that keeps the written data, and can be made to fail."""
 
     def __init__(self, directory=Path("copy")):
         self.content = bytearray()
@@ -59,7 +59,7 @@ class MemorySink:
 
 
 class Clock:
-    """Seconds, which the test moves."""
+    """A manual clock, in seconds."""
 
     def __init__(self):
         self.now = 1000.0

@@ -1,4 +1,4 @@
-"""Covers raft/snapshot/files.py: copies in files, and that the fakes of the other tests behave like them."""
+"""Covers raft/snapshot/files.py: snapshots in files. Also checks that the fakes of other tests behave like them."""
 
 import os
 import resource
@@ -87,11 +87,11 @@ def test_snapshot_is_read_where_asked(snapshot):
 
 @pytest.fixture(params=["file", "memory"])
 def sink(request, files):
-    return files.open_sink() if request.param == "file" else MemorySink()
+    return files.open_sink(1) if request.param == "file" else MemorySink()
 
 
 def test_sink_takes_pieces_in_any_order(sink):
-    """Views, too; what was written is what is there at the end."""
+    """The sink also accepts memory views, and the final file holds exactly the written data."""
     for offset in (4000, 0, 8000, 4000):
         sink.write(offset, memoryview(CONTENT)[offset : offset + 4000])
     sink.write(len(CONTENT), b"")
@@ -146,7 +146,7 @@ def test_nobody_waits_for_a_removal(files, monkeypatch):
 
     monkeypatch.setattr(shutil, "rmtree", recording)
     created(files).close()
-    files.open_sink().discard()
+    files.open_sink(1).discard()
     await_removals()
     assert removed_by == [REMOVAL_THREAD] * 2
 
@@ -169,7 +169,7 @@ def fail(directory):
 
 @pytest.mark.parametrize("copy", [fail, lambda directory: (1, 1)])
 def test_failed_copy_leaves_nothing(tmp_path, files, copy):
-    """The error is told: that of the state machine, or that there is no file."""
+    """The error is reported, whether the state machine failed or the file is missing."""
     before = descriptors()
     assert isinstance(created(files, copy), OSError)
     assert list((tmp_path / "snapshots/outgoing").iterdir()) == []
@@ -177,7 +177,7 @@ def test_failed_copy_leaves_nothing(tmp_path, files, copy):
 
 
 def test_shortened_file_is_an_error(files):
-    """Somebody truncated it: reading says so instead of sending less."""
+    """Reading a truncated file fails instead of returning less data."""
     snapshot = created(files)
     os.truncate(snapshot._directory / COPY_FILE, 100)
     assert snapshot.read(90, 10) == CONTENT[90:100]
@@ -189,7 +189,7 @@ def test_shortened_file_is_an_error(files):
 def test_received_copy_is_private_and_handed_over(tmp_path, files):
     """0600 below 0700; the directory is the caller's afterwards, and no descriptor is left."""
     before = descriptors()
-    one, other = files.open_sink(), files.open_sink()
+    one, other = files.open_sink(1), files.open_sink(1)
     assert not os.get_inheritable(one._descriptor)
     one.write(0, CONTENT)
     directory = one.finish()
@@ -211,7 +211,7 @@ def test_received_copy_is_durable_when_it_is_handed_over(files, monkeypatch):
         synced.append(os.fstat(descriptor).st_ino)
 
     monkeypatch.setattr(os, "fsync", recording)
-    sink = files.open_sink()
+    sink = files.open_sink(1)
     sink.write(0, CONTENT)
     directory = sink.finish()
     assert synced == [path.stat().st_ino for path in (directory / COPY_FILE, directory, directory.parent)]
@@ -226,7 +226,7 @@ def test_large_copy_is_written_out_meanwhile(files, monkeypatch):
         sent.append((offset, length))
 
     monkeypatch.setattr(os, "posix_fadvise", recording)
-    sink, piece = files.open_sink(), CONTENT * 25
+    sink, piece = files.open_sink(1), CONTENT * 25
     count = 2 * WRITE_OUT_BYTES // len(piece) + 2
     for number in reversed(range(count)):
         sink.write(number * len(piece), piece)
@@ -237,7 +237,7 @@ def test_large_copy_is_written_out_meanwhile(files, monkeypatch):
 
 def test_full_disk_is_an_error(files, limited):
     """Writing raises; discarding leaves nothing, and the next one is possible."""
-    sink = files.open_sink()
+    sink = files.open_sink(1)
     limited(6000)
     sink.write(0, CONTENT[:5000])
     with pytest.raises(OSError, match="File too large"):
@@ -246,7 +246,7 @@ def test_full_disk_is_an_error(files, limited):
     await_removals()
     assert list(sink._directory.parent.iterdir()) == []
     limited(resource.RLIM_INFINITY)
-    files.open_sink().discard()
+    files.open_sink(1).discard()
 
 
 def test_sink_that_cannot_be_opened_leaves_nothing(tmp_path):
@@ -261,7 +261,7 @@ def test_sink_that_cannot_be_opened_leaves_nothing(tmp_path):
 
 def test_what_cannot_be_removed_is_only_a_warning(files, caplog):
     """It costs room until the next start."""
-    sink = files.open_sink()
+    sink = files.open_sink(1)
     (sink._directory / COPY_FILE).unlink()
     sink._directory.rmdir()
     sink.discard()

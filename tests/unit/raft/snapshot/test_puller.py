@@ -1,4 +1,4 @@
-"""Covers raft/snapshot/puller.py: what is asked for, what counts, and how it goes on after an interruption."""
+"""Covers raft/snapshot/puller.py: its requests, the replies it accepts, and resuming after an interruption."""
 
 import errno
 import logging
@@ -21,7 +21,7 @@ def content(seed=0):
 
 
 class Harness:
-    """A puller; what it asks for, and what it has fetched."""
+    """A puller, with a record of its requests and fetched snapshots."""
 
     def __init__(self):
         self.clock, self.sent, self.sinks, self.completed = Clock(), [], [], []
@@ -33,7 +33,7 @@ class Harness:
             complete=lambda *what: self.completed.append(what),
         )
 
-    def open_sink(self):
+    def open_sink(self, _size):
         if self.open_error is not None:
             raise self.open_error
         self.sinks.append(MemorySink())
@@ -110,14 +110,14 @@ def test_chunks_are_pipelined_in_any_order(harness, snapshot, caplog):
     assert (harness.puller.next_deadline(), harness.sent) == (None, [])
     size = len(snapshot.content)
     assert caplog.messages == [
-        f"snapshot begins leader=a size={size} index=10",
-        f"snapshot done bytes={size} seconds=1.500 index=10",
+        f"snapshot transfer started leader=a size={size} index=10",
+        f"snapshot transfer finished bytes={size} seconds=1.500 index=10",
     ]
 
 
 @pytest.mark.parametrize("size", [1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 2 * CHUNK_BYTES])
 def test_small_snapshots(harness, size):
-    """Of one chunk, or two, whole or short."""
+    """Snapshots of one or two chunks are transferred, whether the last chunk is full or partial."""
     snapshot = MemorySnapshot(content()[:size])
     harness.puller.start(LEADER, at_least=10)
     harness.give(snapshot, *range((size + CHUNK_BYTES - 1) // CHUNK_BYTES))
@@ -205,7 +205,7 @@ def test_wrong_chunk_is_dropped(harness, snapshot, kind, caplog):
 
 
 def test_duplicate_is_dropped(harness, snapshot):
-    """What was taken is not written again, even when the second one differs."""
+    """An accepted chunk is not written again, even if the duplicate differs."""
     sink = harness.begun(snapshot)
     harness.give(snapshot, 1)
     harness.taken()
@@ -321,7 +321,7 @@ def test_leader_that_has_none_is_asked_again(harness):
 
 
 def test_goes_on_with_the_same_leader(harness, snapshot):
-    """It was unreachable: what was outstanding is asked for again, what was fetched is not."""
+    """After the leader was unreachable, only the outstanding chunks are requested again."""
     sink = harness.begun(snapshot)
     harness.give(snapshot, 2)
     harness.taken()
@@ -378,6 +378,19 @@ def test_disk_error_ends_the_pull(harness, snapshot, when, caplog):
     harness.clock.now += DISK_RETRY_S
     harness.puller.start(LEADER, at_least=1)
     assert harness.puller.next_deadline() is not None
+
+
+def test_pause_after_disk_errors_grows(harness, snapshot):
+    """O604: each attempt makes the leader copy its store."""
+    harness.open_error = OSError(28, "No space left on device")
+    attempts_s = []
+    for second in range(200):
+        harness.puller.start(LEADER, at_least=1)
+        if harness.taken():
+            attempts_s.append(second)
+            harness.give(snapshot, 0)
+        harness.clock.now += 1
+    assert attempts_s == [0, 5, 15, 35, 75, 135, 195]
 
 
 def test_next_pull_after_a_complete_one(harness, snapshot):

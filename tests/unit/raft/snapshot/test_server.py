@@ -1,4 +1,4 @@
-"""Covers raft/snapshot/server.py: who gets which snapshot, how long it lives, and what makes no sense."""
+"""Covers raft/snapshot/server.py: which snapshot each node gets, how long it is kept, and invalid requests."""
 
 import logging
 
@@ -6,7 +6,7 @@ import google_crc32c
 import pytest
 
 from raft.messages import SnapshotChunk, SnapshotGone, SnapshotRequest
-from raft.snapshot.server import CHUNK_MAX_BYTES, IDLE_S, REUSE_S, SnapshotServer
+from raft.snapshot.server import ABANDONED_S, CHUNK_MAX_BYTES, IDLE_S, REUSE_S, SnapshotServer
 from tests.unit.raft.snapshot.fakes import FOLLOWER, OTHER, Clock, MemorySnapshot
 
 ANY = SnapshotRequest(b"", 0, 4)
@@ -112,7 +112,7 @@ def test_unknown_snapshot_is_gone(harness):
 
 
 def test_known_snapshot_is_served_while_the_next_is_made(harness):
-    """Who fetches the old one goes on until the new one is there."""
+    """A node continues to fetch the old snapshot until the new one is ready."""
     old = harness.with_snapshot()
     harness.clock.now += REUSE_S
     assert harness.asked(FOLLOWER, ANY) == []
@@ -163,7 +163,7 @@ def test_nobody_fetches_when_the_last_request_is_long_ago(harness):
 
 
 def test_idle_snapshot_is_closed(harness):
-    """O419: IDLE_S after the last request, whoever's; later requests for it are told."""
+    """O419: the snapshot closes IDLE_S after the last request of any node. Later requests are notified of this."""
     server, clock = harness.server, harness.clock
     assert server.next_deadline() is None
     server.tick()
@@ -184,7 +184,7 @@ def test_log_is_held_while_a_snapshot_is_made_and_fetched(harness):
     """Its index is unknown while it is made: then the log keeps all it has."""
     server = harness.server
     assert server.lowest_index() is None
-    server.renew_below(7)
+    server.set_log_start(7)
     assert server.lowest_index() is None
     server.handle(FOLLOWER, ANY)
     assert server.lowest_index() == 7
@@ -200,9 +200,9 @@ def test_log_is_held_while_a_snapshot_is_made_and_fetched(harness):
 def test_snapshot_before_the_log_is_dropped(harness):
     """It leads nowhere; one that ends where the log begins does."""
     snapshot = harness.with_snapshot(index=10)
-    harness.server.renew_below(10)
+    harness.server.set_log_start(10)
     assert not snapshot.is_closed
-    harness.server.renew_below(11)
+    harness.server.set_log_start(11)
     assert snapshot.is_closed
     request = SnapshotRequest(snapshot.snapshot_id, 4, 4)
     assert harness.asked(FOLLOWER, request) == [SnapshotGone(snapshot.snapshot_id, "there is no such snapshot here")]
@@ -211,9 +211,9 @@ def test_snapshot_before_the_log_is_dropped(harness):
 
 
 def test_snapshot_that_is_too_old_when_made_is_not_served(harness):
-    """Those who wait are told, and the next request makes another."""
+    """The waiting nodes are notified, and the next request creates another snapshot."""
     harness.server.handle(FOLLOWER, ANY)
-    harness.server.renew_below(11)
+    harness.server.set_log_start(11)
     assert harness.made(MemorySnapshot(index=10)).is_closed
     assert harness.sent == [(FOLLOWER, SnapshotGone(b"", "it was too old when it was made"))]
     harness.server.handle(FOLLOWER, ANY)
@@ -232,10 +232,12 @@ def test_failed_creation_is_told_to_all_and_logged(harness, caplog):
     assert harness.server.lowest_index() is None
     harness.server.handle(FOLLOWER, ANY)
     assert len(harness.creations) == 1
+    harness.made(OSError(28, "No space left on device"))
+    assert len(caplog.records) == 1, "a member asks every second, which must not flood the log"
 
 
 def test_failed_creation_keeps_the_old_snapshot(harness):
-    """Who fetches it goes on."""
+    """A node that is fetching the old snapshot continues."""
     snapshot = harness.with_snapshot()
     harness.clock.now += REUSE_S
     harness.server.handle(FOLLOWER, ANY)
@@ -293,3 +295,17 @@ def test_creation_may_end_at_once(harness):
     )
     server.handle(FOLLOWER, ANY)
     assert harness.sent == [(FOLLOWER, chunk(snapshot, 0, 4))]
+
+
+def test_shedding_removes_only_an_abandoned_snapshot(harness):
+    """O608: the log is kept as long as without shedding, because a member may be loading its copy."""
+    snapshot = harness.with_snapshot()
+    harness.server.remove_unused()
+    request = SnapshotRequest(snapshot.snapshot_id, 4, 4)
+    assert harness.asked(FOLLOWER, request) == [chunk(snapshot, 4, 4)]
+    harness.clock.now += ABANDONED_S
+    harness.server.remove_unused()
+    assert [type(answer) for answer in harness.asked(FOLLOWER, request)] == [SnapshotGone]
+    assert harness.server.lowest_index() == snapshot.index
+    harness.clock.now += IDLE_S
+    assert harness.server.lowest_index() is None

@@ -1,4 +1,4 @@
-"""Server and puller together: over a network that loses, repeats and reorders, over leaders that go, and with real stores."""
+"""The snapshot server and puller together: over an unreliable network, across leader changes, and with real stores."""
 
 from dataclasses import replace
 from functools import partial
@@ -88,7 +88,10 @@ class Network:
 
 
 class Snapshots:
-    """Makes snapshots of ten chunks, each of another content, the newest of the highest index. Each is kept to compare with."""
+    """Creates snapshots of ten chunks, with distinct contents and increasing indexes.
+
+    Each snapshot is kept for comparison.
+    """
 
     def __init__(self):
         self.made = {}
@@ -108,11 +111,11 @@ STEPS = ["deliver"] * 12 + ["repeat", "lose", "damage", "wait", "wait long", "st
 @settings(max_examples=examples(75), suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.data())
 def test_any_network_delivers_one_snapshot_whole(data):
-    """Whatever is lost, repeated, reordered or of another snapshot: what is complete is what one snapshot was."""
+    """Despite lost, duplicate, reordered or foreign chunks, a completed transfer equals exactly one snapshot."""
     snapshots = Snapshots()
     sinks = {FOLLOWER: [], OTHER: []}
 
-    def open_sink(member):
+    def open_sink(member, _size):
         sinks[member].append(MemorySink())
         return sinks[member][-1]
 
@@ -143,7 +146,7 @@ def test_any_network_delivers_one_snapshot_whole(data):
         elif step == "restart":
             network.restart_leader()
         elif step == "renew" and snapshots.made:
-            network.server.renew_below(max(snapshots.made))
+            network.server.set_log_start(max(snapshots.made))
         elif step == "start":
             network.pullers[data.draw(st.sampled_from([FOLLOWER, OTHER]))].start(LEADER, at_least=1)
     for member, puller in network.pullers.items():
@@ -163,7 +166,7 @@ def test_any_network_delivers_one_snapshot_whole(data):
 def test_two_members_pull_one_snapshot(later_s):
     """Also the one that comes while the first is at it, however old it is then; nothing is sent twice for that."""
     snapshots, sinks = Snapshots(), {FOLLOWER: MemorySink(), OTHER: MemorySink()}
-    network = Network(snapshots.create, {member: (lambda sink=sink: sink) for member, sink in sinks.items()})
+    network = Network(snapshots.create, {member: (lambda _size, sink=sink: sink) for member, sink in sinks.items()})
     network.pullers[FOLLOWER].start(LEADER, at_least=1)
     delivered = 0
     while network.sent:

@@ -1,4 +1,4 @@
-"""Covers server/admin/backup_commands.py: questions, streams, JSON, and one line for whatever goes wrong."""
+"""Covers server/admin/backup_commands.py: confirmation prompts, streams, JSON and one-line errors."""
 
 import json
 
@@ -6,8 +6,8 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from server.admin.main import app
-from server.backup.restoring import restore
-from tests.unit.server.backup.backups import make_backup
+from server.storage.backup.restore import restore
+from tests.unit.server.storage.backup.backups import make_backup
 
 
 def run(*words: object, status: int = 0, given: bytes | str | None = None) -> Result:
@@ -19,7 +19,7 @@ def run(*words: object, status: int = 0, given: bytes | str | None = None) -> Re
 
 @pytest.fixture
 def folder(tmp_path):
-    """The data folder of a stopped server."""
+    """The data directory of a stopped server."""
     restore(make_backup(tmp_path), tmp_path / "data")
     return tmp_path / "data"
 
@@ -35,6 +35,32 @@ def test_file_is_replaced_after_a_question_only(folder, tmp_path):
     assert json.loads(run("verify", file, "--json").stdout)["messages"] == 30
 
 
+def test_dry_runs_write_nothing(folder, tmp_path):
+    """O660: they check their input, and leave every file as it is."""
+    file = tmp_path / "saved"
+    run("backup", "--dir", folder, file)
+
+    def files():
+        return {
+            path: path.is_file() and path.read_bytes()
+            for path in tmp_path.rglob("*")
+            if "lock" not in path.name.lower()
+        }
+
+    before = files()
+    for words, effect in (
+        (("backup", "--dir", folder, file), f'replaces "{file}"'),
+        (("backup", "--dir", folder, tmp_path / "new"), "writes to"),
+        (("restore", file, "--dir", tmp_path / "a" / "b"), f'Restoring creates "{tmp_path}/a/b"'),
+        (("encrypt", "--dir", folder, "--encryption_key", "k", "--cipher", "AES"), "encrypted with AES"),
+    ):
+        assert effect in run(*words, "--dry-run").stdout
+        assert json.loads(run(*words, "--dry-run", "--yes", "--json").stdout)["dry_run"]
+    assert files() == before
+    assert "cannot become the data directory" in run("restore", file, "--dir", folder, "--dry-run", status=1).stderr
+    assert "is not the data directory" in run("backup", "--dir", tmp_path, file, "--dry-run", status=1).stderr
+
+
 def test_streams_have_the_whole_backup(folder, tmp_path):
     """For containers: out of one, into another."""
     content = run("backup", "--dir", folder, "-").stdout_bytes
@@ -48,14 +74,14 @@ def test_streams_have_the_whole_backup(folder, tmp_path):
 
 def test_options_of_a_cluster_need_one(tmp_path):
     """They would have no effect."""
-    assert "give --clustered" in run("restore", "x", "--dir", tmp_path, "--node-id", "a", status=1).stderr
+    assert "require --clustered" in run("restore", "x", "--dir", tmp_path, "--node-id", "a", status=1).stderr
 
 
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        ("", "give either --dir, or --sql_driver and --sql_source"),
-        ("--dir x --sql_driver postgres", "give either --dir, or --sql_driver and --sql_source"),
+        ("", "pass either --dir, or --sql_driver and --sql_source"),
+        ("--dir x --sql_driver postgres", "pass either --dir, or --sql_driver and --sql_source"),
         ("--sql_driver mysql", "for SQL stores, a data source must be specified"),
         ("--sql_source x", 'sql: unknown driver "" (forgotten import?)'),
         ("--sql_driver mysql --sql_source secret", "invalid DSN: missing the slash separating the database name"),
@@ -66,7 +92,7 @@ def test_options_of_a_cluster_need_one(tmp_path):
     ],
 )
 def test_what_is_to_be_encrypted(words, text):
-    """A folder or a database, which can be reached; no password is shown."""
+    """The target is a directory or a reachable database, and no password is shown."""
     error = run("encrypt", "--encryption_key", "k", *words.split(), status=1).stderr
     assert text in error
     assert "secret" not in error

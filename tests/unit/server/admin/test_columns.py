@@ -37,8 +37,8 @@ def test_long_names_go_on_in_the_next_line():
 
 
 def test_cut_lines():
-    """One line for each row; an ellipsis tells that something is missing."""
-    found = lines([("a" * 50, "b" * 50, "7", "x")], 50, is_cut=True)
+    """Each row takes one line, and an ellipsis marks truncated text."""
+    found = lines([("a" * 50, "b" * 50, "7", "x")], 50, truncate=True)
     assert len(found) == 2
     assert found[1].count("…") == 2
     assert cell_len(found[1]) <= 50

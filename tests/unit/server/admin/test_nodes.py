@@ -1,12 +1,17 @@
-"""Covers server/admin/nodes.py: groups of clusters, and load. Real nodes are asked in tests/integration/test_admin.py."""
+"""Covers server/admin/nodes.py: cluster groups and load.
+
+Queries to real nodes are tested in tests/integration/test_admin.py.
+"""
 
 import io
+import threading
 
 import pytest
 from rich.console import Console
 
-from server.admin.monitor import Monitor, MonitorError
-from server.admin.nodes import best, nodes_text, read_nodes
+from server.admin import nodes
+from server.admin.monitoring_client import Monitor, MonitorError, NotFoundError, Sample
+from server.admin.nodes import best, nodes_text, read_from_best, read_nodes
 
 PAGE = {
     "cluster_id": "orders", "state": "CLUSTERED", "version": "1", "uptime": "5s", "channels": 1, "clients": 2,
@@ -21,19 +26,25 @@ class Node(Monitor):
         super().__init__(f"{node_id}:1")
         self.document = PAGE | {"node_id": node_id, "role": role} | ({"cluster_group": group} if group else {})
         self.metrics = {"stan_raft_commit_index": committed, "stan_raft_applied_index": applied}
+        self.labels, self.verdict = {}, ("ready", "")
+        self.peers = {}
         if load is not None:
             self.metrics["stan_event_loop_busy_ratio"] = load
 
-    def page(self, path, **parameters):
+    def get_json(self, path, **parameters):
         assert (path, parameters) == ("/streaming/serverz", {})
         return self.document
 
     def health(self):
-        return ""
+        return self.verdict
 
-    def figures(self, names):
+    def samples(self, names):
         assert self.metrics.keys() <= set(names)
-        return self.metrics
+        return {name: Sample(value, self.labels) for name, value in self.metrics.items()}
+
+    def series(self, name):
+        assert name == "stan_raft_peer_up"
+        return [Sample(value, {"peer": peer}) for peer, value in self.peers.items()]
 
 
 class Gone(Monitor):
@@ -51,7 +62,10 @@ def lines(*monitors):
 
 
 def test_groups():
-    """O474: each has its leader and its log; nodes may have the same ID. Whoever is away may belong to any."""
+    """O474: each cluster group has its own leader and log, and node IDs may repeat across groups.
+
+    An unreachable node may belong to any cluster group.
+    """
     us = Node("a", group="us", load=0.5, committed=900, applied=900)
     eu = Node("a", group="eu", load=0.042, committed=20, applied=20)
     follower = Node("b", "Follower", group="us", load=0.1, committed=890, applied=880)
@@ -67,7 +81,7 @@ def test_groups():
 
 
 def test_without_groups():
-    """There is no such column, and nodes stand as they were named."""
+    """Without cluster groups the column is omitted, and nodes are listed in the order given."""
     shown = lines(Node("b"), Gone("x:1"), Node("a", "Follower"))
     assert [line.split()[0] for line in shown[:4]] == ["NODE", "b", "x:1", "a"]
     assert [node.cluster_group for node in read_nodes([Node("b"), Gone("x:1")])] == ["", None]
@@ -87,10 +101,68 @@ def test_load(role, load, is_warned):
         assert text.endswith("docs/operate/partitioning.md")
 
 
+def test_member_that_the_leader_cannot_reach():
+    """It is named although it is not among the monitored nodes. The leader is still ready."""
+    node = Node("a")
+    node.peers = {"b": 1, "zz": 0}
+    assert lines(node)[2:] == ['a: the leader cannot reach "zz": see `stan-admin cluster peers`']
+    assert read_nodes([node])[0].is_ready
+
+
 def test_who_knows_all_channels():
     """The leader; no node does when there are several groups."""
     us, eu = Node("a", group="us"), Node("a", group="eu")
     follower = Node("b", "Follower", group="us")
     assert best([follower, Gone("x:1"), us]) is us
-    with pytest.raises(MonitorError, match="several groups, eu, us: name those of one"):
+    with pytest.raises(MonitorError, match="several cluster groups, eu, us: pass the nodes of only one"):
         best([us, follower, eu])
+
+
+@pytest.mark.parametrize(("label", "commit"), [("1a748bf", "1a748bf"), ("not set", None)])
+def test_version_and_commit(label, commit):
+    """O647: the commit comes from `stan_build_info`, which nodes of 0.2.0 have too."""
+    node = Node("a")
+    node.metrics["stan_build_info"], node.labels = 1, {"commit": label}
+    assert read_nodes([node])[0].commit == commit
+    shown = dict(zip(*(line.split() for line in lines(node)), strict=True))
+    assert (shown["VERSION"], shown["COMMIT"]) == ("1", commit or "-")
+
+
+def test_node_without_a_leader_is_not_well():
+    """O641: the node passes its readiness probe, but its cluster serves no clients."""
+    node = Node("a", "Follower")
+    node.metrics["stan_leader_known"] = 0
+    (found,) = read_nodes([node])
+    assert (found.is_ready, found.health, found.error) == (False, "no leader", "no leader is known")
+
+
+def test_listings_avoid_a_node_that_is_not_ready():
+    """O640: a removed node has only the state from before its removal."""
+    removed, follower = Node("a", "Follower"), Node("b", "Follower")
+    removed.verdict = ("not ready", "removed")
+    assert best([removed, follower]) is follower
+
+
+def test_listings_do_not_wait_for_a_node_that_hangs(monkeypatch):
+    """O643: the choice is made while the request to that node is still open."""
+    monkeypatch.setattr(nodes, "STRAGGLER_S", 0.01)
+    hung, follower, resumed = Node("a"), Node("b", "Follower"), threading.Event()
+    hung.health = lambda: resumed.wait(30) and ("ready", "")
+    try:
+        assert best([hung, follower]) is follower
+    finally:
+        resumed.set()
+
+
+def test_listing_is_repeated_on_another_node():
+    """O643: unless the node has answered that there is no such channel."""
+    leader, follower = Node("a"), Node("b", "Follower")
+
+    def read(monitor, error):
+        if monitor is leader:
+            raise error
+        return monitor
+
+    assert read_from_best([follower, leader], lambda one: read(one, MonitorError("timed out"))) is follower
+    with pytest.raises(NotFoundError):
+        read_from_best([follower, leader], lambda one: read(one, NotFoundError("no such channel")))

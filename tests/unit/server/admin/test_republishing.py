@@ -1,4 +1,4 @@
-"""What operators read when messages are published again, and when that ends early."""
+"""Output shown to operators when messages are republished, and when republishing stops early."""
 
 import asyncio
 import signal
@@ -7,9 +7,10 @@ import pytest
 import typer
 
 from server.admin import republishing
+from server.admin.connection_options import ClusterAddress
 from server.admin.output import fail
-from server.admin.place import ClusterAddress
 from server.admin.republishing import republish
+from server.admin.retries import UnknownOutcomeError
 from server.errors import ServerError
 from server.protocol import responses
 
@@ -24,35 +25,34 @@ def asked(monkeypatch):
     script, requests = [], []
 
     class Data:
-        async def ask(self, verb, **fields):
+        async def request(self, verb, **fields):
             requests.append((verb, fields))
             found = script.pop(0)
             while found == 0:
                 signal.raise_signal(signal.SIGINT)
                 found = script.pop(0)
+            if isinstance(found, Exception):
+                raise found
             if isinstance(found, str):
                 raise ServerError(found)
             return found
 
-        async def settle(self, verb, **fields):
-            return await self.ask(f"settle {verb}", **fields)
-
-    def ask_all(_place, run):
+    def run_requests(_place, run):
         try:
             return asyncio.run(run(Data()))
         except ServerError as error:
             fail(str(error))
 
-    monkeypatch.setattr(republishing, "ask_all", ask_all)
+    monkeypatch.setattr(republishing, "run_requests", run_requests)
     return script, requests
 
 
-def so_far(count: int, behind: int, *, is_certain: bool) -> str:
+def describe_progress(count: int, behind: int, *, is_certain: bool) -> str:
     return f"{count} up to {behind - 1}{'' if is_certain else ' or more'}"
 
 
 def run(*, is_repeatable: bool = False) -> tuple[int, bool]:
-    return republish(ClusterAddress(), "verb", so_far, is_repeatable=is_repeatable, channel="foo", first=1)
+    return republish(ClusterAddress(), "verb", describe_progress, is_repeatable=is_repeatable, channel="foo", first=1)
 
 
 def test_it_goes_on_where_the_last_request_ended(asked):
@@ -67,11 +67,19 @@ def test_it_goes_on_where_the_last_request_ended(asked):
 
 
 def test_what_does_no_harm_twice_goes_on_with_the_next_leader(asked):
-    """The number has those, too, of which the last one could tell nobody."""
+    """The total includes the messages that the previous leader could not report."""
     script, requests = asked
     script += [{"first": 3}, answer(2, 5, 9, stopped=responses.OUTCOME_UNKNOWN, uncertain=7), answer(2, 10, 9)]
     assert run(is_repeatable=True) == (7, True)
-    assert [verb for verb, _ in requests] == ["read.messages", "settle verb", "settle verb"]
+    assert [verb for verb, _ in requests] == ["read.messages", "verb", "verb"]
+
+
+def test_copy_continues_when_its_position_is_certain(asked):
+    """O644: a leader that stepped down in order has said how far it came."""
+    script, requests = asked
+    script += [answer(4, 5, 9, stopped=responses.NOT_LEADER), answer(5, 10, 9)]
+    assert run() == (9, True)
+    assert requests[1] == ("verb", {"channel": "foo", "first": 5, "last": 9})
 
 
 def test_damage_is_named(asked, capsys):
@@ -79,7 +87,7 @@ def test_damage_is_named(asked, capsys):
     script, _ = asked
     script += [answer(4, 10, 9, damage=[[2, 6, "a\nb"]])]
     assert run() == (4, False)
-    assert capsys.readouterr().err == "stan-admin: left out: 2 to 6: a\\nb\n"
+    assert capsys.readouterr().err == "stan-admin: skipped unreadable messages 2 to 6: a\\nb\n"
 
 
 @pytest.mark.parametrize(
@@ -87,13 +95,14 @@ def test_damage_is_named(asked, capsys):
     [
         ([answer(4, 5, 9, stopped="full")], "full; 4 up to 4"),
         ([answer(4, 5, 9), answer(1, 6, 9, stopped="lost", uncertain=8)], "lost; 5 up to 5 or more"),
-        ([answer(4, 5, 9), "no answer"], "no answer; 4 up to 4 or more"),
+        ([answer(4, 5, 9), "no leader"], "no leader; 4 up to 4"),
+        ([answer(4, 5, 9), UnknownOutcomeError("x")], f"{UnknownOutcomeError('x')}; 4 up to 4 or more"),
         (["no answer"], "no answer"),
         ([0, answer(4, 5, 9)], "interrupted; 4 up to 4"),
     ],
 )
 def test_how_far_it_came(asked, capsys, answers, text):
-    """So that it can go on. Ctrl-C waits for the answer that says it."""
+    """The output shows the progress, so that the run can be resumed. Ctrl-C waits for the reply that reports it."""
     script, _ = asked
     script += answers
     with pytest.raises(typer.Exit):

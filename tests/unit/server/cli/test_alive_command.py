@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from server.cli.alive_command import Question, ask, main, options_of, question_for
+from server.cli.alive_command import CheckTarget, check_alive, check_target_for, main, options_of
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
@@ -37,7 +37,7 @@ ROOT = Path(__file__).parents[4]
 def test_the_command_line_says_where_to_ask(arguments: str, expected: str | None) -> None:
     """Monitoring if there is some, else the NATS port, if it is the server's own and known."""
     options = evaluate(parse(arguments.split(), FLAGS).given, {}).options
-    question = question_for(options)
+    question = check_target_for(options)
     assert (None if question is None else str(question)) == expected
 
 
@@ -46,11 +46,11 @@ def test_a_port_that_waits_for_a_handshake_greets_nobody(tmp_path: Path) -> None
     config = tmp_path / "nats.conf"
     config.write_text('tls { cert_file: "c", key_file: "k", handshake_first: true }')
     options = evaluate(parse(["-c", str(config)], FLAGS).given, {}).options
-    assert question_for(options) == Question("tls", "127.0.0.1", 4222)
+    assert check_target_for(options) == CheckTarget("tls", "127.0.0.1", 4222)
 
 
 def test_options_are_read_as_the_server_reads_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A file that the command line names is found from the server's working directory, with the server's environment."""
+    """A file named on the command line is resolved with the server's working directory and environment."""
     monkeypatch.chdir(tmp_path)  # back at the end
     process = tmp_path / "proc" / "1"
     home = tmp_path / "home"
@@ -74,13 +74,13 @@ def test_a_server_that_serves_is_alive(monkeypatch: pytest.MonkeyPatch, capsys: 
     monkeypatch.chdir(ROOT)  # back at the end
     with ServerProcess(store="MEMORY", monitoring=True, command=INTERPRETER) as server:
         assert alive(server.pid, capsys) == (0, f"alive: {server.monitoring_url}/healthz?kind=live")
-        assert ask(Question("nats", HOST, server.port)) == ""
+        assert check_alive(CheckTarget("nats", HOST, server.port)) == ""
 
 
 def test_a_server_that_does_not_answer_is_not_alive(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The process is there, and nobody listens where its command line says."""
+    """The process exists, but nothing listens at the address on its command line."""
     monkeypatch.chdir(ROOT)
     program, port = tmp_path / "nats-streaming-server", free_port()
     program.write_text("import sys\nprint(flush=True)\nsys.stdin.read()")
@@ -91,17 +91,17 @@ def test_a_server_that_does_not_answer_is_not_alive(
         status, text = alive(process.pid, capsys)
         process.communicate()
     assert status == 1
-    assert text == f"nats://127.0.0.1:{port} does not answer: [Errno 111] Connection refused"
+    assert text == f"nats://127.0.0.1:{port} does not respond: [Errno 111] Connection refused"
 
 
 def test_another_greeting_is_none() -> None:
-    """What listens there may be somebody else."""
+    """Another program may be listening on the port."""
     with socket.create_server((HOST, 0)) as listener, ThreadPoolExecutor() as threads:
-        answer = threads.submit(ask, Question("nats", HOST, listener.getsockname()[1]))
+        answer = threads.submit(check_alive, CheckTarget("nats", HOST, listener.getsockname()[1]))
         connection, _ = listener.accept()
         with connection:
             connection.sendall(b"220 mail")
-            assert answer.result(timeout=30) == "the greeting is b'220 m', expected b'INFO '"
+            assert answer.result(timeout=30) == "unexpected greeting b'220 m', expected b'INFO '"
 
 
 def test_a_wrong_process_id_is_refused(capsys: pytest.CaptureFixture[str]) -> None:

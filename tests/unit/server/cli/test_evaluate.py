@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from server.cli.evaluate import evaluate
-from server.cli.flag_table import FLAGS, HELP_TARGET, is_asked
+from server.cli.flag_table import FLAGS, HELP_TARGET, is_enabled
 from server.cli.flags import FlagError, parse
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
@@ -95,16 +95,16 @@ def test_the_last_alias_wins(words: str, port: int) -> None:
 
 @pytest.mark.parametrize("words", ["-mb 1k --max_bytes 2k", "--max_bytes 2k -mb 1k"])
 def test_short_size_wins_over_the_long_one(words: str) -> None:
-    """Of `-mb` and `--max_bytes` the first name wins, whatever the order (O7)."""
+    """`-mb` takes precedence over `--max_bytes`, regardless of their order (O7)."""
     assert options(words).limits.max_bytes == 1000
 
 
 @pytest.mark.parametrize(
     ("words", "reason"),
     [
-        ("-mb 12abc", "mb should be a size, got '12abc': a size is written like 500, 10k or 10MB"),
-        ("--max_bytes=1.5k", "max_bytes should be a size, got '1.5k': a size is written like 500, 10k or 10MB"),
-        ("-mb 1 --max_bytes x", "max_bytes should be a size, got 'x': a size is written like 500, 10k or 10MB"),
+        ("-mb 12abc", "mb should be a size, got '12abc': expected a size such as 500, 10k or 10MB"),
+        ("--max_bytes=1.5k", "max_bytes should be a size, got '1.5k': expected a size such as 500, 10k or 10MB"),
+        ("-mb 1 --max_bytes x", "max_bytes should be a size, got 'x': expected a size such as 500, 10k or 10MB"),
     ],
 )
 def test_bad_sizes_are_named_as_typed(words: str, reason: str) -> None:
@@ -185,7 +185,7 @@ def test_malformed_cluster_options_are_refused_without_clustered() -> None:
         parse(["--cluster_trailing_logs", "x"], FLAGS)
     assert (
         str(caught.value)
-        == 'invalid value "x" for flag -cluster_trailing_logs: parse error: an integer is written like 10000'
+        == 'invalid value "x" for flag -cluster_trailing_logs: parse error: expected an integer such as 10000'
     )
 
 
@@ -206,7 +206,7 @@ def test_warnings_of_clustering(tmp_path: Path) -> None:
     dots, snapshots, readable = warnings(words)
     assert dots.startswith('Cluster ID "a.b"')
     assert snapshots.startswith("Option --cluster_log_snapshots has no effect")
-    assert readable == f'cluster secret file "{secret}" can be read by others'
+    assert readable == f'cluster secret file "{secret}" is readable by other users'
 
 
 def test_group_whose_servers_do_not_hear_each_other(tmp_path: Path) -> None:
@@ -266,7 +266,7 @@ def test_unused_routes_are_validated_and_named_without_logins() -> None:
 
 @pytest.mark.parametrize("listen", ["", "--cluster= ", "--cluster_name n "])
 def test_routes_need_an_own_address(listen: str) -> None:
-    """The text of O102; a login in a route is not part of it."""
+    """The error is that of O102, and does not include a route's credentials."""
     with pytest.raises(OptionError) as caught:
         options(f"{listen}--routes nats://u:hidden@r:1")
     assert str(caught.value) == "solicited routes require cluster capabilities, e.g. --cluster"
@@ -278,4 +278,4 @@ def test_routes_need_an_own_address(listen: str) -> None:
 )
 def test_help_is_asked_for(words: str, asked: bool) -> None:
     """The last occurrence of help decides (O7)."""
-    assert is_asked(parse(words.split(), FLAGS).given, HELP_TARGET) is asked
+    assert is_enabled(parse(words.split(), FLAGS).given, HELP_TARGET) is asked

@@ -34,7 +34,10 @@ def evaluated(tmp_path: Path):
     ],
 )
 def test_who_we_are(evaluated, words: str, login: tuple[str, str, str], demands: bool) -> None:
-    """O115, O161, O245: options, else `streaming`, else the single user of the file; only options are demanded of others."""
+    """O115, O161, O245: credentials come from the options, else from `streaming`, else from the file's only user.
+
+    Only credentials given as options are required of other clients.
+    """
     text = "authorization { user: n, password: y }\nstreaming { username: s, password: x }"
     options = evaluated(text, words).options
     assert (options.user, options.password.get_secret_value(), options.token.get_secret_value()) == login
@@ -52,7 +55,10 @@ def test_users_of_the_file_are_only_chosen_from(evaluated) -> None:
 
 def test_settings_of_the_nats_server(evaluated) -> None:
     """O97-O101, O107, O112: options of the NATS server are put on top of the file's settings, deep inside, too."""
-    text = "server_name: f\ncluster { name: f, port: 1, no_advertise: false }\ntls { cert_file: c, key_file: k, timeout: 3 }"
+    text = (
+        "server_name: f\ncluster { name: f, port: 1, no_advertise: false }\n"
+        "tls { cert_file: c, key_file: k, timeout: 3 }"
+    )
     settings = evaluated(
         text, "-n line --cluster_name line --no_advertise --tlsverify -js --profile 7"
     ).options.nats_settings
@@ -89,7 +95,10 @@ ROUTED = """cluster {
     ],
 )
 def test_routes_on_top_of_the_file(evaluated, words: str, changed: dict[str, object]) -> None:
-    """O15, O102, O103: an address in the file is enough for --routes; --cluster replaces the address, and the login if it has one."""
+    """O15, O102, O103: --routes works with an address from the file.
+
+    --cluster replaces that address, and also the credentials if it includes any.
+    """
     file = evaluated(ROUTED).options.nats_settings["cluster"]
     if "listen" in changed:
         file = {key: value for key, value in file.items() if key not in ("Host", "port")}
@@ -170,7 +179,10 @@ def test_files_of_the_manual(evaluated, page: str) -> None:
 
 def test_a_file_from_a_web_page(evaluated) -> None:
     """O130: its blanks, marks and quotation marks look as they should, and are others."""
-    text = "port:\xa04333\n\ufeffstreaming\xa0{\n\xa0\xa0id: \u201corders\u201d\xa0\n\xa0\xa0hb_interval:\xa0\u201c30s\u201d\n}"
+    text = (
+        "port:\xa04333\n\ufeffstreaming\xa0{\n\xa0\xa0id: \u201corders\u201d\xa0\n"
+        "\xa0\xa0hb_interval:\xa0\u201c30s\u201d\n}"
+    )
     found = evaluated(text)
     options = found.options
     assert (options.cluster_id, options.port, options.hb_interval_ns) == ("orders", 4333, 30 * 10**9)
@@ -186,3 +198,42 @@ def test_a_file_in_another_encoding(tmp_path: Path) -> None:
         evaluate(parse(["-c", str(path)], FLAGS).given, {})
     assert str(caught.value).endswith("stan.conf: line 2 is not valid UTF-8: save the file as UTF-8")
     assert "geheim" not in "".join(traceback.format_exception(caught.value))
+
+
+def test_dead_letter_options_override_the_global_keys(evaluated) -> None:
+    """O684: entries of channels inherit from the options, and keep what they set themselves."""
+    text = (
+        'limits { max_deliveries: 2, dead_letters: d, redelivery_backoff: ["1s"], '
+        "channels { a { max_deliveries: 9 } } }"
+    )
+    found = evaluated(text, "-max_deliveries 5 --dead_letters=dead.{channel} --redelivery_backoff 1m,1d")
+    rules = found.options.limits.rules()
+    for name, deliveries in (("a", 9), ("b", 5)):
+        limits = rules.limits_of(name)
+        assert (limits.max_deliveries, limits.dead_letter_channel(name)) == (deliveries, f"dead.{name}")
+        assert limits.redelivery_backoff_ns == (60 * 10**9, 86400 * 10**9)
+    assert found.warnings == ()
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ("--dead_letters=", 'needs a channel name such as "dead.{channel}", got ""'),
+        ("--dead_letters --pass=secret", 'needs a channel name such as "dead.{channel}", got "--pass"'),
+        ("--dead_letters dead.", 'invalid dead-letter channel "dead."'),
+        ("--max_deliveries -1", "max deliveries limit cannot be negative (-1)"),
+        ("--redelivery_backoff 1m,0s", "redelivery backoff must be positive, got 0s"),
+    ],
+)
+def test_bad_dead_letter_options(evaluated, words: str, expected: str) -> None:
+    """O684: an unset variable must not replace the file's dead-letter channel with none."""
+    with pytest.raises(OptionError) as error:
+        evaluated("limits { max_deliveries: 2, dead_letters: d }", words)
+    assert expected in str(error.value)
+    assert "stan.conf" not in str(error.value)
+
+
+def test_quotes_that_compose_leaves_in_the_dead_letter_channel(evaluated) -> None:
+    """O684: no shell removes them from an item of a `command:` list."""
+    (warning,) = evaluated("port: 1", '--max_deliveries=5 --dead_letters="dead.{channel}"').warnings
+    assert warning.endswith("the quotes are part of the value")

@@ -33,7 +33,7 @@ from server.config.file_keys import SECTIONS as FILE_SECTIONS
 from server.config.file_store import FileOptions
 from server.config.jetstream import JetStreamOptions
 from server.config.model import Options, StoreLimits
-from server.config.nats_section import OWN_KEYS
+from server.config.nats_keys import OWN_KEYS
 from server.config.sql import SqlOptions
 from server.config.units import parse_duration, parse_integer, parse_size
 
@@ -82,7 +82,16 @@ OPTIONS_OF_THE_ORIGINAL = """
     log_size_limit max_traced_msg_len profile t js jetstream sd store_dir io_batch_size io_sleep_time
     cluster_proceed_on_restore_failure
 """
-OURS = ["allow_data_requests", "cluster_group", "cluster_secret_file", "json", "log_json"]
+OURS = [
+    "allow_data_requests",
+    "cluster_group",
+    "cluster_secret_file",
+    "json",
+    "log_json",
+    "max_deliveries",
+    "dead_letters",
+    "redelivery_backoff",
+]
 NEITHER = {
     "limits",
     "cluster",
@@ -111,7 +120,7 @@ def fields() -> dict[str, object]:
 
 
 def test_every_option_of_the_original_is_known() -> None:
-    """Each name of the original is in the table once, and no other but ours."""
+    """Each option name of the original is in the table once, and the only other names are this server's own."""
     names = Counter(name for flag in FLAGS for name in flag.names)
     assert names == Counter([*OPTIONS_OF_THE_ORIGINAL.split(), *OURS])
 

@@ -42,7 +42,7 @@ FLAGS = (
     ],
 )
 def test_options_are_read(argv: list[str], expected: dict[str, object]) -> None:
-    """One or two dashes, value behind a blank or `=`, lists split at commas (O1, O3-O6)."""
+    """Options take one or two dashes and a value after a space or `=`; lists are split at commas (O1, O3-O6)."""
     line = parse(argv, FLAGS)
     assert (line.given, line.words) == (expected, ())
 
@@ -76,7 +76,7 @@ def test_booleans_never_take_the_next_word() -> None:
     ],
 )
 def test_parsing_stops_at_the_first_stray_word(argv: list[str], words: tuple[str, ...]) -> None:
-    """Options behind a stray word or `--` are never seen (O8)."""
+    """Options after a stray word or `--` are not parsed (O8)."""
     line = parse(argv, FLAGS)
     assert (line.given, line.words) == ({"D": True}, words)
 
@@ -92,40 +92,47 @@ def test_the_last_occurrence_wins_and_gives_the_order() -> None:
     [
         (["-xxx"], "flag provided but not defined: -xxx"),
         (["--xxx=1"], "flag provided but not defined: -xxx"),
-        (["-dv"], "flag provided but not defined: -dv"),
+        (["-dv"], "flag provided but not defined: -dv: did you mean -DV?"),
         (["-Dp"], "flag provided but not defined: -Dp"),
-        (["--st\xa0file"], "flag provided but not defined: -st with U+00A0 NO-BREAK SPACE behind it"),
-        (["-\u2013st=file"], "flag provided but not defined: - with U+2013 EN DASH behind it"),
-        (["-sto", "file"], "flag provided but not defined: -sto"),
+        (["--st\xa0file"], "flag provided but not defined: -st with U+00A0 NO-BREAK SPACE after it"),
+        (["-\u2013st=file"], "flag provided but not defined: - with U+2013 EN DASH after it"),
+        (["-sto", "file"], "flag provided but not defined: -sto: did you mean --store?"),
+        (["--max-age=1s"], "flag provided but not defined: -max-age: did you mean --max_age?"),
         (["-p"], "flag needs an argument: -p"),
         (["--port"], "flag needs an argument: -port"),
         (["---p"], "bad flag syntax: ---p"),
         (["-=1"], "bad flag syntax: -=1"),
         (["--=1"], "bad flag syntax: --=1"),
-        (["-p", "abc"], 'invalid value "abc" for flag -p: parse error: an integer is written like 10000'),
+        (["-p", "abc"], 'invalid value "abc" for flag -p: parse error: expected an integer such as 10000'),
         (
             ["-p", "\u20131"],
-            'invalid value "\u20131" for flag -p: parse error: an integer is written like 10000, without U+2013 EN DASH',
+            (
+                'invalid value "\u20131" for flag -p: parse error: expected an integer such as 10000, '
+                "without U+2013 EN DASH"
+            ),
         ),
-        (["-p="], 'invalid value "" for flag -p: parse error: an integer is written like 10000'),
-        (["--port=1k"], 'invalid value "1k" for flag -port: parse error: an integer is written like 10000'),
+        (["-p="], 'invalid value "" for flag -p: parse error: expected an integer such as 10000'),
+        (["--port=1k"], 'invalid value "1k" for flag -port: parse error: expected an integer such as 10000'),
         (
             ["-p", "99999999999999999999"],
             'invalid value "99999999999999999999" for flag -p: value out of range',
         ),
-        (["-ma", "10"], 'invalid value "10" for flag -ma: parse error: a duration is written like 30s, 1h30m or 7d'),
-        (["-ma", "1w"], 'invalid value "1w" for flag -ma: parse error: a duration is written like 30s, 1h30m or 7d'),
-        (["-D=maybe"], 'invalid boolean value "maybe" for -D: parse error: write true or false'),
-        (["-D="], 'invalid boolean value "" for -D: parse error: write true or false'),
-        (["-D=yes"], 'invalid boolean value "yes" for -D: parse error: write true or false'),
+        (["-ma", "10"], 'invalid value "10" for flag -ma: parse error: expected a duration such as 30s, 1h30m or 7d'),
+        (["-ma", "1w"], 'invalid value "1w" for flag -ma: parse error: expected a duration such as 30s, 1h30m or 7d'),
+        (["-D=maybe"], 'invalid boolean value "maybe" for -D: parse error: expected true or false'),
+        (["-D="], 'invalid boolean value "" for -D: parse error: expected true or false'),
+        (["-D=yes"], 'invalid boolean value "yes" for -D: parse error: expected true or false'),
         (
             ["-p", "a\nb"],
-            'invalid value "a\\nb" for flag -p: parse error: an integer is written like 10000, without U+000A control character',
+            (
+                'invalid value "a\\nb" for flag -p: parse error: expected an integer such as 10000, '
+                "without U+000A control character"
+            ),
         ),
     ],
 )
 def test_malformed_options_are_named(argv: list[str], message: str) -> None:
-    """The messages are those of Go's flag package, with what is allowed behind them (O9)."""
+    """The messages are those of Go's flag package, followed by the allowed values (O9)."""
     with pytest.raises(FlagError) as caught:
         parse(argv, FLAGS)
     assert str(caught.value) == message
@@ -155,3 +162,18 @@ def test_names_are_shown_as_documented(names: str, expected: list[str]) -> None:
     """Short forms have one dash, long ones two (O11)."""
     flag = Flag(tuple(names.split()), FlagKind.STRING)
     assert [flag.dashed(name) for name in flag.names] == expected
+
+
+BACKOFF = [Flag(("backoff",), FlagKind.DURATIONS)]
+
+
+def test_list_of_durations() -> None:
+    """O684: spaces may follow the commas."""
+    assert parse(["-backoff", "1s, 1m30s"], BACKOFF).given == {"backoff": (10**9, 90 * 10**9)}
+
+
+@pytest.mark.parametrize("text", ["", " ", ",", "1m,", "1m,,2m", "1m 10m", "1m;2m", "[1m,2m]", "5", "1,5s"])
+def test_malformed_list_of_durations(text: str) -> None:
+    """O684: an empty item may be an unset variable, and `1m 10m` is not read as 11 minutes."""
+    with pytest.raises(FlagError, match=r"parse error: expected comma-separated durations such as 30s,5m,1h$"):
+        parse(["-backoff", text], BACKOFF)

@@ -1,4 +1,4 @@
-"""Covers server/cli/import_command.py: what an operator gives, and is told."""
+"""Covers server/cli/import_command.py: its arguments and output."""
 
 import json
 
@@ -8,12 +8,12 @@ from server.cli.main import main
 from store.encryption.payloads import PayloadCipher
 from store.migrate.checksum import CASTAGNOLI, checksum
 from tests.support.original_store import OriginalStore, message
-from tests.unit.server.migrate.test_importing import imported
+from tests.unit.server.storage.migrate.test_importing import imported
 
 
 @pytest.fixture
 def old(tmp_path):
-    """A folder with one channel."""
+    """A directory with one channel."""
     store = OriginalStore(tmp_path / "old")
     store.channel("foo").slice(1, seqs=range(1, 4))
     return store
@@ -26,7 +26,7 @@ def run(capsys, *words):
 
 
 def test_report_for_programs(old, tmp_path, capsys):
-    """Everything in one object; a dry run has no folder."""
+    """The report is one JSON object, which has no directory for a dry run."""
     status, output, _ = run(capsys, old.directory, "--dry-run", "--json")
     report = json.loads(output)
     assert (status, report["path"], report["messages"], report["channels"][0]["last_seq"]) == (0, None, 3, 3)
@@ -44,19 +44,25 @@ def test_report_for_people(old, tmp_path, capsys):
     assert status == 0
     assert output.splitlines()[-3:] == [
         "cluster test-cluster: 1 channels, 3 messages, 0 clients",
-        'changed: channel "foo", subscription 1, client "gone": dropped: its client is gone, and it is no durable',
-        f"start it with: -cid test-cluster -store FILE -dir {tmp_path / 'new'} -clustered -cluster_log_path {log}",
+        (
+            'changed: channel "foo", subscription 1, client "gone": dropped: it is not durable, '
+            "and its client is not registered"
+        ),
+        (
+            f"start the server with: -cid test-cluster -store FILE -dir {tmp_path / 'new'} -clustered "
+            f"-cluster_log_path {log}"
+        ),
     ]
 
 
 @pytest.mark.parametrize(
     ("options", "text"),
     [
-        ((), "give either --dir, the folder to make, or --dry-run"),
-        (("--dir", "new", "--dry-run"), "give either --dir, the folder to make, or --dry-run"),
-        (("--dry-run", "--node-id", "a"), "--node-id and --log-path are for a clustered node: give --clustered, too"),
-        (("--dir", "~/new"), 'option --dir cannot be "~/new": no shell has replaced ~; write the whole path'),
-        (("--dry-run", "--key-file", "none"), '"none" cannot be read: no such file or directory'),
+        ((), "pass either --dir with the directory to create, or --dry-run"),
+        (("--dir", "new", "--dry-run"), "pass either --dir with the directory to create, or --dry-run"),
+        (("--dry-run", "--node-id", "a"), "--node-id and --log-path require --clustered"),
+        (("--dir", "~/new"), 'option --dir cannot be "~/new": ~ was not expanded; use an absolute path'),
+        (("--dry-run", "--key-file", "none"), 'key file "none" cannot be read: no such file or directory'),
     ],
 )
 def test_options_that_do_not_fit(old, capsys, options, text):
@@ -75,16 +81,16 @@ def test_damage(old, capsys):
     status, _, complaint = run(capsys, old.directory, "--dry-run")
     assert status == 1
     assert "msgs.1.dat, byte 97 is damaged" in complaint
-    assert "with --drop-damaged the import goes on without what cannot be read" in complaint
+    assert "pass --drop-damaged to skip the data that cannot be read" in complaint
     status, output, _ = run(capsys, old.directory, "--dry-run", "--drop-damaged")
     assert status == 0
     assert "lost: " in output
 
 
 def test_another_polynomial(tmp_path, capsys):
-    """O547: the error tells which one it is."""
+    """O547: the error names the polynomial."""
     OriginalStore(tmp_path, crc=checksum(CASTAGNOLI))
-    assert f"which is right with -file_crc_poly {CASTAGNOLI}" in run(capsys, tmp_path, "--dry-run")[2]
+    assert f"which matches with -file_crc_poly {CASTAGNOLI}" in run(capsys, tmp_path, "--dry-run")[2]
     assert run(capsys, tmp_path, "--dry-run", "--file-crc-poly", CASTAGNOLI)[0] == 0
 
 
@@ -97,19 +103,23 @@ def test_keys(tmp_path, capsys, monkeypatch):
     (tmp_path / "key").write_text("secret\n")
     look = (store.directory, "--dry-run")
     assert (
-        "give it with --key-file or in NATS_STREAMING_ENCRYPTION_KEY, or say --not-encrypted" in run(capsys, *look)[2]
+        "supply the key with --key-file or in NATS_STREAMING_ENCRYPTION_KEY, or pass --not-encrypted"
+        in run(capsys, *look)[2]
     )
     assert run(capsys, *look, "--not-encrypted")[0] == 0
     assert run(capsys, *look, "--key-file", tmp_path / "key")[0] == 0
     monkeypatch.setenv("NATS_STREAMING_ENCRYPTION_KEY", "secret")
     status, output, _ = run(capsys, *look)
     assert status == 0
-    assert "messages were encrypted, the new folder is not: run stan-admin encrypt --dir DIR before the start" in output
+    assert (
+        "messages were encrypted, but the new directory is not: run stan-admin encrypt --dir DIR before starting"
+        " the server" in output
+    )
     monkeypatch.setenv("NATS_STREAMING_ENCRYPTION_KEY", "other")
     for options in ((), ("--drop-damaged",)):
         status, _, complaint = run(capsys, *look, *options)
         assert status == 1
-        assert "msgs.1.dat: message 1 is encrypted with another key than the given one: give it with" in complaint
+        assert "msgs.1.dat: message 1 was encrypted with a different key: supply the key with" in complaint
         assert "--drop-damaged" not in complaint
 
 
@@ -128,7 +138,7 @@ def test_some_messages_of_another_key(tmp_path, capsys, monkeypatch):
 
 
 def test_older_plain_messages(tmp_path, capsys, monkeypatch):
-    """O575: written before encryption was switched on; those that begin with the number of a cipher are served as well."""
+    """O575: messages written before encryption was enabled are served, even if they start with a cipher's number."""
     cipher = PayloadCipher("secret")
     cipher.begin("foo", b"rand" + (5).to_bytes(8))
     plain = [b"\1", b"\2" * 12, b"\1" * 200, b"\2\0plain" * 9]

@@ -1,4 +1,4 @@
-"""The console command around the server. The server itself is a small stand-in."""
+"""The console command that runs the server. The server itself is replaced by a stub."""
 
 import asyncio
 import errno
@@ -10,20 +10,18 @@ import socket
 import stat
 import subprocess
 import sys
-import types
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
 import raft.errors
-import server
 import store.errors
 from server.cli.main import main
 from server.cli.usage import usage_text
 from server.config.model import Options
 from server.errors import UnavailableError
-from server.logs import output
+from server.runtime.logs import output
 from server.version import VERSION
 
 ROOT = Path(__file__).parents[4]
@@ -42,15 +40,18 @@ def _restored_logging() -> Iterator[None]:
         logging.getLogger(name).setLevel(level)
 
 
+@pytest.fixture(autouse=True)
+def _no_head_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No test here needs a NATS server."""
+    monkeypatch.setattr("server.cli.head_start.plan", lambda *_: None)
+
+
 @pytest.fixture
 def serve(monkeypatch: pytest.MonkeyPatch) -> Callable[[Run], None]:
     """Put a coroutine function in the place of the server."""
 
     def replace(run: Run) -> None:
-        app = types.ModuleType("server.app")
-        app.run = run  # type: ignore[attr-defined]
-        monkeypatch.setitem(sys.modules, "server.app", app)
-        monkeypatch.setattr(server, "app", app, raising=False)
+        monkeypatch.setattr("server.node.launch.run", lambda *arguments: run(*arguments[:-1]))
 
     return replace
 
@@ -73,7 +74,7 @@ def served(serve: Callable[[Run], None]) -> list[Options]:
     [
         (["-xxx"], "flag provided but not defined: -xxx"),
         (["-p"], "flag needs an argument: -p"),
-        (["-D=maybe"], 'invalid boolean value "maybe" for -D: parse error: write true or false'),
+        (["-D=maybe"], 'invalid boolean value "maybe" for -D: parse error: expected true or false'),
     ],
 )
 def test_malformed_options_print_message_and_usage(
@@ -130,13 +131,13 @@ def test_help_option_goes_before_the_word_version(capsys: pytest.CaptureFixture[
     [
         (["start"], 'unrecognized command: "start"'),
         (["--clustered", "true"], 'unrecognized command: "true": write --clustered=true'),
-        (["-mb", "10", "MB"], 'unrecognized command: "MB": a value with blanks needs quotes'),
+        (["-mb", "10", "MB"], 'unrecognized command: "MB": a value with spaces needs quotes'),
         (["-D", "\u2014dir=x"], 'unrecognized command: "\u2014dir": options begin with -, not with U+2014 EM DASH'),
         (["start", "-mc", "-1"], 'unrecognized command: "start"'),
-        (["--pass", "two", "words"], "unrecognized command behind --pass: a value with blanks needs quotes"),
+        (["--pass", "two", "words"], "unrecognized command after --pass: a value with spaces needs quotes"),
         (["-mc", "-1"], "max channels limit cannot be negative (-1)"),
         (["--ft_group", "g"], "ft: only FILE or SQL stores supported in FT mode"),
-        (["-mb", "12abc"], "mb should be a size, got '12abc': a size is written like 500, 10k or 10MB"),
+        (["-mb", "12abc"], "mb should be a size, got '12abc': expected a size such as 500, 10k or 10MB"),
         (["-l", "/nowhere/log"], "error opening file: open /nowhere/log: no such file or directory"),
     ],
 )
@@ -183,7 +184,7 @@ def test_warnings_are_logged(served: list[Options], capsys: pytest.CaptureFixtur
         (PermissionError(13, "Permission denied", "/data"), "[Errno 13] Permission denied: '/data'"),
         (
             OSError(errno.ENFILE, "x"),
-            "this machine has as many files open as its limit allows: raise it with sysctl fs.file-max",
+            "this machine has reached its open file limit: raise it with sysctl fs.file-max",
         ),
         (ExceptionGroup("tasks", [ExceptionGroup("more", [UnavailableError("inner")])]), "inner"),
     ],
@@ -207,7 +208,7 @@ def test_failed_start(
 def test_bugs_show_their_traceback(
     bug: Exception, serve: Callable[[Run], None], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """An error nobody expected ends the process with a fatal line and the traceback (O196)."""
+    """An unexpected error stops the process with a fatal line and the traceback (O196)."""
 
     async def run(options: Options, *_: object) -> int:
         raise bug
@@ -220,7 +221,7 @@ def test_bugs_show_their_traceback(
 
 STARTING = """
 import os, signal, sys, types
-import server
+import server.cli.head_start
 from server.cli.main import main
 
 def run(*_):
@@ -228,7 +229,8 @@ def run(*_):
     files = [os.open(os.devnull, os.O_RDONLY) for _ in range(3)]
     os._exit(99 if min(files) > 2 else 1)
 
-server.app = sys.modules["server.app"] = types.SimpleNamespace(run=run)
+server.cli.head_start.plan = lambda *_: None
+server.node.launch = sys.modules["server.node.launch"] = types.SimpleNamespace(run=run)
 sys.exit(main(sys.argv[2:]))
 """
 """A server that gets a signal before its own handlers are installed, and says with 99 that it goes on."""
@@ -317,7 +319,7 @@ def test_information_does_without_the_server(option: str) -> None:
 
 
 def test_interrupt_while_the_server_is_imported() -> None:
-    """Ctrl-C right behind the start is an orderly end without a traceback (O225)."""
+    """Ctrl-C immediately after the start causes an orderly exit without a traceback (O225)."""
     script = """
 import os, signal, sys
 from server.cli.main import main
@@ -336,7 +338,7 @@ sys.exit(main(["-t"]))
 
 @pytest.mark.parametrize("words", ["--help", "--version", "-xxx"])
 def test_nobody_reads_what_is_printed(words: str) -> None:
-    """As behind `--help | head -1`: no traceback, and the status is that of the command."""
+    """A closed pipe, as with `--help | head -1`, causes no traceback and keeps the exit status."""
     reader, writer = os.pipe()
     os.close(reader)
     for stdout in (writer, os.open("/dev/full", os.O_WRONLY)):

@@ -1,4 +1,4 @@
-"""What the reference says of each option is what giving it does."""
+"""Each option has the effect that the reference documents for it."""
 
 import pytest
 
@@ -13,6 +13,7 @@ VALUES: dict[FlagKind, FlagValue] = {
     FlagKind.INTEGER: 5,
     FlagKind.SIZE: "5",
     FlagKind.DURATION: 5_000_000_000,
+    FlagKind.DURATIONS: (5_000_000_000,),
     FlagKind.STRING: "x",
     FlagKind.LIST: ("x",),
 }
@@ -21,6 +22,7 @@ TOGETHER: dict[str, dict[str, FlagValue]] = {
     "cluster": {**FILE, "clustered": True},
     "encryption": {"encryption_key": "k", "encrypt": True, "encryption_cipher": "AES"},
     "sql": {"store": "SQL", "sql_driver": "mysql", "sql_source": "x"},
+    "limits": {"max_deliveries": 5, "dead_letters": "dead"},
     JSON_TARGET: {"t": True},
 }
 """What a group of options needs to be looked at."""

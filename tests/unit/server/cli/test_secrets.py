@@ -1,4 +1,7 @@
-"""No part of a secret is in a text, is looked up as a host, or is sent in the clear, wherever it stands and whatever is in it (O243, O565)."""
+"""Secrets do not leak, wherever they are configured and whatever they contain (O243, O565).
+
+No part of a secret appears in a message, is resolved as a host name, or is sent in the clear.
+"""
 
 import shlex
 from collections.abc import Callable, Iterator
@@ -6,7 +9,7 @@ from itertools import product
 
 import pytest
 
-from server.admin.monitor import Monitor
+from server.admin.monitoring_client import Monitor
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
@@ -17,7 +20,7 @@ from store.errors import SourceError
 from store.sql.source import DRIVERS, parse_source
 
 PARTS = ("qzjx", "wvkq", "jqxz")
-"""Of a secret. Nothing else has them."""
+"""The fragments from which the test secrets are built. They occur in no other string."""
 
 BETWEEN = "/@?#%:;,&=+ '\"\\$!()[]{}<>|~^`*\t_"
 SECRETS = [f"{PARTS[0]}{one}{PARTS[1]}{other}{PARTS[2]}" for one, other in product(BETWEEN, repeat=2)]
@@ -67,7 +70,7 @@ LINES = (
 @pytest.mark.parametrize("driver", DRIVERS)
 @pytest.mark.parametrize("form", SOURCES)
 def test_data_sources(driver: str, form: str) -> None:
-    """Each form with each driver, right or wrong: the database's server gets a password as that, or is not even looked up."""
+    """For every data source form and driver, a password is sent only as a password, or the host is never resolved."""
     for secret in SECRETS:
         try:
             source = parse_source(driver, form.format(secret))

@@ -14,10 +14,10 @@ from server.cli.signal_command import (
     PID_MAX,
     Process,
     Request,
+    is_server_command,
     parse,
     parse_ps,
     read_pid,
-    recognise,
     run,
     running_servers,
     servers_among,
@@ -133,7 +133,7 @@ def test_number_is_a_pid(target: str, pid: int) -> None:
 
 @pytest.mark.parametrize("target", ["abc", "0", "-1", "+7", "7x", "7 ", "", "1_000", str(PID_MAX + 1), "9" * 5000])
 def test_bad_pid_is_refused(target: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is no process id is named; numbers that mean many processes, or a missing value, are refused, too (O230)."""
+    """O230: the error names an invalid process ID; numbers that target many processes and a missing value also fail."""
     monkeypatch.chdir(tmp_path)
     with pytest.raises(OptionError) as caught:
         read_pid(target)
@@ -186,7 +186,7 @@ def test_empty_pid_file_is_named(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["missing.pid", "."])
 def test_unreadable_pid_file_is_named(name: str, tmp_path: Path) -> None:
-    """A missing file, or a folder (O230)."""
+    """The PID file is missing or is a directory (O230)."""
     target = f"{tmp_path}/{name}"
     with pytest.raises(OptionError) as caught:
         read_pid(target)
@@ -218,7 +218,7 @@ def test_unreadable_pid_file_is_named(name: str, tmp_path: Path) -> None:
 )
 def test_servers_are_recognised(argv: list[str]) -> None:
     """The console command, wherever it is or whatever link leads to it, and the module (O232)."""
-    assert recognise(argv)
+    assert is_server_command(argv)
 
 
 @pytest.mark.parametrize(
@@ -256,8 +256,8 @@ def test_servers_are_recognised(argv: list[str]) -> None:
     ],
 )
 def test_other_processes_are_not(argv: list[str]) -> None:
-    """Those that only mention the name, our nats-server with its launcher, and other programs in Python (O232)."""
-    assert not recognise(argv)
+    """Commands that only mention the name, nats-server, its launcher and other Python programs do not match (O232)."""
+    assert not is_server_command(argv)
 
 
 @pytest.mark.parametrize("start", [[PYTHON, SCRIPT], [PYTHON, "-m", "server"], [SCRIPT]])
@@ -277,7 +277,7 @@ def test_other_processes_are_not(argv: list[str]) -> None:
 )
 def test_commands_that_serve_nobody_are_not(start: list[str], arguments: list[str]) -> None:
     """Two scripts that send signals at the same time must not take each other for a server (O232)."""
-    assert not recognise([*start, *arguments])
+    assert not is_server_command([*start, *arguments])
 
 
 def test_forked_children_of_a_server_are_not_servers() -> None:
@@ -294,7 +294,7 @@ def test_forked_children_of_a_server_are_not_servers() -> None:
 
 
 def test_words_of_ps_are_read() -> None:
-    """Where there is no /proc, ps tells (O232)."""
+    """Without /proc, the output of ps is used (O232)."""
     text = f"    1     0 /sbin/launchd\n  812     1 {PYTHON} {SCRIPT} -m 8222\n  813   812 (nats-server)\n\nnoise\n"
     assert parse_ps(text) == [
         Process(1, 0, ("/sbin/launchd",)),
@@ -304,7 +304,7 @@ def test_words_of_ps_are_read() -> None:
 
 
 def test_proc_is_searched(proc: FakeProc) -> None:
-    """Servers are found among everything else, this process excepted, those without a command line passed over (O231)."""
+    """O231: the search of /proc finds servers, and skips this process and processes without a command line."""
     own = os.getpid()  # in a process namespace it may be any number
     first, second = own + 200, own + 300
     proc.add(second, [PYTHON, SCRIPT, "-m", "8222"])
@@ -326,7 +326,7 @@ def test_proc_is_searched(proc: FakeProc) -> None:
 @pytest.mark.parametrize(
     ("files", "options", "is_ours"),
     [
-        (["server/natsd/launcher.py"], ["-m"], True),
+        (["server/cli/alive_command.py"], ["-m"], True),
         ([], ["-m"], True),
         (["server/main.py"], ["-m"], False),
         (["server.py"], ["-m"], False),
@@ -338,7 +338,7 @@ def test_proc_is_searched(proc: FakeProc) -> None:
 def test_module_of_that_name_must_be_ours(
     files: list[str], options: list[str], is_ours: bool, proc: FakeProc, tmp_path: Path
 ) -> None:
-    """`python -m server` in the folder of another project runs that project (O232)."""
+    """`python -m server` in another project's directory runs that project (O232)."""
     folder = tmp_path / "project"
     for name in files:
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
@@ -428,7 +428,7 @@ def test_process_that_is_gone(capfd: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
 def test_process_of_another_user() -> None:
-    """The operating system decides who may signal whom; its text tells (O230)."""
+    """The operating system decides whether the signal is permitted, and its error text is shown (O230)."""
     with process_running(sys.executable, "-c", STAND_IN) as process:
         done = subprocess.run(
             [sys.executable, "-c", DROPS_RIGHTS, f"stop={process.pid}"],
@@ -445,5 +445,5 @@ def test_processes_that_cannot_be_listed(
     monkeypatch.setenv("PATH", str(tmp_path))
     assert run("quit", proc=tmp_path) == 1
     _, err = capfd.readouterr()
-    assert err.startswith("processes cannot be listed (")
-    assert err.endswith("): give the pid or the pid file, as in quit=<pid>\n")
+    assert err.startswith("cannot list processes (")
+    assert err.endswith("): pass the PID or the PID file, as in quit=<pid>\n")

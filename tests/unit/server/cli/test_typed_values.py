@@ -1,4 +1,4 @@
-"""Values that nobody can have meant, on the command line and in files."""
+"""Values that are obviously typing mistakes, on the command line and in files."""
 
 from pathlib import Path
 
@@ -29,30 +29,45 @@ def refusal(*words: str) -> str:
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        (["--dir=“/x”"], f'option --dir has {QUOTE} in "“/x”": type it by hand'),
-        (["-st", "“FILE”"], f'option --store has {QUOTE} in "“FILE”": type it by hand'),
-        (["-cid", "ord\u200bers"], 'option --cluster_id has U+200B ZERO WIDTH SPACE in "ord\\u200bers": type it by hand'),
-        (["--cluster_peers", "a,“b”"], f'option --cluster_peers has {QUOTE} in "“b”": type it by hand'),
-        (["-ns", "“nats://u:p@h:1”"], "option --nats_server has U+201D RIGHT DOUBLE QUOTATION MARK in its address: type it by hand"),
-        (["-ns", "nats://u:p@h\u200b:1"], "option --nats_server has U+200B ZERO WIDTH SPACE in its address: type it by hand"),
+        (["--dir=“/x”"], f'option --dir has {QUOTE} in "“/x”": retype the value'),
+        (["-st", "“FILE”"], f'option --store has {QUOTE} in "“FILE”": retype the value'),
+        (
+            ["-cid", "ord\u200bers"],
+            'option --cluster_id has U+200B ZERO WIDTH SPACE in "ord\\u200bers": retype the value',
+        ),
+        (["--cluster_peers", "a,“b”"], f'option --cluster_peers has {QUOTE} in "“b”": retype the value'),
+        (
+            ["-ns", "“nats://u:p@h:1”"],
+            "option --nats_server has U+201D RIGHT DOUBLE QUOTATION MARK in its address: retype the value",
+        ),
+        (
+            ["-ns", "nats://u:p@h\u200b:1"],
+            "option --nats_server has U+200B ZERO WIDTH SPACE in its address: retype the value",
+        ),
         (
             ["--dir=~/data"],
-            'option --dir cannot be "~/data": no shell has replaced ~; write the whole path, or "./~/data" for that very name',
+            (
+                'option --dir cannot be "~/data": ~ was not expanded; use an absolute path, '
+                'or "./~/data" if you mean this literal name'
+            ),
         ),
         (
             ["-c", "~anna/c"],
-            'option --config cannot be "~anna/c": no shell has replaced ~anna; write the whole path, or "./~anna/c" for that very name',
+            (
+                'option --config cannot be "~anna/c": ~anna was not expanded; use an absolute path, '
+                'or "./~anna/c" if you mean this literal name'
+            ),
         ),
     ],
-)  # fmt: skip
+)
 def test_refused(words: list[str], text: str) -> None:
-    """O19: with option, character and value; what may hold a login is not shown."""
+    """O19: the error names the option, the character and the value, unless the value may contain credentials."""
     assert refusal(*words) == text
 
 
 @pytest.mark.parametrize("path", ["./~/data", "/data/~old", "/srv/Anna\u2019s Disk \u2013 old", "a~"])
 def test_paths_as_they_are(path: str) -> None:
-    """O19: such folders exist, and a folder called `~` can still be named."""
+    """O19: such directories exist, and a directory called `~` can still be named."""
     found = evaluated("-st", "FILE", "--dir", path)
     assert (found.options.dir, found.warnings) == (path, ())
 
@@ -64,11 +79,11 @@ def test_in_a_file(tmp_path: Path) -> None:
     assert refusal("-c", str(path)).startswith(f'{path}:3:8: option --dir cannot be "~/data": ')
     assert evaluated("-c", str(path), "-dir", "d").options.dir == "d"
     path.write_text('streaming {\n  id: "“orders”"\n}')
-    assert refusal("-c", str(path)) == f'{path}:2:7: option --cluster_id has {QUOTE} in "“orders”": type it by hand'
+    assert refusal("-c", str(path)) == f'{path}:2:7: option --cluster_id has {QUOTE} in "“orders”": retype the value'
 
 
 def test_what_may_be_meant(tmp_path: Path) -> None:
-    """O19: passwords, keys and names of channels may hold anything; a warning tells, and shows no secret."""
+    """O19: passwords, keys and channel names may contain anything; there is a warning, which shows no secret."""
     path = tmp_path / "c"
     path.write_text(
         'authorization { user: u, password: "“qzjx”" }\nstreaming { store_limits { channels { "“a”": {}, b: {} } } }'
@@ -89,17 +104,17 @@ def test_what_may_be_meant(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("value", "reason"),
     [
-        ('"/data"', "no shell has removed the quotation marks"),
-        ("$HOME/data", "no shell has replaced the variable"),
-        ("$(DATA)", "no shell has replaced the variable"),
-        ("null", "templates write that for a value that is not set"),
+        ('"/data"', "the quotes are part of the value"),
+        ("$HOME/data", "the variable was not expanded"),
+        ("$(DATA)", "the variable was not expanded"),
+        ("null", "it looks like a template's output for an unset value"),
     ],
 )
 def test_suspects(value: str, reason: str) -> None:
     """O19: operators, files of variables and templates pass such texts on, and servers run with them."""
     found = evaluated("-st", "FILE", "-dir", value)
     assert found.options.dir == value
-    assert found.warnings == (f"Option --dir is {quote(value)}, as it stands: {reason}",)
+    assert found.warnings == (f"Option --dir is set to the literal value {quote(value)}: {reason}",)
 
 
 def test_null_of_json(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The texts of help and version."""
+"""The help and version output."""
 
 import re
 
@@ -36,9 +36,11 @@ def test_each_option_has_a_line() -> None:
     """Short form, long form, type, description with default, in columns (O11)."""
     lines = usage_text().splitlines()
     assert "    -cid, --cluster_id <string>         Cluster ID (default: test-cluster)" in lines
-    assert "    -SD,  --stan_debug=<bool>           Streaming debug log lines (default: false)" in lines
-    assert "          --user <string>               User that the NATS server demands and this server uses" in lines
-    assert "    -SDV=<bool>                         Both of the above" in lines
+    assert "    -SD,  --stan_debug=<bool>           Enable streaming debug logging (default: false)" in lines
+    assert (
+        "          --user <string>               User name required by the NATS server and used by this server" in lines
+    )
+    assert "    -SDV=<bool>                         Enable streaming debug and trace logging" in lines
     assert len([line for line in lines if line.startswith("    ")]) == len(FLAGS)
     for flag in FLAGS:
         assert (
@@ -56,16 +58,16 @@ def test_long_names_widen_their_section_only() -> None:
     lines = usage_text().splitlines()
     long, short = "--cluster_proceed_on_restore_failure=<bool>", "--clustered=<bool>"
     assert f"          {long} No effect: an incomplete channel is never served (default: false)" in lines
-    column = next(line.index("Run in a cluster") for line in lines if short in line)
+    column = next(line.index("Run as a node") for line in lines if short in line)
     assert column == next(line.index("No effect") for line in lines if long in line)
 
 
 def test_help_on_tls() -> None:
     """Our keys, an example, and what the NATS server says of its own (O13)."""
     text = tls_text("TLS configuration is specified in ...\n")
-    assert "    client_cert                  Client certificate\n" in text
-    assert "    skip_verify insecure         Believe any certificate\n" in text
-    assert text.endswith("own explanation.\n\nTLS configuration is specified in ...\n")
+    assert "    client_cert                  Client certificate file\n" in text
+    assert "    skip_verify insecure         Do not verify the NATS server's certificate\n" in text
+    assert text.endswith("TLS help follows.\n\nTLS configuration is specified in ...\n")
 
 
 def test_version_line() -> None:

@@ -1,4 +1,7 @@
-"""A node of a cluster without clients: its data, its Raft member and everything of server/cluster, as server/app.py builds them."""
+"""A cluster node without clients, assembled as in server/node/app.py.
+
+It consists of its data, its Raft member and the components in server/cluster.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -15,16 +18,16 @@ from server.cluster.step_down import StepDown
 from server.cluster.subjects import RaftSubjects
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
-from server.data.opening import Data, open_data
 from server.nats.address import Login
 from server.nats.dial import Security
+from server.storage.opening import Data, open_data
 
 DEADLINE_S = 20.0
 SECURITY = Security(login=Login(user=None, password="", token=None))
 
 
 class Peer:
-    """One node; use as an async context manager. `fatal` gets what would have ended the process."""
+    """One node, used as an async context manager. `fatal` receives the errors that would stop the process."""
 
     def __init__(self, url: str, home: Path, node_id: str, cluster_id: str, cluster: ClusterOptions) -> None:
         self.node_id = node_id
@@ -44,13 +47,13 @@ class Peer:
 
     @property
     def raft(self) -> RaftNode:
-        """The member."""
+        """The node's Raft member."""
         assert self._raft is not None
         return self._raft
 
     @property
     def members(self) -> tuple[str, ...]:
-        """Whom it knows as members."""
+        """The cluster members known to this node."""
         configuration = self.raft.configuration
         return () if configuration is None else configuration.node_ids
 
@@ -104,12 +107,12 @@ class Peer:
     def _leading(self, _term: int) -> None:
         assert self._cluster is not None
         self.leads = True
-        self._cluster.leading()
+        self._cluster.on_leadership_gained()
 
     def _lost(self) -> None:
         assert self._cluster is not None
         self.leads = False
-        self._cluster.lost()
+        self._cluster.on_leadership_lost()
 
     def _failed(self, error: BaseException) -> None:
         if not self.fatal.done():
@@ -129,7 +132,7 @@ async def connected(
     on_payloads: Callable[[list[bytes]], None] = lambda _payloads: None,
     on_restart: Callable[[], None] = lambda: None,
 ) -> AsyncIterator[RaftConnection]:
-    """The connection of a node, whose subscriptions are known to NATS; closed at the end."""
+    """Yield a node's connection once NATS has registered its subscriptions, and close it afterwards."""
     connection = RaftConnection(
         subjects=RaftSubjects(cluster_id),
         node_id=node_id,
@@ -154,12 +157,12 @@ async def barrier(connection: RaftConnection) -> None:
 
 
 async def one_turn() -> None:
-    """Let the loop do one turn."""
+    """Run one loop iteration."""
     await asyncio.sleep(0)
 
 
 async def until(condition: Callable[[], object], step: Callable[[], Awaitable[object]] = one_turn) -> None:
-    """Return when `condition` holds; between two looks `step` is awaited. Raises TimeoutError."""
+    """Wait until `condition` holds, awaiting `step` between checks. Raises TimeoutError."""
     async with asyncio.timeout(DEADLINE_S):
         while not condition():
             await step()

@@ -1,4 +1,4 @@
-"""Covers server/cluster/bootstrap.py and server/cluster/node.py: whole nodes on a real NATS server (O402, O403, O406)."""
+"""Covers server/cluster/bootstrap.py and node.py with whole nodes on a real NATS server (O402, O403, O406)."""
 
 import asyncio
 import logging
@@ -49,8 +49,8 @@ async def test_first_election_needs_no_line(
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """O402: between the forming of a cluster and its first leader nobody is told that a node is not accepted."""
-    monkeypatch.setattr(bootstrap, "PATIENCE_S", DEADLINE_S)
+    """O402: between the cluster's formation and its first election, no node is logged as not accepted."""
+    monkeypatch.setattr(bootstrap, "REPORT_DELAY_S", DEADLINE_S)
     with caplog.at_level(logging.INFO):
         async with AsyncExitStack() as stack, await RawNats.connect(nats.url) as raw:
             options = ClusterOptions(peers=("a", "b", "c"))
@@ -59,7 +59,7 @@ async def test_first_election_needs_no_line(
                 for node_id in "abc"
             ]
             await until(lambda: all(peer.members == ("a", "b", "c") for peer in peers), raw.flush)
-    assert "a new cluster is formed of a, b, c" in caplog.text
+    assert "forming a new cluster with members a, b, c" in caplog.text
     assert "belongs to a cluster" not in caplog.text
 
 
@@ -73,12 +73,12 @@ async def test_other_list_forms_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A node that was started with other peers is named, and no cluster is formed with it."""
-    monkeypatch.setattr(bootstrap, "PATIENCE_S", QUICK_S)
+    monkeypatch.setattr(bootstrap, "REPORT_DELAY_S", QUICK_S)
     one = Peer(nats.url, tmp_path, "a", cluster_id, ClusterOptions(peers=("a", "b")))
     other = Peer(nats.url, tmp_path, "b", cluster_id, ClusterOptions(peers=("a", "b", "c")))
     with caplog.at_level(logging.ERROR):
         async with one, other, await RawNats.connect(nats.url) as raw:
-            text = 'node "b" was started with other --cluster_peers than this node: no cluster is formed'
+            text = 'node "b" was started with different --cluster_peers than this node: cannot form a cluster'
             await until(lambda: text in caplog.text, raw.flush)
             assert one.raft.is_new
             assert other.raft.is_new
@@ -126,8 +126,11 @@ async def test_nobody_accepts(nats: NatsProcess, tmp_path: Path, cluster_id: str
 @pytest.mark.parametrize(
     ("answer", "text"),
     [
-        (b"\xff\xff", "an answer to the request to join is not one of ours: size=2"),
-        (JoinResponse(error="not today").SerializeToString(), "the cluster does not accept this node: not today"),
+        (b"\xff\xff", "ignoring a malformed reply to the join request: size=2"),
+        (
+            JoinResponse(error="not today").SerializeToString(),
+            "the cluster refused this node's join request: not today",
+        ),
     ],
     ids=["garbage", "refusal"],
 )
@@ -141,7 +144,7 @@ async def test_answers_that_accept_nobody(
     answer: bytes,
     text: str,
 ) -> None:
-    """O403, O441: what is no acceptance is told, and as good as no answer."""
+    """O403, O441: a reply that is not an acceptance is logged and treated as no reply."""
     async with await RawNats.connect(nats.url) as raw:
 
         def refuse(message: NatsMessage) -> None:
@@ -152,3 +155,16 @@ async def test_answers_that_accept_nobody(
         async with Peer(nats.url, tmp_path, "a", cluster_id, ClusterOptions()) as peer, asyncio.timeout(DEADLINE_S):
             assert isinstance(await peer.fatal, JoinError)
     assert text in caplog.text
+
+
+@pytest.mark.asyncio
+async def test_smallest_max_payload_that_is_accepted_works(tmp_path: Path, cluster_id: str) -> None:
+    """O623: the limit that the error names is enough to elect a leader."""
+    options = ClusterOptions(peers=("a", "b"))
+    with NatsProcess(configuration="max_payload: 1444") as nats:
+        async with (
+            await RawNats.connect(nats.url) as raw,
+            Peer(nats.url, tmp_path, "a", cluster_id, options) as a,
+            Peer(nats.url, tmp_path, "b", cluster_id, options) as b,
+        ):
+            await until(lambda: a.leads or b.leads, raw.flush)

@@ -1,10 +1,11 @@
-"""Covers server/cluster/bootstrap.py: ways into a cluster that a restart or an election at the wrong moment spoils."""
+"""Covers server/cluster/bootstrap_interrupted.py: joining a cluster despite a badly timed restart or election."""
 
 from pathlib import Path
 
 import pytest
 
 from raft.consensus import admission
+from server.cluster import bootstrap
 from server.config.cluster import ClusterOptions
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import RawNats
@@ -21,7 +22,10 @@ async def stopped(peer: Peer) -> None:
 async def test_replacement_that_restarts_before_it_is_a_member(
     nats: NatsProcess, tmp_path: Path, cluster_id: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """ADR 6: a lost disk needs no operator, though the empty node is killed while it catches up and the leader changes."""
+    """ADR 6: a node that lost its disk rejoins without an operator.
+
+    This holds even if it is killed while catching up and the leader changes.
+    """
     async with await RawNats.connect(nats.url) as raw:
         peers = {one: Peer(nats.url, tmp_path / "1", one, cluster_id, PEERS) for one in "abc"}
         for peer in peers.values():
@@ -31,7 +35,7 @@ async def test_replacement_that_restarts_before_it_is_a_member(
         leader = next(peer for peer in peers.values() if peer.leads)
         lost, other = [peer for peer in peers.values() if peer is not leader]
         await stopped(lost)  # and its disk is gone
-        monkeypatch.setattr(admission, "NEARLY_ENTRIES", -1)  # it is still catching up ...
+        monkeypatch.setattr(admission, "LEARNER_LAG_MAX", -1)  # it is still catching up ...
         empty = Peer(nats.url, tmp_path / "2", lost.node_id, cluster_id, PEERS)
         await empty.__aenter__()
         await until(lambda: empty.raft.last_applied >= 2, raw.flush)
@@ -43,7 +47,7 @@ async def test_replacement_that_restarts_before_it_is_a_member(
         again = Peer(nats.url, tmp_path / "1", leader.node_id, cluster_id, PEERS)
         await again.__aenter__()
         await until(lambda: other.leads or again.leads, raw.flush)
-        monkeypatch.setattr(admission, "NEARLY_ENTRIES", 64)
+        monkeypatch.setattr(admission, "LEARNER_LAG_MAX", 64)
         back = Peer(nats.url, tmp_path / "2", lost.node_id, cluster_id, PEERS)
         await back.__aenter__()
         try:
@@ -77,3 +81,36 @@ async def test_beginner_while_there_is_no_leader(nats: NatsProcess, tmp_path: Pa
         finally:
             for peer in (again, *others):
                 await stopped(peer)
+
+
+@pytest.mark.asyncio
+async def test_node_that_is_removed_while_it_joins_stops_asking(
+    nats: NatsProcess,
+    tmp_path: Path,
+    cluster_id: str,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """O432: only the leader that removed it would refuse it; the next one would take it back."""
+    monkeypatch.setattr(admission, "LEARNER_LAG_MAX", -1)  # it never finishes catching up
+    monkeypatch.setattr(bootstrap, "ACCEPTED_WAIT_S", 0.01)
+    waits: list[float] = []
+    wait = bootstrap.Bootstrap._wait
+
+    async def counted(self: bootstrap.Bootstrap, timeout_s: float) -> None:
+        waits.append(timeout_s)
+        await wait(self, timeout_s)
+
+    monkeypatch.setattr(bootstrap.Bootstrap, "_wait", counted)
+    async with (
+        await RawNats.connect(nats.url) as raw,
+        Peer(nats.url, tmp_path, "a", cluster_id, ClusterOptions(bootstrap=True)) as leader,
+    ):
+        await until(lambda: leader.leads, raw.flush)
+        async with Peer(nats.url, tmp_path, "b", cluster_id, ClusterOptions()) as joiner:
+            await until(lambda: joiner.members, raw.flush)
+            leader.raft.remove_node("b", lambda _error: None)
+            await until(lambda: admission.REMOVED in caplog.text, raw.flush)
+            waits.clear()
+            await until(lambda: len(waits) >= 3, raw.flush)
+            assert caplog.text.count(admission.REMOVED) == 1

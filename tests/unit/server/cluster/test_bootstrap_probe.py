@@ -32,7 +32,7 @@ async def test_two_end_both(nats: NatsProcess, cluster_id: str) -> None:
 
 @pytest.mark.asyncio
 async def test_what_is_no_server_is_ignored(nats: NatsProcess, cluster_id: str) -> None:
-    """The own sign, which comes again every second, and payloads that are no server id end nobody."""
+    """The server's own probe, repeated every second, and payloads that are not server IDs do not stop it."""
     errors: list[BaseException] = []
     heard: list[bytes] = []
     async with connected(nats.url, cluster_id, "a") as a:

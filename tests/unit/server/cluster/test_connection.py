@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from server.cluster.connection import FLUSH_BYTES, PAYLOAD_RESERVE_BYTES
+from server.cluster.connection import FLUSH_BYTES
+from server.config.cluster import PAYLOAD_RESERVE_BYTES
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import RawNats
 from tests.unit.server.cluster.peers import barrier, connected, until
@@ -51,7 +52,10 @@ async def test_close_writes_what_waits(nats: NatsProcess, cluster_id: str) -> No
 
 @pytest.mark.asyncio
 async def test_requests(nats: NatsProcess, cluster_id: str) -> None:
-    """The first answer counts; nobody there, or silent, is None, soon or in time; a late answer disturbs nobody."""
+    """The first reply counts, and a late one is harmless.
+
+    The result is None at once if there are no responders, or at the timeout if none replies.
+    """
     subject = f"asked.{cluster_id}"
     async with connected(nats.url, cluster_id, "a") as a, connected(nats.url, cluster_id, "b") as b:
         replies: list[bytes] = []
@@ -70,14 +74,14 @@ async def test_requests(nats: NatsProcess, cluster_id: str) -> None:
         assert await asyncio.gather(*(a.request(subject, number, 10) for number in numbers)) == numbers
         assert await a.request(subject, b"silence", 0.05) is None
         b.publish(replies[-1], b"late")
-        b.unlisten(sid)
+        b.unsubscribe(sid)
         assert await asyncio.wait_for(b.request(subject, b"?", 600), 20) is None
         assert await asyncio.wait_for(a.request(subject, b"?", 600), 20) is None
 
 
 @pytest.mark.asyncio
 async def test_publish_without_subject_does_nothing(nats: NatsProcess, cluster_id: str) -> None:
-    """A request without reply subject has nobody to be answered."""
+    """A request without a reply subject cannot be answered."""
     async with connected(nats.url, cluster_id, "a") as a:
         heard: list[tuple[bytes, bytes]] = []
         subject = f"heard.{cluster_id}"

@@ -1,8 +1,8 @@
-"""Which nodes have other limits than their new leader."""
+"""Detection of nodes whose limits differ from their new leader's."""
 
 from raft.membership import Member
 from raft.peers.frame import NodeInfo
-from server.cluster.limits import digest_of, other_limits
+from server.cluster.limits import digest_of, limits_mismatch_warning
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 
@@ -34,16 +34,16 @@ def test_nodes_of_the_first_release_have_the_same_digest():
 
 
 def test_members_with_other_limits_are_named():
-    """Those that tell; who is no member, or does not tell, is left out."""
-    infos = {
+    """Only cluster members that report their limits are named."""
+    peer_infos = {
         A: NodeInfo(settings_digest=7),
         B: NodeInfo(settings_digest=8),
         C: NodeInfo(),
         STRANGER: NodeInfo(settings_digest=9),
     }
-    assert other_limits(7, [A, C], infos) is None
-    assert other_limits(7, [A, B, C, Member("d", "")], infos) == (
-        'this node leads with other limits than "b" would, is its configuration up to date? '
-        "Messages and channels expire by its max_age and max_inactivity"
+    assert limits_mismatch_warning(7, [A, C], peer_infos) is None
+    assert limits_mismatch_warning(7, [A, B, C, Member("d", "")], peer_infos) == (
+        'this leader\'s limits differ from those of "b": is its configuration up to date? '
+        "Messages and channels expire according to the leader's max_age and max_inactivity"
     )
-    assert '"a", "b"' in (other_limits(1, [B, A], infos) or "")
+    assert '"a", "b"' in (limits_mismatch_warning(1, [B, A], peer_infos) or "")

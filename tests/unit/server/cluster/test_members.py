@@ -1,4 +1,4 @@
-"""Covers server/cluster/members.py: requests to a real node that leads alone (O403, O430-O432, O441)."""
+"""Covers server/cluster/members.py: requests to the leader of a one-node cluster (O403, O430-O432, O441)."""
 
 import asyncio
 import json
@@ -35,7 +35,7 @@ async def leader(nats: NatsProcess, tmp_path: Path, cluster_id: str, raw: RawNat
 
 
 async def until_heard(raw: RawNats, subject: str) -> None:
-    """Return when NATS knows that somebody listens there for ids of nodes to be removed."""
+    """Wait until NATS has a subscriber for node removal requests on that subject."""
     async with asyncio.timeout(DEADLINE_S):
         while True:
             try:
@@ -71,14 +71,14 @@ async def test_answers(leader: Peer, raw: RawNats, cluster_id: str) -> None:
 
 @pytest.mark.asyncio
 async def test_bytes_that_are_no_text(leader: Peer, raw: RawNats, cluster_id: str) -> None:
-    """O431: what is not UTF-8 is nobody's id."""
+    """O431: bytes that are not UTF-8 match no node ID."""
     answer = (await raw.request(f"_STAN.raft.{cluster_id}.node.add", b"\xff")).data
     assert answer.endswith(b": invalid node ID")
 
 
 @pytest.mark.asyncio
 async def test_joining(leader: Peer, raw: RawNats, cluster_id: str) -> None:
-    """O403: the leader accepts a right request, and names itself; nobody is a member before it was heard."""
+    """O403: the leader accepts a valid request and names itself; a node is a member only after it has responded."""
     request = JoinRequest(version=1, node_id="new", incarnation=INCARNATION)
     answer = await raw.request(f"_STAN.raft.{cluster_id}.join", request.SerializeToString())
     assert JoinResponse.FromString(answer.data) == JoinResponse(leader_id="a")
@@ -118,14 +118,14 @@ async def test_foreign_requests_to_join(
     for payload in FOREIGN:
         raw.publish(f"_STAN.raft.{cluster_id}.join", payload, reply="x.answers")
     assert (await raw.request(f"_STAN.raft.{cluster_id}.node.remove", b"unknown")).data == b"+OK"
-    assert caplog.text.count("is not one of ours and is refused") == len(FOREIGN)
+    assert caplog.text.count("refused a malformed or incompatible join request") == len(FOREIGN)
     assert answers == []
     assert leader.members == ("a",)
 
 
 @pytest.mark.asyncio
 async def test_only_a_leader_that_may(nats: NatsProcess, tmp_path: Path, cluster_id: str, raw: RawNats) -> None:
-    """O430: without the option nobody listens for changes, and without leadership for nothing."""
+    """O430: membership changes need the option, and a node that is not the leader listens for no requests."""
     prefix = f"_STAN.raft.{cluster_id}."
     async with Peer(nats.url, tmp_path, "a", cluster_id, ClusterOptions(bootstrap=True)) as peer:
         await until(lambda: peer.leads, raw.flush)
@@ -133,7 +133,8 @@ async def test_only_a_leader_that_may(nats: NatsProcess, tmp_path: Path, cluster
             with pytest.raises(NoRespondersError):
                 await raw.request(prefix + name, b"x")
         answer = json.loads((await raw.request(prefix + "node.peers", b"")).data)
-        assert answer == {"leader": "a", "term": 1, "members": [{"node_id": "a", "state": "leader", "lag": 0}]}
+        members = [{"node_id": "a", "state": "leader", "lag": 0}]
+        assert answer == {"leader": "a", "term": 1, "members": members, "refuses_changes": True}
     waits = Peer(
         nats.url, tmp_path, "b", f"{cluster_id}-new", ClusterOptions(peers=("b", "c"), allow_add_remove_node=True)
     )

@@ -2,13 +2,13 @@
 
 import json
 
-from server.cluster.peers import peers_answer
+from server.cluster.peers import peers_reply
 from tests.unit.raft.conftest import FakeLoop
 from tests.unit.raft.nodes import Nodes
 
 
 def test_members_as_their_leader_sees_them() -> None:
-    """Who can be reached, and what each lacks: null while the leader has not heard it."""
+    """The reply gives each cluster member's state and lag, as the leader sees them."""
     nodes = Nodes(FakeLoop(), "abc")
     leader = nodes.leader()
     nodes.move(1)
@@ -17,7 +17,7 @@ def test_members_as_their_leader_sees_them() -> None:
     nodes.move(3)
     leader.propose("x")
     nodes.move(1)
-    answer = json.loads(peers_answer(leader.me.node_id, leader.node.statistics()))
+    answer = json.loads(peers_reply(leader.me.node_id, leader.node.statistics()))
     assert (answer["leader"], answer["term"]) == (leader.me.node_id, leader.node.term)
     members = {member["node_id"]: (member["state"], member["lag"]) for member in answer["members"]}
     assert list(members) == ["a", "b", "c"]
@@ -28,8 +28,8 @@ def test_node_that_is_about_to_join() -> None:
     """It gets the log before it counts."""
     nodes = Nodes(FakeLoop(), "ab", of="a")
     leader = nodes.leader()
-    nodes["b"].node.listen_to(["a"])
+    nodes["b"].node.set_hello_targets(["a"])
     nodes.move(1)
     leader.node._core.set_learners([nodes["b"].me])
-    answer = json.loads(peers_answer("a", leader.node.statistics()))
+    answer = json.loads(peers_reply("a", leader.node.statistics()))
     assert answer["members"][1] == {"node_id": "b", "state": "joining", "lag": None}

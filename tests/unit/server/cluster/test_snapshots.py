@@ -1,4 +1,4 @@
-"""Covers server/cluster/snapshots.py: copies of a real store, made and taken on the loop's thread's behalf."""
+"""Covers server/cluster/snapshots.py: creating and installing snapshots of a real store for the event loop."""
 
 import asyncio
 import threading
@@ -10,11 +10,13 @@ from typing import TypeVar
 import pytest
 
 from raft.state_machine import PreparedSnapshot
-from server.cluster.snapshots import DIRECTORY, Snapshots
+from server.cluster.snapshots import Snapshots
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
-from server.data.opening import Data, open_data
+from server.storage.opening import Data, open_data
 from store.errors import StoreError
+from store.files.directory import SNAPSHOT_DIRECTORY
+from store.files.volume import Volume, read_volume
 
 T = TypeVar("T")
 
@@ -35,7 +37,7 @@ def opened(home: Path, node_id: str) -> Data:
 
 
 async def ended(start: Callable[[Callable[[T | BaseException], None]], None]) -> T:
-    """What `start` tells in the end, on the loop's thread; raises if that is an error."""
+    """Return the result that `start` reports on the event loop's thread, or raise it if it is an error."""
     result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
     thread = threading.current_thread()
 
@@ -52,16 +54,16 @@ async def ended(start: Callable[[Callable[[T | BaseException], None]], None]) ->
 
 @pytest.mark.asyncio
 async def test_copy_of_one_store_becomes_another_ones(tmp_path: Path) -> None:
-    """O426: made, carried over and installed; both ends are told on the loop's thread; nothing is left."""
+    """O426: a snapshot is created, transferred and installed without residue; both callbacks run on the event loop."""
     loop = asyncio.get_running_loop()
     ours, theirs = opened(tmp_path, "a"), opened(tmp_path, "b")
     sending, receiving = Snapshots(ours.store, tmp_path / "a", loop), Snapshots(theirs.store, tmp_path / "b", loop)
     snapshot = await ended(sending.ports().create)
     assert (snapshot.index, snapshot.term) == ours.store.last_applied()
-    sink = receiving.ports().open_sink()
+    sink = receiving.ports().open_sink(1)
     sink.write(0, snapshot.read(0, snapshot.size))
     directory = sink.finish()
-    assert directory.is_relative_to(tmp_path / "b" / DIRECTORY)
+    assert directory.is_relative_to(tmp_path / "b" / SNAPSHOT_DIRECTORY)
     prepared: PreparedSnapshot = await ended(partial(receiving.ports().prepare, directory, snapshot.key))
     receiving.ports().install(prepared)
     assert theirs.store.last_applied() == (snapshot.index, snapshot.term)
@@ -71,7 +73,7 @@ async def test_copy_of_one_store_becomes_another_ones(tmp_path: Path) -> None:
     for data in (ours, theirs):
         data.close()
     for name in ("a", "b"):
-        assert [path for path in (tmp_path / name / DIRECTORY).rglob("*") if path.is_file()] == []
+        assert [path for path in (tmp_path / name / SNAPSHOT_DIRECTORY).rglob("*") if path.is_file()] == []
 
 
 @pytest.mark.asyncio
@@ -79,7 +81,7 @@ async def test_what_is_no_copy_is_told(tmp_path: Path) -> None:
     """An error of the thread is a result as well; the next one works."""
     data = opened(tmp_path, "a")
     snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop())
-    sink = snapshots.ports().open_sink()
+    sink = snapshots.ports().open_sink(1)
     sink.write(0, b"no database at all" * 1000)
     directory = sink.finish()
     with pytest.raises(StoreError):
@@ -95,9 +97,36 @@ async def test_start_removes_what_an_earlier_process_left(tmp_path: Path) -> Non
     data = opened(tmp_path, "a")
     loop = asyncio.get_running_loop()
     first = Snapshots(data.store, tmp_path / "a", loop)
-    first.ports().open_sink().write(0, b"x")
+    first.ports().open_sink(1).write(0, b"x")
     first.close()
     again = Snapshots(data.store, tmp_path / "a", loop)
-    assert [path for path in (tmp_path / "a" / DIRECTORY).rglob("*") if path.is_file()] == []
+    assert [path for path in (tmp_path / "a" / SNAPSHOT_DIRECTORY).rglob("*") if path.is_file()] == []
     again.close()
+    data.close()
+
+
+@pytest.mark.asyncio
+async def test_copy_that_would_fill_the_disk_is_not_begun(tmp_path: Path) -> None:
+    """O604: this holds for both the leader and the follower, and nothing is left."""
+    data, size = opened(tmp_path, "a"), read_volume(tmp_path).total_bytes
+    snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop(), lambda: size)
+    with pytest.raises(OSError, match="bytes are needed"):
+        await ended(snapshots.ports().create)
+    with pytest.raises(OSError, match="bytes are needed"):
+        snapshots.ports().open_sink(size)
+    assert list((tmp_path / "a" / SNAPSHOT_DIRECTORY).glob("*/*")) == []
+    snapshots.close()
+    data.close()
+
+
+@pytest.mark.asyncio
+async def test_copy_leaves_the_whole_reserve(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """O608: a copy that took any of the reserve would make the leader refuse publishes."""
+    data, volume = opened(tmp_path, "a"), Volume(400 << 20, 170 << 20)
+    monkeypatch.setattr("store.files.volume.read_volume", lambda _directory: volume)
+    size = volume.free_bytes - volume.reserve_bytes + 1
+    snapshots = Snapshots(data.store, tmp_path / "a", asyncio.get_running_loop(), lambda: size)
+    with pytest.raises(OSError, match="bytes are needed"):
+        await ended(snapshots.ports().create)
+    snapshots.close()
     data.close()

@@ -1,17 +1,18 @@
-"""Covers server/cluster/step_down.py: who lets another one lead, and when (B238)."""
+"""Covers server/cluster/step_down.py: when a leader transfers leadership, and to which node (B238)."""
 
 import asyncio
 
 import pytest
 
-from raft.consensus.admission import LOST, NOT_LEADER
-from server.cluster.step_down import HEIR_LAG_MAX, PAUSE_S, StepDown
+from raft.consensus.admission import LEADERSHIP_LOST, NOT_LEADER
+from raft.space import SpaceLevel
+from server.cluster.step_down import PAUSE_S, SUCCESSOR_LAG_MAX, StepDown
 from tests.unit.raft.conftest import FakeLoop
 from tests.unit.raft.nodes import Nodes
 
 
 class Scene:
-    """A node that leads, and what it does about messages that cannot be read; its nodes' time moves when a test says so."""
+    """A leader and its handling of unreadable messages. The nodes' clock advances only when a test advances it."""
 
     def __init__(self, nodes, leader):
         self.nodes, self.leader = nodes, leader
@@ -35,7 +36,7 @@ class Scene:
         await self.turns(seconds)
 
     async def request(self, node_id, *, seconds=1.0):
-        """What an operator who asks for it is told."""
+        """Return the reply that an operator gets to this request."""
         answers = []
         self.step_down.request(node_id, answers.append)
         await self.turns(seconds)
@@ -60,7 +61,7 @@ def three():
 
 @pytest.mark.asyncio
 async def test_another_one_leads(three):
-    """What is under way is finished first; the node goes on as a follower."""
+    """Operations in flight finish first, and the node continues as a follower."""
     old = three.leader()
     scene = Scene(three, old)
     await scene.begin()
@@ -78,7 +79,7 @@ async def test_once_in_a_while(three):
     scene = Scene(three, old)
     await scene.begin()
     while three.leader() is not old:
-        await three.leader().node.transfer(0.0, stays=True)
+        await three.leader().node.transfer(0.0, keep_running=True)
         three.move(3)
     await scene.begin()
     assert len(scene.ended) == 1
@@ -91,13 +92,13 @@ async def test_once_in_a_while(three):
 
 @pytest.mark.asyncio
 async def test_nobody_who_could_lead(three):
-    """Others that cannot be reached, or have not caught up yet, do not count: the leadership goes on."""
+    """Nodes that are unreachable or have not caught up are not candidates, so the leadership continues."""
     leader = three.leader()
     three.cut(leader.me.node_id)
     three.move(3)
     lone = Nodes(FakeLoop(), "ab", of="a")
     lone.leader()
-    lone["b"].node.listen_to(["a"])
+    lone["b"].node.set_hello_targets(["a"])
     lone.move(1)
     lone["a"].node._core.set_learners([lone["b"].me])
     assert [peer.is_up for peer in lone["a"].node.statistics().peers] == [True]
@@ -139,7 +140,7 @@ async def test_end_of_the_node_ends_it(three):
 
 @pytest.mark.asyncio
 async def test_failure_ends_the_node(three):
-    """Its reason is told."""
+    """The reason for the failure is reported."""
     scene = Scene(three, three.leader())
 
     async def fail():
@@ -152,7 +153,7 @@ async def test_failure_ends_the_node(three):
 
 @pytest.mark.asyncio
 async def test_operator_names_the_next_leader(three):
-    """Each of the others gets it when it is named, as often as is asked for; the end of the leadership is an orderly one."""
+    """Leadership can be transferred repeatedly to any named node, and each leadership ends in an orderly way."""
     for _ in range(2):
         for name in "abc":
             old = three.leader()
@@ -173,7 +174,7 @@ async def test_operator_names_nobody(three):
 
 @pytest.mark.asyncio
 async def test_operator_is_refused(three):
-    """The leadership goes on, and the reason is told."""
+    """The leadership continues, and the reply gives the reason."""
     leader = three.leader()
     away, other = three.followers(leader)
     assert await Scene(three, other).request(leader.me.node_id) == [NOT_LEADER]
@@ -182,9 +183,9 @@ async def test_operator_is_refused(three):
     three.cut(away.me.node_id)
     three.move(3)
     assert await scene.request(away.me.node_id) == ["it cannot be reached"]
-    for number in range(HEIR_LAG_MAX + 2):
+    for number in range(SUCCESSOR_LAG_MAX + 2):
         leader.propose(str(number))
-    late = f"{HEIR_LAG_MAX + 2} log entries are missing there, allowed: {HEIR_LAG_MAX}"
+    late = f"{SUCCESSOR_LAG_MAX + 2} log entries are missing there, allowed: {SUCCESSOR_LAG_MAX}"
     assert await scene.request(other.me.node_id, seconds=0.0) == [late]
     three.move(1)
     scene.can_end.clear()
@@ -199,7 +200,7 @@ async def test_operator_is_refused(three):
 
 @pytest.mark.asyncio
 async def test_operator_hears_of_a_leadership_that_was_lost(three):
-    """Who leads then is not what was asked for."""
+    """The next leader is then not the result of the requested transfer."""
     old = three.leader()
     scene = Scene(three, old)
     scene.can_end.clear()
@@ -210,4 +211,18 @@ async def test_operator_hears_of_a_leadership_that_was_lost(three):
     three.move(5)
     scene.can_end.set()
     await scene.turns(0.0)
-    assert answers == [LOST]
+    assert answers == [LEADERSHIP_LOST]
+
+
+@pytest.mark.asyncio
+async def test_transfer_to_a_full_follower_is_refused(three):
+    """O609: the refusal names the disk, and the leadership is not interrupted."""
+    leader = three.leader()
+    scene = Scene(three, leader)
+    for follower in three.followers(leader):
+        follower.node.set_space(SpaceLevel.FULL, 1, claim_space=lambda _size: False)
+    three.move(1)
+    first, second = sorted(follower.me.node_id for follower in three.followers(leader))
+    assert await scene.request(first) == [f'the disk is full on "{first}"']
+    assert await scene.request("") == [f'the disk is full on "{first}", "{second}"']
+    assert (scene.ended, three.leader()) == ([], leader)

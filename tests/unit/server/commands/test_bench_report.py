@@ -10,7 +10,11 @@ S = 1_000_000_000
 def sample(count: int, start_s: float = 0, end_s: float = 1) -> Sample:
     """Messages of 1 KiB."""
     return Sample(
-        count=count, size_bytes=count * 1024, start_ns=int(start_s * S), end_ns=int(end_s * S), carried_count=2 * count
+        count=count,
+        size_bytes=count * 1024,
+        start_ns=int(start_s * S),
+        end_ns=int(end_s * S),
+        nats_message_count=2 * count,
     )
 
 

@@ -1,4 +1,4 @@
-"""Percentiles of times."""
+"""Latency percentiles."""
 
 import pytest
 

@@ -23,5 +23,5 @@ from server.protocol.stan_pb2 import MsgProto
     ],
 )
 def test_text(message: MsgProto, expected: str) -> None:
-    """Fields in their order, bytes that are not ASCII in octal, a blank at the end."""
+    """Fields appear in order, non-ASCII bytes are octal, and the text ends with a space."""
     assert message_text(message) == expected

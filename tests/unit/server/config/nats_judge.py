@@ -1,4 +1,4 @@
-"""What the real nats-server says about a configuration, and the digest by which it names the values it has read."""
+"""Checks a configuration with the real nats-server, and computes the digest it prints for the parsed values."""
 
 import functools
 import hashlib
@@ -12,7 +12,7 @@ from decimal import Decimal
 from pathlib import Path
 
 from server.config.grammar import PlainValue
-from server.natsd.binary import find
+from server.nats.embedded.binary import find
 
 TIMEOUT_S = 20.0
 
@@ -23,7 +23,7 @@ _EXPONENT_BELOW, _EXPONENT_FROM = 1e-6, 1e21
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """`digest` is empty when the file was refused; `output` is everything printed."""
+    """The result of a check. `digest` is empty if the file was rejected, and `output` is everything printed."""
 
     digest: str
     output: str
@@ -36,17 +36,17 @@ class Verdict:
 
 @functools.cache
 def program() -> Path:
-    """The nats-server that is installed: to look for it takes as long as to run it."""
+    """Return the installed nats-server. Finding it takes as long as running it."""
     return find()
 
 
 def wrapped(entries: str) -> str:
-    """A whole file that nats-server accepts whatever `entries` define: they are the map of a variable that is used."""
+    """Wrap `entries` in the map of a referenced variable, so that nats-server accepts whatever they define."""
     return f"x: {{\n{entries}\n}}\nport: $x\nport: 4222\n"
 
 
 def judge(text: str, folder: Path, environ: Mapping[str, str] | None = None) -> Verdict:
-    """Run `nats-server -t` on `text`, in a file of `folder`."""
+    """Write `text` to a file in `folder` and run `nats-server -t` on it."""
     path = folder / "judged.conf"
     path.write_bytes(text.encode())
     command = [program(), "-t", "-c", path]
@@ -66,7 +66,7 @@ def judge(text: str, folder: Path, environ: Mapping[str, str] | None = None) -> 
 
 
 def digest_of(value: PlainValue) -> str:
-    """The digest nats-server prints for these values: of their JSON as Go writes it."""
+    """Return the digest that nats-server prints for these values, which is computed from Go's JSON encoding."""
     return hashlib.sha256(f"{_json(value)}\n".encode()).hexdigest()
 
 

@@ -1,4 +1,4 @@
-"""Which limits a channel has, by tables and against a slow reference."""
+"""The effective limits of a channel, checked with tables and against a slow reference."""
 
 import re
 
@@ -14,7 +14,7 @@ from tests.support.effort import examples
 MINUTE_NS = 60 * 10**9
 GLOBAL = EffectiveLimits(max_subs=1, max_msgs=2, max_bytes=3, max_age_ns=4, max_inactivity_ns=5)
 NAMES = tuple(name for name in ChannelLimits.model_fields if name not in ("dead_letters", "redelivery_backoff_ns"))
-"""Those that are numbers."""
+"""The names of the numeric channel limits."""
 
 
 def msgs(entries, channel):
@@ -44,14 +44,14 @@ def test_policies_are_inherited_like_limits():
 def test_no_dead_letter_channel(name):
     """The refusal says what is allowed; for one channel and for all."""
     for model in (ChannelLimits, StoreLimits):
-        with pytest.raises(OptionError, match=r"^invalid dead-letter channel .*another channel's name"):
+        with pytest.raises(OptionError, match=r"^invalid dead-letter channel .*the name of another channel"):
             model(dead_letters=name)
 
 
 def test_no_backoff():
     """A redelivery without a pause would be one after the other."""
     for model in (ChannelLimits, StoreLimits):
-        with pytest.raises(OptionError, match=r"^redelivery backoff must be above 0, got 0s$"):
+        with pytest.raises(OptionError, match=r"^redelivery backoff must be positive, got 0s$"):
             model(redelivery_backoff_ns=(5, 0))
 
 
@@ -59,7 +59,7 @@ def test_no_backoff():
 
 
 def test_example_of_the_specification():
-    """O505: own zero is unlimited; what an entry does not set comes from the next wider one, finally the global ones."""
+    """O505: an explicit zero means unlimited; unset limits come from the next wider entry, then the global limits."""
     limits = StoreLimits(
         max_msgs=100,
         max_age_ns=60 * MINUTE_NS,
@@ -130,7 +130,7 @@ def test_each_limit_comes_from_the_narrowest_entry_that_sets_it():
     ],
 )
 def test_patterns(pattern, matching, others):
-    """B333: `*` stands for one token, `>` for one or more at the end; channels that match nothing have global limits."""
+    """B333: `*` matches one token, `>` one or more at the end; unmatched channels get the global limits."""
     assert [msgs({pattern: 7}, name) for name in matching] == [7] * len(matching)
     assert [msgs({pattern: 7}, name) for name in others] == [GLOBAL.max_msgs] * len(others)
 
@@ -185,7 +185,7 @@ def test_unusable_names(name):
 
 
 def stands_for(pattern, name):
-    """By a regular expression."""
+    """Return whether `pattern` matches `name`, using a regular expression as an independent check."""
     parts = {"*": "[^.]+", ">": r"[^.]+(?:\.[^.]+)*"}
     return (
         re.fullmatch(r"\.".join(parts.get(token, re.escape(token)) for token in pattern.split(".")), name) is not None

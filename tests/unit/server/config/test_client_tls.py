@@ -1,4 +1,4 @@
-"""Options of TLS between us and NATS, and their checks."""
+"""TLS options for the connection to NATS, and their validation."""
 
 import pytest
 

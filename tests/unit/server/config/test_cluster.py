@@ -93,7 +93,7 @@ def test_reserved_node_ids_are_refused(name: str) -> None:
 
 
 def test_empty_peer_is_refused() -> None:
-    """An empty name stands for nobody, while an empty node id means that none was given."""
+    """An empty peer name identifies no node, whereas an empty node ID means that none was given."""
     assert str(refusal(peers=("a", ""))).startswith('invalid node ID ""')
     assert ClusterOptions(node_id="").node_id == ""
 
@@ -118,7 +118,7 @@ def test_peers_are_bounded() -> None:
 
 
 def test_peer_with_a_comma_is_warned_about() -> None:
-    """O407: the exact text, once; the server goes on with the peer as it is named."""
+    """O407: the exact warning is logged once, and the server uses the peer name as given."""
     options = ClusterOptions(peers=("a,b", "c,d"))
     assert options.warnings() == (
         "Peer name contains ',' make sure you provided an array of peer names, not a string with commas",

@@ -1,4 +1,4 @@
-"""Options of encryption at rest, and what becomes of the key."""
+"""Options for encryption at rest, and the handling of the key."""
 
 import platform
 
@@ -11,7 +11,7 @@ from store.encryption.ciphers import Cipher
 
 def options(*, environ: dict[str, str] | None = None, **fields: object) -> EncryptionOptions:
     """Checked."""
-    made = EncryptionOptions.of(fields, environ or {})
+    made = EncryptionOptions.from_fields(fields, environ or {})
     made.check()
     return made
 

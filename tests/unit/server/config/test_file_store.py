@@ -5,7 +5,7 @@ import pytest
 from server.config.channel_limits import EffectiveLimits
 from server.config.file_store import FileOptions
 from server.config.units import SECOND_NS
-from store.archive.units import UnitBounds
+from store.archive.slices import SliceBounds
 
 NONE = {"slice_max_bytes": 0}
 
@@ -13,11 +13,11 @@ NONE = {"slice_max_bytes": 0}
 @pytest.mark.parametrize(
     ("options", "limits", "bounds"),
     [
-        ({}, (100, 100, 100), UnitBounds(max_bytes=64 * 1024 * 1024)),
-        ({"slice_max_msgs": 5, "slice_max_age_ns": 7, **NONE}, (100, 100, 100), UnitBounds(5, 0, 7)),
-        (NONE, (100, 3, 40 * SECOND_NS), UnitBounds(25, 1, 10 * SECOND_NS)),
-        (NONE, (0, 0, 2 * SECOND_NS), UnitBounds(0, 0, SECOND_NS)),
-        (NONE, (0, 0, 0), UnitBounds()),
+        ({}, (100, 100, 100), SliceBounds(max_bytes=64 * 1024 * 1024)),
+        ({"slice_max_msgs": 5, "slice_max_age_ns": 7, **NONE}, (100, 100, 100), SliceBounds(5, 0, 7)),
+        (NONE, (100, 3, 40 * SECOND_NS), SliceBounds(25, 1, 10 * SECOND_NS)),
+        (NONE, (0, 0, 2 * SECOND_NS), SliceBounds(0, 0, SECOND_NS)),
+        (NONE, (0, 0, 0), SliceBounds()),
     ],
 )
 def test_bounds_of_units(options, limits, bounds):

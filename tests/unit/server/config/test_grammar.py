@@ -85,7 +85,7 @@ def test_files_are_read(text: str, expected: PlainValue) -> None:
 
 TOP_END = "Expected a top-level value to end with a new line, comment or EOF, but got '{}' instead."
 MAP_END = 'Expected a map value terminator "," or a map terminator "}}", but got \'{}\' instead.'
-GROUPED = "digits of a number stand together: 10000, not 10,000"
+GROUPED = "thousands separators are not allowed: write 10000, not 10,000"
 """To nats-server it is 10, and a key 000 whose value is in the next line."""
 ARRAY_END = 'Expected an array value terminator "," or an array terminator "]", but got \'{}\' instead.'
 
@@ -132,15 +132,15 @@ def test_errors_say_where_and_why(text: str, place: str, reason: str) -> None:
 @pytest.mark.parametrize(
     ("text", "advice"),
     [
-        ("a: 10 MB", ": a value with blanks needs quotes"),
-        ("a {b: my name}", ": a value with blanks needs quotes"),
+        ("a: 10 MB", ": a value with spaces needs quotes"),
+        ("a {b: my name}", ": a value with spaces needs quotes"),
         ("a: 1.5h", ": the whole value needs quotes"),
         ("a {\n id:\n dir: /x\n}", ": the key above has no value"),
         ("a: 1 / b", ""),
     ],
 )
 def test_advice(text: str, advice: str) -> None:
-    """O144: behind the original's words stands what to write."""
+    """O144: the original's message is followed by advice on what to write."""
     with pytest.raises(GrammarError) as caught:
         parse(text)
     assert str(caught.value).endswith(f"instead.'{advice}")
@@ -152,18 +152,21 @@ def test_numbers_with_commas_between_them() -> None:
 
 
 def test_errors_are_the_operators() -> None:
-    """Whoever handles errors of options handles these."""
+    """Code that handles option errors also handles these."""
     with pytest.raises(ConfigError):
         parse("a: 1 b")
 
 
 def test_a_section_that_another_one_replaces_is_warned_about() -> None:
-    """O143: the last one wins; a whole map that is lost is no intention, as a value that is set again or a variable may be."""
+    """O143: the last section wins, with a warning.
+
+    Redefining a value or a variable may be deliberate, but losing a whole map is not.
+    """
     parsed = parse("a: {b: 1}\nc: 1\nc: 2\nd: {}\ne: $d\nd: {}\nf: {a: {}, a: {}}\na: {c: 1}")
     assert plain(parsed.root)["a"] == {"c": 1}
     assert parsed.warnings == (
-        "/etc/f.conf:7:12: 'a' is given again: what stands at /etc/f.conf:7:8 does not count",
-        "/etc/f.conf:8:1: 'a' is given again: what stands at /etc/f.conf:1:4 does not count",
+        "/etc/f.conf:7:12: 'a' is defined again: the block at /etc/f.conf:7:8 is ignored",
+        "/etc/f.conf:8:1: 'a' is defined again: the block at /etc/f.conf:1:4 is ignored",
     )
 
 
@@ -212,14 +215,14 @@ def test_number_without_meaning_is_dropped_with_a_warning(text: str, expected: P
 def test_brace_too_many_is_a_warning(text: str) -> None:
     """O130: nats-server lets it pass, so files have it."""
     (warning,) = parse(text).warnings
-    assert "'}' closes nothing" in warning
+    assert "unmatched '}' is ignored" in warning
 
 
 def test_warnings_are_bounded() -> None:
     """However often the same is wrong, the log is not flooded."""
     warnings = parse("a: 1}" * 1000).warnings
     assert len(warnings) == WARNINGS_MAX + 1
-    assert "more warnings" in warnings[-1]
+    assert "further warnings are omitted" in warnings[-1]
 
 
 def test_includes_merge_into_the_map_around_them() -> None:
@@ -289,7 +292,7 @@ def test_includes_are_bounded() -> None:
     def read(path: str) -> str:
         return f"include x{path}"
 
-    with pytest.raises(GrammarError, match=f"more than {INCLUDES_MAX} files"):
+    with pytest.raises(GrammarError, match=f"more than {INCLUDES_MAX} levels of included files"):
         parse_file("f", {}, read)
 
 
@@ -361,7 +364,7 @@ def test_references(text: str, expected: PlainValue) -> None:
         (
             "a: $LINES",
             "f.conf:1:4",
-            "variable reference for 'LINES' on line 1 could not be parsed: there is more than one value",
+            "variable reference for 'LINES' on line 1 could not be parsed: expected only one value",
         ),
         (
             "a: $KBB",
@@ -377,7 +380,7 @@ def test_references(text: str, expected: PlainValue) -> None:
     ],
 )
 def test_bad_references(text: str, place: str, reason: str) -> None:
-    """O142: an unknown name, or an environment variable that is no value, is an error at the reference."""
+    """O142: an unknown name, or an environment variable that is not a valid value, is an error at the reference."""
     environ = {"SELF": "[$SELF]", "WORDS": "a b", "LINES": "a\nb: 1", "KBB": "1kbb", "INCLUDES": "{include x.conf}"}
     assert refusal(text, environ, own="a: $v") == (place, reason)
 
@@ -395,7 +398,7 @@ def test_environment_is_not_shown(secret: str) -> None:
 
 
 def test_referenced_entries_are_variables() -> None:
-    """O112: an unknown key that some reference used is no mistake, whatever value it gets later."""
+    """O112: an unknown key that a reference uses is not an error, whatever value it gets later."""
     root = parse("v: 1\nw: 2\nm {u: 3, a: $v, b: $u}\nv: 5\ninclude x.conf\n", x="y: 1\nz: $y").root
     inner = root.entries["m"].value
     assert isinstance(inner, ConfigBlock)
@@ -411,7 +414,7 @@ def test_value_of_a_reference_stands_where_it_is_used() -> None:
 
 
 def test_plain_values_are_separate() -> None:
-    """Whoever changes one use of a variable does not change the other."""
+    """Changing one use of a variable does not change the other."""
     tree = values("v: [1]\na: $v")
     assert isinstance(tree, dict)
     assert tree["a"] == tree["v"]
@@ -419,7 +422,7 @@ def test_plain_values_are_separate() -> None:
     assert plain(ConfigValue(5, Position("f", 1, 1))) == 5
 
 
-LIMIT_OF_NESTING = f"more than {NESTING_MAX} maps and arrays within one another"
+LIMIT_OF_NESTING = f"more than {NESTING_MAX} levels of nested maps and arrays"
 
 
 @pytest.mark.parametrize(
@@ -436,7 +439,10 @@ def test_nesting_is_bounded(opening: str, closing: str, height: int) -> None:
 def test_braces_around_a_file_are_bounded() -> None:
     """They are as little meant as deep nesting."""
     assert values("{" * NESTING_MAX + "a: 1" + "}" * NESTING_MAX) == {"a": 1}
-    assert refusal("{" * MIB) == (f"f.conf:1:{NESTING_MAX + 1}", f"more than {NESTING_MAX} braces around the file")
+    assert refusal("{" * MIB) == (
+        f"f.conf:1:{NESTING_MAX + 1}",
+        f"more than {NESTING_MAX} nested braces at the top level",
+    )
 
 
 def test_nesting_through_references_is_bounded() -> None:
@@ -451,11 +457,11 @@ def test_nesting_through_references_is_bounded() -> None:
 
 
 def test_repeating_by_references_is_bounded() -> None:
-    """A list of references to lists of references does not exhaust the memory of whoever walks it."""
+    """Traversing a list of references to lists of references does not exhaust the memory."""
     text = "v0: [1, 2]\n" + "".join(f"v{level + 1}: [$v{level}, $v{level}]\n" for level in range(64))
-    assert refusal(text)[1] == f"references repeat more than {COPIED_MAX} values"
+    assert refusal(text)[1] == f"references expand to more than {COPIED_MAX} values"
     environ = {f"v{level}": f"[{f'$v{level + 1},' * 500}]" for level in range(5)} | {"v5": "1"}
-    assert f"references repeat more than {COPIED_MAX} values" in refusal("a: $v0", environ)[1]
+    assert f"references expand to more than {COPIED_MAX} values" in refusal("a: $v0", environ)[1]
 
 
 def test_chains_of_environment_variables_are_bounded() -> None:

@@ -1,4 +1,4 @@
-"""The real nats-server and our parser read the same from the same text, and where they differ it is on purpose."""
+"""Our parser reads a file as the real nats-server does, except for deliberate differences."""
 
 from pathlib import Path
 
@@ -174,7 +174,7 @@ def test_values_are_the_same(word: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("word", WORDS_REFUSED)
 def test_refused_values_are_the_same(word: str, tmp_path: Path) -> None:
-    """O131 to O142: the word is no value to either."""
+    """O131 to O142: both parsers reject the word as a value."""
     text = wrapped(f"y: 1\nz: {word}\n")
     assert not judge(text, tmp_path).is_accepted
     assert not is_read(text)
@@ -286,7 +286,7 @@ def folder(tmp_path: Path) -> Path:
 
 
 def parse_in(folder: Path, text: str) -> ParsedFile:
-    """Our parser on `text` in a file of `folder`."""
+    """Run our parser on `text`, written to a file in `folder`."""
     path = folder / "judged.conf"
     path.write_bytes(text.encode())
     return parse_file(str(path), ENVIRON, lambda name: Path(name).read_text(encoding="utf-8"))
@@ -313,7 +313,9 @@ OURS_READS_MORE = {
     "# only a comment\n": "an empty file is valid (O144)",
     wrapped("a: [1]"): "JSON has no blank behind a last integer; nats-server reads the bracket into a string",
     wrapped("a: 1kbb"): "the entry is dropped, with a warning (O131); nats-server mixes up the keys behind it",
-    "cluster{\nname: x\nport: 4222\n}": "the separator may be missing before a brace (O130); nats-server sees a key `cluster{`",
+    "cluster{\nname: x\nport: 4222\n}": (
+        "the separator may be missing before a brace (O130); nats-server sees a key `cluster{`"
+    ),
     wrapped("a: 1,, b: 2;;"): "an empty entry is nothing; nats-server makes a key of the second separator",
     wrapped("a: (\r\n x\r\n)\r\n"): "the file was written on Windows",
     "\ufeffport: 4222": "the file was written on Windows: it begins with a byte order mark",

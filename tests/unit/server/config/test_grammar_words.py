@@ -1,4 +1,4 @@
-"""Covers server/config/lexer.py: the words of a configuration file as values, and what is said of bad ones."""
+"""Covers server/config/grammar_words.py: how tokens become values, and the errors for invalid ones."""
 
 from datetime import UTC, datetime
 

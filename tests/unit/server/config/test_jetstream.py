@@ -9,16 +9,16 @@ from server.config.option_error import OptionError
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
-        ({"mirror": ("orders..eu",)}, 'channel to mirror cannot be "orders..eu"'),
-        ({"source": ("orders",)}, 'source cannot be "orders", allowed: a channel and a stream'),
-        ({"source": ("orders.*=ORDERS",)}, "source cannot be"),
+        ({"mirror": ("orders..eu",)}, 'invalid channel to mirror "orders..eu"'),
+        ({"source": ("orders",)}, 'invalid source "orders": expected a channel and a stream'),
+        ({"source": ("orders.*=ORDERS",)}, "invalid source"),
         (
             {"mirror": ("orders.>", "orders.eu"), "source": ("orders.eu=X",)},
             'channel "orders.eu" cannot be mirrored and have a source',
         ),
         ({"replicas": 0}, "replicas of a stream must be 1 to 5, got 0"),
         ({"replicas": 6}, "replicas of a stream must be 1 to 5, got 6"),
-        ({"prefix": "a b."}, "invalid prefix of mirrors"),
+        ({"prefix": "a b."}, "invalid mirror prefix"),
         ({"domain": "*"}, "invalid JetStream domain"),
     ],
 )

@@ -19,7 +19,7 @@ def refusal(**fields: object) -> str:
 
 
 def test_defaults_are_the_documented_ones() -> None:
-    """Without any option a memory store with the limits of O23-O28 listens on 0.0.0.0:4222 (O20-O29, O31-O33, O82-O85, O500)."""
+    """The default is a memory store on 0.0.0.0:4222 with the limits of O23-O28 (O20-O29, O31-O33, O82-O85, O500)."""
     options = Options()
     assert options.cluster_id == "test-cluster"
     assert (options.store, options.dir) == ("MEMORY", "")

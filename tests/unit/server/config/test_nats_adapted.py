@@ -1,4 +1,4 @@
-"""Covers server/config/nats_adapted.py; the real nats-server judges what it gets."""
+"""Covers server/config/nats_adapted.py. The real nats-server validates the result."""
 
 from pathlib import Path
 
@@ -34,19 +34,22 @@ def settings(text: str) -> NatsSettings:
     ],
 )
 def test_names_with_blanks(text: str, child: dict[str, PlainValue], warned: str, tmp_path: Path) -> None:
-    """O112: nodes with the same file still agree, and the operator is told what the name has become."""
+    """O112: nodes with the same file still agree, and the operator is notified of the new name."""
     found = settings(f"\n {text}")
     assert not judge(text, tmp_path).is_accepted
     assert judge(render(found.child), tmp_path).is_accepted
     assert found.child == child
     (warning,) = found.own.warnings
     assert warning.startswith(f'f:2:2: {warned} "')
-    assert '" becomes "' in warning
+    assert '" is changed to "' in warning
 
 
 def test_a_remote_that_is_there_twice(tmp_path: Path) -> None:
     """O112: it is one, as it was."""
-    text = 'leafnodes { remotes: [ { url: "nats://127.0.0.1:1" }, { url: "nats://127.0.0.1:1" }, { url: "nats://127.0.0.1:2" } ] }'
+    text = (
+        'leafnodes { remotes: [ { url: "nats://127.0.0.1:1" }, { url: "nats://127.0.0.1:1" }, { url: '
+        '"nats://127.0.0.1:2" } ] }'
+    )
     child = settings(text).child
     assert not judge(text, tmp_path).is_accepted
     assert judge(render(child), tmp_path).is_accepted
@@ -66,11 +69,16 @@ def test_no_limit_of_connections(key: str, value: int) -> None:
     [('"2s"', "60s"), ("5", "60s"), ("0", "60s"), ('"61s"', "61s"), ("61", 61), ('"1h"', "1h"), ('"soon"', "soon")],
 )
 def test_deadline_of_writes(given: str, taken: PlainValue) -> None:
-    """O112: one that would cut us off is longer, which the operator is told; a wrong one is for the NATS server to refuse."""
+    """O112: a write deadline that would disconnect this server is raised, with a notice to the operator.
+
+    An invalid deadline is left for the NATS server to reject.
+    """
     found = settings(f"write_deadline: {given}\nwrite_timeout: close")
     assert found.child == {"write_deadline": taken, "write_timeout": "close"}
     shown = given.strip('"')
-    expected = [f'f:1:1: write_deadline "{shown}" becomes "60s": it would cut off this server, too']
+    expected = [
+        f'f:1:1: write_deadline "{shown}" is raised to "60s": a shorter deadline could disconnect this server from NATS'
+    ]
     assert found.own.warnings == (expected if taken == "60s" else [])
 
 
@@ -112,5 +120,5 @@ def test_sizes_in_quotes(tmp_path: Path) -> None:
 )
 def test_folders_that_a_shell_should_have_named(text: str) -> None:
     """O180: they would be made where the server was started."""
-    with pytest.raises(OptionError, match=r"^f:1:\d+: option \S+ cannot be .*: no shell has replaced "):
+    with pytest.raises(OptionError, match=r"^f:1:\d+: option \S+ cannot be .*: ~\S* was not expanded"):
         settings(text)

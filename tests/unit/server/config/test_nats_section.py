@@ -1,4 +1,4 @@
-"""NATS's own part of a configuration file."""
+"""The NATS server's settings in a configuration file."""
 
 import re
 from pathlib import Path
@@ -7,22 +7,34 @@ import pytest
 
 from server.config.file_keys import KeyType
 from server.config.grammar import parse_file
-from server.config.nats_section import ADDRESS_KEYS, CHILD_KEYS, OWN_KEYS, NatsSettings, read
+from server.config.nats_keys import ADDRESS_KEYS, CHILD_KEYS, OWN_KEYS
+from server.config.nats_section import NatsSettings, read
 from server.config.option_error import OptionError
 
-KNOWN = """
-    listen client_advertise port server_name host net debug trace trace_verbose trace_headers logtime logtime_utc mappings maps
-    disable_sublist_cache no_sublist_cache accounts default_sentinel authorization http https http_port monitor_port https_port
-    http_base_path cluster gateway leaf leafnodes store_dir storedir jetstream logfile log_file logfile_size_limit
-    log_size_limit logfile_max_num log_max_num syslog remote_syslog pidfile pid_file ports_file_dir prof_port prof_block_rate
-    max_control_line max_payload max_pending proxy_protocol max_connections max_conn max_traced_msg_len max_subscriptions
-    max_subs max_sub_tokens max_subscription_tokens ping_interval ping_max tls ocsp ocsp_cache allow_non_tls write_deadline
-    write_timeout lame_duck_duration lame_duck_grace_period operator operators root roots root_operator root_operators resolver
-    account_resolver accounts_resolver resolver_tls resolver_preload resolver_pinned_accounts no_auth_user system_account system
-    no_system_account no_system no_sys_acc no_header_support trusted trusted_keys connect_error_reports reconnect_error_reports
-    websocket ws mqtt server_tags server_metadata feature_flags default_js_domain no_fast_producer_stall max_closed_clients
-    proxies
-"""
+KNOWN = (
+    "\n"
+    "    listen client_advertise port server_name host net debug "
+    "trace trace_verbose trace_headers logtime logtime_utc mappings maps\n"
+    "    disable_sublist_cache no_sublist_cache accounts default_sentinel "
+    "authorization http https http_port monitor_port https_port\n"
+    "    http_base_path cluster gateway leaf leafnodes store_dir "
+    "storedir jetstream logfile log_file logfile_size_limit\n"
+    "    log_size_limit logfile_max_num log_max_num syslog remote_syslog "
+    "pidfile pid_file ports_file_dir prof_port prof_block_rate\n"
+    "    max_control_line max_payload max_pending proxy_protocol "
+    "max_connections max_conn max_traced_msg_len max_subscriptions\n"
+    "    max_subs max_sub_tokens max_subscription_tokens ping_interval "
+    "ping_max tls ocsp ocsp_cache allow_non_tls write_deadline\n"
+    "    write_timeout lame_duck_duration lame_duck_grace_period "
+    "operator operators root roots root_operator root_operators resolver\n"
+    "    account_resolver accounts_resolver resolver_tls resolver_preload "
+    "resolver_pinned_accounts no_auth_user system_account system\n"
+    "    no_system_account no_system no_sys_acc no_header_support "
+    "trusted trusted_keys connect_error_reports reconnect_error_reports\n"
+    "    websocket ws mqtt server_tags server_metadata feature_flags "
+    "default_js_domain no_fast_producer_stall max_closed_clients\n"
+    "    proxies\n"
+)
 """O113."""
 
 
@@ -46,7 +58,7 @@ def test_every_known_key_has_its_place() -> None:
 
 @pytest.mark.parametrize(("name", "key"), [(name, key) for key in OWN_KEYS for name in key.names], ids=str)
 def test_keys_that_act_on_us(name: str, key: object) -> None:
-    """O114, O180: they are ours, in any case of letters, and the NATS server never sees them; a wrong type is refused."""
+    """O114, O180: this server's keys are case-insensitive, type-checked and never passed to the NATS server."""
     text, value, wrong = {
         KeyType.STRING: ('"x"', "x", "1"),
         KeyType.BOOL: ("on", True, '"maybe"'),
@@ -88,14 +100,15 @@ def test_addresses(text: str, values: dict[str, object]) -> None:
     ],
 )
 def test_bad_addresses(text: str, expected: str) -> None:
-    """O145: the text names what could not be read, behind its place."""
+    """O145: the error gives the position and then the text that could not be parsed."""
     assert re.fullmatch(rf"nats\.conf:1:\d+: {re.escape(expected)}", refusal(text))
 
 
 def test_the_rest_goes_to_the_nats_server() -> None:
     """O112: resolved, nested as it was; no `streaming`, no unknown key, no variable; unknown ones are named (O112)."""
     found = settings(
-        "size = 2MB\nmax_payload: $size\nstreaming { id: x }\nfoo { a: 1 }\nleafnodes { remotes [ { url: nats://h:1 } ] }"
+        "size = 2MB\nmax_payload: $size\nstreaming { id: x }\nfoo { a: 1 }\n"
+        "leafnodes { remotes [ { url: nats://h:1 } ] }"
     )
     assert found.child == {"max_payload": 2097152, "leafnodes": {"remotes": [{"url": "nats://h:1"}]}}
     assert found.own.warnings == ['nats.conf:4:1: unknown key "foo" is ignored']
@@ -104,7 +117,8 @@ def test_the_rest_goes_to_the_nats_server() -> None:
 def test_streaming_keys_of_a_flat_file_stay_with_us() -> None:
     """O150, O151: the NATS server gets neither them nor our keys inside of sections that both sides read."""
     found = settings(
-        "id: x\nstore: file\nport: 1\ncluster { port: 6222, node_id: a }\ntls { client_ca: y }\nlimits { mc: 1 }\nwhat: 1"
+        "id: x\nstore: file\nport: 1\ncluster { port: 6222, node_id: a }\ntls { client_ca: y }\n"
+        "limits { mc: 1 }\nwhat: 1"
     )
     assert found.child == {"cluster": {"port": 6222}}
     assert found.own.warnings == ['nats.conf:7:1: unknown key "what" is ignored']
@@ -136,18 +150,30 @@ def test_who_may_connect(text: str, values: dict[str, str] | None, has_users: bo
 
 
 def test_a_password_without_a_user() -> None:
-    """O115: as with a variable of the environment that is empty; NATS servers demand nothing then, which the operator should know."""
+    """O115: the operator is warned of a password without a user, because NATS then requires no authentication.
+
+    An empty environment variable can cause this.
+    """
     found = settings('authorization { user: "", password: x }')
     assert found.child == {"authorization": {"user": "", "password": "x"}}
     assert "nats_login.password" not in found.own.values
-    assert found.own.warnings == ["nats.conf:1:15: a password without a user: the NATS server lets everybody in"]
+    assert found.own.warnings == [
+        "nats.conf:1:15: a password without a user is ignored: the NATS server accepts any client"
+    ]
+
+
+def test_variable_named_like_the_password() -> None:
+    """O621: the variable is not our password, and there is no warning because `users` still requires authentication."""
+    found = settings("authorization {\n PASS: hush\n users = [{user: ann, password: $PASS}]\n}")
+    assert (found.own.values, found.own.positions, found.own.warnings) == ({}, {}, [])
 
 
 def test_a_file_that_both_sides_read(tmp_path: Path) -> None:
     """The sample of O276: variables of the environment, nested sections, numbers with units."""
     path = tmp_path / "stan.conf"
     path.write_text(
-        "http: 8222\ncluster {\n port: 6222\n routes [ nats://a:6222\n nats://b:6222 ]\n cluster_advertise: $ADVERTISE\n"
+        "http: 8222\ncluster {\n port: 6222\n routes [ nats://a:6222\n nats://b:6222 ]\n"
+        " cluster_advertise: $ADVERTISE\n"
         " connect_retries: 10\n}\nstreaming { id: orders }\n"
     )
     found = read(parse_file(str(path), {"ADVERTISE": "pod.svc"}, lambda name: Path(name).read_text()).root)

@@ -1,4 +1,4 @@
-"""What web pages and word processors make of a text."""
+"""Characters that web pages and word processors introduce into pasted text."""
 
 import pytest
 
@@ -56,5 +56,5 @@ def test_what_pages_and_word_processors_make_of_a_file(pasted: str, plain: str) 
     ],
 )
 def test_characters_that_nobody_typed(text: str, odd: str) -> None:
-    """O19: those that look like nothing or like others, but not what belongs to a word or a folder's name."""
+    """O19: invisible and look-alike characters are found, but not those that belong in a word or a directory name."""
     assert odd_character(text) == odd

@@ -1,4 +1,4 @@
-"""Covers server/config/render.py; our parser and the real nats-server judge the text."""
+"""Covers server/config/render.py. Our parser and the real nats-server both validate the output."""
 
 import tempfile
 from datetime import UTC, datetime, timedelta, timezone
@@ -54,6 +54,7 @@ def values(text: str) -> PlainValue:
 
 
 VARIABLES = [
+    "accounts { U: ann, A: x, A { users: [{user: $U, password: $A}] } }",
     'authorization { RIGHTS = {publish: ">"}\n users = [{user: a, password: b, permissions: $RIGHTS}] }',
     "authorization { users: [ {user: a, password: b, permissions { one = x\n two = y\n publish: [$one, $two ] }} ] }",
     "authorization { user: a, password: $user }",
@@ -76,7 +77,7 @@ def test_variables_inside_of_sections(text: str, tmp_path: Path) -> None:
 
 
 def test_a_key_that_nobody_used_is_no_variable(tmp_path: Path) -> None:
-    """O112: nats-server goes on to find mistakes, and says which key it is."""
+    """O112: nats-server still finds mistakes, and names the key."""
     text = render(values("authorization { user: a, password: $user, RIGHTS: 1 }"))
     assert 'unknown field "RIGHTS"' in judge(text, tmp_path).output
 
@@ -146,7 +147,7 @@ def test_parsed_trees_are_written_as_their_values(tree: dict[str, PlainValue]) -
     ],
 )
 def test_real_server_reads_the_same(tree: dict[str, PlainValue], tmp_path: Path) -> None:
-    """O112: the child gets what the operator wrote: the digest of its values is that of ours."""
+    """O112: the child gets the operator's settings, so the digest of its values matches that of our parser's."""
     verdict = judge(render(tree), tmp_path)
     assert verdict.is_accepted, verdict.output
     assert verdict.digest == digest_of(tree)
@@ -241,5 +242,5 @@ def test_nesting_is_bounded_as_in_reading() -> None:
     assert values(render({"a": tree})) == {"a": tree}
     for _ in range(2000):
         tree = [tree]
-    with pytest.raises(ValueError, match="within one another"):
+    with pytest.raises(ValueError, match="levels of nested maps and arrays"):
         render({"a": tree})

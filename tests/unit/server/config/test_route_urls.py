@@ -22,7 +22,7 @@ from server.config.route_urls import complete_routes, parse_listen
     ],
 )
 def test_listen_address_is_read(url: str, address: str, login: dict[str, str]) -> None:
-    """Address and decoded login; -1 is any port, no host all addresses (O103)."""
+    """The address and the decoded credentials are read; -1 means any port, and no host means all addresses (O103)."""
     assert parse_listen(url) == (address, login)
 
 
@@ -47,7 +47,7 @@ def test_listen_address_is_read(url: str, address: str, login: dict[str, str]) -
     ],
 )
 def test_unusable_listen_address_is_refused(url: str, shown: str) -> None:
-    """The refusal says what is allowed, and shows no login."""
+    """The error lists what is allowed and shows no credentials."""
     with pytest.raises(OptionError) as caught:
         parse_listen(url)
     allowed = "nats://[user:pass@]host:port with a port from 1 to 65535, or -1 for any"
@@ -67,7 +67,7 @@ def test_user_needs_a_password(url: str) -> None:
 
 
 def test_routes_are_completed() -> None:
-    """One form for the NATS server to read, whatever the scheme and the characters of the login (O102)."""
+    """O102: routes are normalised for the NATS server, whatever the scheme and the characters in the credentials."""
     urls = ("nats://a:1", "nats-route://[::1]:2", "nats://u:p@b:3/", "nats://u ü:p%40$&@c:4")
     assert complete_routes(urls) == (
         "nats://a:1",

@@ -50,19 +50,19 @@ def test_marks_of_windows_are_told(path: Path, content: bytes) -> None:
     path.write_bytes(content)
     read, (warning,) = read_secret(str(path))
     assert read.get_secret_value() == content.removesuffix(b"\n").decode()
-    assert "was saved on Windows" in warning
+    assert "has a byte order mark or a trailing carriage return" in warning
     assert "hidden" not in warning
 
 
 @pytest.mark.parametrize(
     ("content", "reason"),
     [
-        (b"", "must hold 1 to 1024 bytes"),
-        (b"\n", "must hold 1 to 1024 bytes"),
-        (b"x" * 1025, "must hold 1 to 1024 bytes"),
-        (b"x" * 1025 + b"\n", "must hold 1 to 1024 bytes"),
-        (b"x" * 5000, "must hold 1 to 1024 bytes"),
-        (b"hidden\xff", "must hold valid UTF-8"),
+        (b"", "must contain 1 to 1024 bytes"),
+        (b"\n", "must contain 1 to 1024 bytes"),
+        (b"x" * 1025, "must contain 1 to 1024 bytes"),
+        (b"x" * 1025 + b"\n", "must contain 1 to 1024 bytes"),
+        (b"x" * 5000, "must contain 1 to 1024 bytes"),
+        (b"hidden\xff", "must contain valid UTF-8"),
     ],
 )
 def test_unusable_content_is_refused_and_not_shown(path: Path, content: bytes, reason: str) -> None:
@@ -74,7 +74,7 @@ def test_unusable_content_is_refused_and_not_shown(path: Path, content: bytes, r
 
 
 def test_file_that_cannot_be_read_is_refused(tmp_path: Path) -> None:
-    """The reason is the system's; an empty name, as of a variable that is not set, is no file either."""
+    """The error gives the system's reason. An empty name, as from an unset variable, is refused too."""
     missing = tmp_path / "missing"
     assert str(refusal(str(missing))) == f'cluster secret file "{missing}" cannot be read: no such file or directory'
     assert str(refusal(str(tmp_path))) == f'cluster secret file "{tmp_path}" cannot be read: is a directory'
@@ -86,4 +86,4 @@ def test_file_that_others_can_read_is_warned_about(path: Path, mode: int, is_rea
     """The server starts nevertheless: mounted secrets are often readable for all."""
     path.chmod(mode)
     _, warnings = read_secret(str(path))
-    assert warnings == ((f'cluster secret file "{path}" can be read by others',) if is_readable else ())
+    assert warnings == ((f'cluster secret file "{path}" is readable by other users',) if is_readable else ())

@@ -18,7 +18,7 @@ SAMPLES = {
 }
 """A value of each type, and what it means."""
 
-DURATION = ": a duration is written like 30s, 1h30m or 7d"
+DURATION = ": expected a duration such as 30s, 1h30m or 7d"
 
 WRONG = {
     KeyType.STRING: ("7", "int64"),
@@ -51,7 +51,7 @@ def keys() -> list[tuple[str, Key, str]]:
 
 @pytest.mark.parametrize(("section", "key", "name"), keys(), ids=lambda value: value if isinstance(value, str) else "")
 def test_every_name_of_every_key(section: str, key: Key, name: str) -> None:
-    """O154-O179: each alias, in any case of letters, leads to its target; the wrong type has the original's text (O153)."""
+    """O154-O179: every alias sets its target, in any letter case; a wrong type gives the original's error (O153)."""
     text, value = SAMPLES[key.type]
     wrong, found = WRONG[key.type]
 
@@ -88,7 +88,7 @@ def test_every_limit_of_a_channel(key: Key, name: str) -> None:
 
 @pytest.mark.parametrize("section", SECTIONS, ids=lambda section: section.names[0])
 def test_every_name_of_every_section(section: object) -> None:
-    """Each alias of a section is known, and what is no map is refused (O153)."""
+    """Every alias of a section is recognised, and a value that is not a map is refused (O153)."""
     for name in section.names:
         assert settings(f"streaming {{ {name} {{}} }}").warnings == []
         assert refusal(f"streaming {{ {name}: 1 }}") == (
@@ -111,13 +111,16 @@ def test_cluster_section_alone_means_clustered() -> None:
             "hb_interval: 1m",
             (
                 'parameter "hb_interval" value is expected to be string, got int64: '
-                'a duration is a string with units, and in quotes, such as "1h30m"'
+                'expected a quoted duration with units, such as "1h30m"'
             ),
         ),
-        ("id: 007", 'parameter "id" value is expected to be string, got int64: in quotes it is text'),
+        ("id: 007", 'parameter "id" value is expected to be string, got int64: put the value in quotes'),
         (
             'limits { max_msgs: "10,000" }',
-            'parameter "max_msgs" value is expected to be int64, got string: a number is written like 500, 10k or 10MB',
+            (
+                'parameter "max_msgs" value is expected to be int64, got string: '
+                "expected a number such as 500, 10k or 10MB"
+            ),
         ),
         ("hb_interval: true", 'parameter "hb_interval" value is expected to be string, got bool'),
         ("cluster { peers: [a, 1] }", 'parameter "peers" value is expected to be string, got int64'),
@@ -126,7 +129,7 @@ def test_cluster_section_alone_means_clustered() -> None:
     ],
 )
 def test_bad_values(text: str, expected: str) -> None:
-    """O136, O153, O173: Go's texts, behind the place in the file."""
+    """O136, O153, O173: Go's error messages follow the position in the file."""
     found = refusal(f"# a comment\nstreaming {{\n  {text}\n}}\n")
     assert found.startswith("stan.conf:3:")
     assert found.endswith(expected)
@@ -158,7 +161,10 @@ def test_streaming_is_a_map(value: str) -> None:
 
 def test_unknown_keys_are_warned_about() -> None:
     """O152: at every level, with their place; a variable is none."""
-    text = "streaming {\n size = 5\n  max: $size\n foo: 1\n file { bar: 1 }\n limits { channels { c { baz: 1 } } }\n tls { x: 1 }\n}"
+    text = (
+        "streaming {\n size = 5\n  max: $size\n foo: 1\n file { bar: 1 }\n"
+        " limits { channels { c { baz: 1 } } }\n tls { x: 1 }\n}"
+    )
     assert settings(text).warnings == [
         'stan.conf:3:3: unknown key "max" in streaming is ignored',
         'stan.conf:4:2: unknown key "foo" in streaming is ignored',
@@ -174,19 +180,19 @@ def test_names_of_sections_are_in_any_case() -> None:
 
 
 def test_a_file_without_streaming_is_read_as_a_whole() -> None:
-    """O150: all keys at the top are ours, too; what only NATS knows is no concern of ours."""
+    """O150: top-level keys are read as streaming keys too, and keys that only NATS knows are ignored."""
     found = settings("id: a\nport: 4222\nlimits { max_channels: 5 }")
     assert (found.values, found.warnings) == ({"cluster_id": "a", "limits.max_channels": 5}, [])
 
 
 @pytest.mark.parametrize("text", ["cluster { port: 6222 }", "tls { cert_file: a }", "cluster: {}"])
 def test_nats_sections_of_a_flat_file_are_not_ours(text: str) -> None:
-    """O151: without a key of ours, `cluster` and `tls` are NATS's."""
+    """O151: `cluster` and `tls` belong to NATS if they contain no streaming key."""
     assert settings(text).values == {}
 
 
 def test_our_sections_of_a_flat_file() -> None:
-    """O151: one key of ours makes them ours, without a warning about NATS's."""
+    """O151: one streaming key makes them streaming sections, with no warning about NATS's keys."""
     found = settings("cluster { port: 6222, node_id: a }\ntls { cert_file: x, client_ca: y }")
     assert found.values == {"clustered": True, "cluster.node_id": "a", "client_tls.ca": "y"}
     assert found.warnings == []

@@ -102,7 +102,7 @@ def test_every_integer_reads_back(value: int) -> None:
     ],
 )
 def test_durations_are_read(text: str, expected_ns: int) -> None:
-    """Sequences of number and unit with sign and fractions are accepted, and a bare 0; days and blanks are ours (O4)."""
+    """O4: a duration is a bare 0, or numbers with units, a sign and fractions. Days and spaces are extensions."""
     assert parse_duration(text) == expected_ns
 
 

@@ -1,16 +1,18 @@
-"""A monitoring port with pages of the test's choice, and clients that send every byte themselves."""
+"""A monitoring port with endpoints that the test defines, and raw HTTP clients."""
 
 import asyncio
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any, Self
 
-from server.monitoring.answer import Answer
-from server.monitoring.bounds import Bounds
-from server.monitoring.http import MonitoringServer
+from server.clock import monotonic_ns
+from server.monitoring.http.limits import HttpLimits
+from server.monitoring.http.listener import MonitoringPort
+from server.monitoring.http.server import MonitoringServer
+from server.monitoring.response import EndpointResponse
 from server.monitoring.source import Health
 from tests.support.ports import HOST
 
@@ -27,17 +29,17 @@ HEALTHY = Health(
 )
 
 
-def text_page(body: Iterable[str], status: int = 200) -> Answer:
-    """A page in these pieces."""
-    return Answer(status, "text/plain; charset=utf-8", body)
+def text_page(body: Iterable[str], status: int = 200) -> EndpointResponse:
+    """Return a response made of these chunks."""
+    return EndpointResponse(status, "text/plain; charset=utf-8", body)
 
 
 class Pages:
-    """Pages by path; what is asked for is recorded. A page is made anew by each request."""
+    """Endpoints by path. Requests are recorded, and each one generates a new response."""
 
     def __init__(self) -> None:
-        self.pages: dict[str, Callable[[str], Answer]] = {
-            "/streaming/serverz": lambda query: Answer(
+        self.pages: dict[str, Callable[[str], EndpointResponse]] = {
+            "/streaming/serverz": lambda query: EndpointResponse(
                 200, "application/json", ['{"q": "', query, '"}'], (("Access-Control-Allow-Origin", "*"),)
             ),
             "/streaming/small": lambda query: text_page(["small"]),
@@ -48,21 +50,21 @@ class Pages:
         self.asked: list[str] = []
         self.event: Callable[[], Iterable[str]] = lambda: ["{}"]
 
-    def respond(self, path: str, query: str) -> Answer | None:
+    def respond(self, path: str, query: str) -> EndpointResponse | None:
         self.asked.append(path)
         page = self.pages.get(path)
         return page(query) if page is not None else None
 
-    async def metrics(self, query: str) -> Answer:
+    async def metrics(self, query: str) -> EndpointResponse:
         self.metrics_queries.append(query)
-        return Answer(200, "text/plain; version=0.0.4", ["up 1\n"])
+        return EndpointResponse(200, "text/plain; version=0.0.4", ["up 1\n"])
 
 
 @asynccontextmanager
 async def serving(
     pages: Pages | None = None,
     *,
-    bounds: Bounds | None = None,
+    limits: HttpLimits | None = None,
     ssl_context: ssl.SSLContext | None = None,
     has_child: bool = False,
     child_port: Callable[[], int] = lambda: 0,
@@ -70,12 +72,9 @@ async def serving(
     port: int = -1,
     host: str = HOST,
 ) -> AsyncIterator[MonitoringServer]:
-    """A started server, stopped at the end. Then no task of it is left, and none has failed unseen."""
+    """Yield a started server, then stop it and check that it left no task and no unnoticed failure."""
     shown = pages or Pages()
     server = MonitoringServer(
-        host=host,
-        port=port,
-        ssl_context=ssl_context,
         respond=shown.respond,
         metrics=shown.metrics,
         health=lambda: shown.health,
@@ -83,13 +82,13 @@ async def serving(
         has_child=has_child,
         child_port=child_port,
         base_path=base_path,
-        bounds=bounds,
+        limits=limits,
     )
     loop = asyncio.get_running_loop()
     before = asyncio.all_tasks()
     failures: list[dict[str, Any]] = []
     loop.set_exception_handler(lambda _, context: failures.append(context))
-    await server.start()
+    server.start(*await open_port(host, port, ssl_context))
     try:
         yield server
     finally:
@@ -101,7 +100,7 @@ async def serving(
 
 @dataclass
 class Reply:
-    """What came back. Names of headers are in small letters."""
+    """An HTTP response. Header names are in lower case."""
 
     status: int
     version: str
@@ -138,15 +137,15 @@ class Client:
             await self.writer.wait_closed()
 
     def send(self, data: bytes) -> None:
-        """Bytes to the server."""
+        """Send raw bytes to the server."""
         self.writer.write(data)
 
     def ask(self, target: str, method: str = "GET", *lines: str) -> None:
-        """A request without a body."""
+        """Send a request without a body."""
         self.send("\r\n".join((f"{method} {target} HTTP/1.1", "Host: test", *lines, "", "")).encode())
 
     async def reply(self, *, to_head: bool = False) -> Reply:
-        """The next reply. Raises IncompleteReadError when the connection ends before its end."""
+        """Read the next reply. Raises IncompleteReadError if the connection closes before it is complete."""
         async with asyncio.timeout(DEADLINE_S):
             head = (await self.reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")
             version, status, _ = head[0].split(" ", 2)
@@ -166,7 +165,7 @@ class Client:
             return reply
 
     async def end(self) -> bytes:
-        """What comes until the server closes the connection; a reset is an end, too."""
+        """Read until the server closes or resets the connection."""
         received = bytearray()
         async with asyncio.timeout(DEADLINE_S):
             try:
@@ -178,14 +177,50 @@ class Client:
 
 
 async def fetch(port: int, target: str, method: str = "GET", *lines: str, tls: ssl.SSLContext | None = None) -> Reply:
-    """One request on a connection of its own."""
+    """Send one request on a new connection."""
     async with Client(port, tls=tls) as client:
         client.ask(target, method, *lines)
         return await client.reply(to_head=method == "HEAD")
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Return when `condition` is true, looking at each turn of the loop; raises TimeoutError."""
+    """Wait until `condition` is true, checking on every loop iteration. Raises TimeoutError."""
     async with asyncio.timeout(DEADLINE_S):
         while not condition():
             await asyncio.sleep(0)
+
+
+async def open_port(
+    host: str = HOST, number: int = -1, ssl_context: ssl.SSLContext | None = None
+) -> tuple[MonitoringPort, asyncio.Event]:
+    """Return the arguments of `start` for a port that accepts connections immediately."""
+    port = await MonitoringPort.bind(host, number, ssl_context)
+    port.listen()
+    accepting = asyncio.Event()
+    accepting.set()
+    return port, accepting
+
+
+class Producer:
+    """Generates a response in chunks. Each chunk takes `costs_ns`, and `produced` counts them."""
+
+    def __init__(self, count: int, piece: str = "x" * 1000, costs_ns: int = 0) -> None:
+        self._count = count
+        self._piece = piece
+        self._costs_ns = costs_ns
+        self.produced = 0
+        self.is_closed = False
+
+    def page(self, _query: str) -> EndpointResponse:
+        return text_page(self._pieces())
+
+    def _pieces(self) -> Iterator[str]:
+        try:
+            for _ in range(self._count):
+                until_ns = monotonic_ns() + self._costs_ns
+                while monotonic_ns() < until_ns:
+                    pass
+                self.produced += 1
+                yield self._piece
+        finally:
+            self.is_closed = True

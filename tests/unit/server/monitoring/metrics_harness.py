@@ -1,9 +1,9 @@
-"""Reads a page of metrics strictly: what the text format does not allow, or what comes twice, is a failure."""
+"""A strict parser of Prometheus metrics, which fails on duplicates and on anything the text format forbids."""
 
 import re
 from dataclasses import dataclass, field
 
-from server.monitoring.pieces import Part, grouped
+from server.monitoring.chunks import Fragment, into_chunks
 
 Labels = tuple[tuple[str, str], ...]
 """Names and values of one sample, in the order in which they are written."""
@@ -18,36 +18,36 @@ _ESCAPED = re.compile(r"\\(.)")
 
 @dataclass(slots=True)
 class Family:
-    """One metric as a page has it."""
+    """One metric family in a response."""
 
     kind: str
     help: str
     samples: dict[tuple[str, Labels], float] = field(default_factory=dict)
-    """By what is behind the metric's name (`_sum` and `_count` of a summary) and labels."""
+    """The sample values, keyed by name suffix (`_sum` or `_count` for a summary) and labels."""
 
     def values(self, *names: str) -> dict[tuple[str, ...], float]:
-        """By the values of these labels, which must tell all samples apart."""
+        """Return the sample values, keyed by these labels, which must identify each sample uniquely."""
         found = {tuple(dict(labels)[name] for name in names): value for (_, labels), value in self.samples.items()}
         assert len(found) == len(self.samples)
         return found
 
     def value(self) -> float:
-        """The only sample's."""
+        """Taken from the only sample."""
         (value,) = self.samples.values()
         return value
 
     def label_names(self) -> set[tuple[str, ...]]:
-        """In order; of all samples."""
+        """The label names that all samples have, in order."""
         return {tuple(name for name, _ in labels) for _, labels in self.samples}
 
     def labels(self) -> dict[str, str]:
-        """The only sample's."""
+        """Taken from the only sample."""
         ((_, labels),) = self.samples
         return dict(labels)
 
 
 def read(text: str) -> dict[str, Family]:
-    """All metrics of a page: HELP, TYPE and at least one sample each, and nothing of another one between them."""
+    """Parse all metrics. Each must have HELP, TYPE and at least one sample, not interleaved with another metric."""
     if not text:
         return {}
     assert text.endswith("\n")
@@ -73,20 +73,20 @@ def read(text: str) -> dict[str, Family]:
 
 
 def whole(parts) -> tuple[str, object]:
-    """All texts of a generator of parts, and what it returns."""
+    """Return all the text that a generator yields, and its return value."""
     texts: list[str] = []
     while True:
         try:
             part = next(parts)
         except StopIteration as stop:
             return "".join(texts), stop.value
-        assert isinstance(part, Part)
+        assert isinstance(part, Fragment)
         texts.append(part.text)
 
 
 def pieces(parts) -> list[str]:
-    """The texts in which they leave."""
-    return list(grouped(parts))
+    """Return the chunks in which the parts are sent."""
+    return list(into_chunks(parts))
 
 
 def _sample(line: str, name: str, kind: str) -> tuple[tuple[str, Labels], float]:

@@ -1,19 +1,19 @@
-"""A node whose events can be asked for, one after the other."""
+"""A node whose overview events can be requested one at a time."""
 
 import json
 from dataclasses import replace
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics, PeerStatistics
+from server.broker.delivery.engine import DeliveryStatistics
 from server.config.model import Options
-from server.delivery.engine import DeliveryStatistics
-from server.monitoring.overview import Overview
-from server.monitoring.source import StorageFigures
+from server.monitoring.console.overview import Overview
+from server.monitoring.source import StorageStatistics
 from tests.support.monitoring_source import CLUSTERED, NO_INTERNALS, MonitoringSource
 from tests.unit.server.monitoring.page_harness import busy
 
 DELIVERY = DeliveryStatistics(subscriptions=6, pending=9, delivered=0, redelivered=0, stalled=1, waiting=0)
-STORAGE = StorageFigures(
+STORAGE = StorageStatistics(
     durable_index=0,
     pending_bytes=0,
     file_bytes=0,
@@ -30,7 +30,7 @@ LEADER = NodeStatistics(
     term=3,
     leader_id="b",
     is_serving=True,
-    is_held=False,
+    is_suspended=False,
     members=("a", "b", "c"),
     last_index=20,
     durable_index=20,
@@ -45,7 +45,7 @@ LEADER = NodeStatistics(
 
 
 class Node:
-    """The leader of a cluster. Its clock stands until the test moves it."""
+    """The leader of a cluster. Its clock advances only when the test advances it."""
 
     def __init__(self) -> None:
         self.machine = busy()
@@ -55,7 +55,7 @@ class Node:
         self.overview = Overview(self.source, lambda: self.now_ns)
 
     def event(self) -> dict:
-        """The next one."""
-        text = "".join(self.overview.pieces())
+        """Return the next event."""
+        text = "".join(self.overview.chunks())
         assert "\n" not in text
         return json.loads(text)

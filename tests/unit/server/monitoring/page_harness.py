@@ -1,11 +1,11 @@
-"""Asks for streaming pages of a state that was built by applying entries."""
+"""Queries the streaming endpoints for a state that was built by applying entries."""
 
 import json
 from array import array
 from datetime import timedelta, timezone
 
 from server.config.model import Options
-from server.monitoring.pages import Pages
+from server.monitoring.endpoints.streaming import StreamingEndpoints
 from store.entries.operations import (
     CloseClient,
     CreateChannel,
@@ -27,18 +27,18 @@ ORDERS, INVOICES, AUDIT, EXPIRED = range(1, 5)
 """Channels of `busy`."""
 
 
-def pages(source: MonitoringSource) -> Pages:
-    """The pages, at noon-ish of a zone that is not UTC."""
-    return Pages(source, lambda: DESCRIPTORS, ZONE)
+def pages(source: MonitoringSource) -> StreamingEndpoints:
+    """Return the endpoints, with the clock near noon in a time zone other than UTC."""
+    return StreamingEndpoints(source, lambda: DESCRIPTORS, ZONE)
 
 
 def source_of(state: State | None, **options: object) -> MonitoringSource:
-    """A node with this state, and its options."""
+    """Return a monitoring source for a node with this state and its options."""
     return MonitoringSource(state, Options(cluster_id="orders", **options))
 
 
 def text_of(source: MonitoringSource, path: str, query: str = "") -> str:
-    """The body of a page that is there."""
+    """Return the body of a successful response."""
     answer = pages(source).respond(f"/streaming/{path}", query)
     assert answer is not None
     assert answer.status == 200
@@ -46,35 +46,38 @@ def text_of(source: MonitoringSource, path: str, query: str = "") -> str:
 
 
 def page(source: MonitoringSource, path: str, query: str = "") -> dict:
-    """A document; no key may come twice."""
+    """Return the response as a JSON document, failing on duplicate keys."""
     return json.loads(text_of(source, path, query), object_pairs_hook=unique)
 
 
 def refused(source: MonitoringSource, path: str, query: str = "") -> tuple[int, str, str]:
-    """Status, content type and body of an error."""
+    """Return the status, content type and body of an error response."""
     answer = pages(source).respond(f"/streaming/{path}", query)
     assert answer is not None
     return answer.status, answer.content_type, "".join(answer.body)
 
 
 def unique(pairs: list[tuple[str, object]]) -> dict:
-    """A JSON object, whose keys must differ."""
+    """Build a JSON object, failing on duplicate keys."""
     found = dict(pairs)
     assert len(found) == len(pairs)
     return found
 
 
 def group_progress(group_id: int, last_sent: int, slots: str = "", *, acked: tuple[int, ...] = (), first: int = 1):
-    """`slots`: a digit for each sequence from `first` on, 0 = acked."""
+    """Build a queue group's progress. `slots` has one digit per sequence from `first` on, and 0 means acked."""
     return GroupProgress(group_id, last_sent, 0, acked, (), first, array("H", map(int, slots)).tobytes())
 
 
 def busy() -> Machine:
-    """Four channels, two connected clients, and every kind of subscription.
+    """Create four channels, two connected clients, and every kind of subscription.
 
-    orders: 10 messages; a plain one (1, sent 7, of which 4 pending), an offline durable (2), an online durable (3), a group
-    `workers` of two members (4, 5), durable group `d:paid` of one member (6). invoices: 5 messages, 2 expired; durable group
-    `d:late` without members (7). audit: never had a message. expired: all 3 messages are gone.
+    `orders` has 10 messages, a plain subscription (ID 1, with 7 sent and 4 of them pending), an offline durable (2), an
+    online durable (3), the queue group `workers` with two members (4, 5), and the durable queue group `d:paid` with one
+    member (6).
+
+    `invoices` has 5 messages, of which 2 have expired, and the durable queue group `d:late` without members (7).
+    `audit` never had a message. All 3 messages of `expired` have been removed.
     """
     machine = Machine(
         InitCluster("orders", "token"),
@@ -111,7 +114,7 @@ def busy() -> Machine:
 
 
 def odd() -> Machine:
-    """Names with everything that JSON or HTML must not take literally; the client's id, too."""
+    """Create a state whose names and client ID contain every character that JSON or HTML must escape."""
     names = ('<b>&"\\', "caf\u00e9 \u2028\u2029", "\x00\n\t\x7f", "\U0001f600")
     machine = Machine(
         *(CreateChannel(number, name, OVERHEAD) for number, name in enumerate(names, 1)), connect("<'me'>&")

@@ -1,4 +1,4 @@
-"""The streaming pages once more, slowly: whole documents as dictionaries, written by Python's own encoder."""
+"""A slow reference for the streaming endpoints, which builds whole dictionaries and uses Python's JSON encoder."""
 
 import json
 import platform
@@ -13,7 +13,7 @@ HTML_SAFE = {ord(char): f"\\u{ord(char):04x}" for char in "<>&\u2028\u2029"}
 
 
 def text(document: dict) -> str:
-    """As Go writes it. No quote or backslash is among the characters that are replaced, so a replacement is enough."""
+    """Encode as Go does. Plain replacement suffices, because no quote or backslash is among the replaced characters."""
     return json.dumps(document, indent=2, ensure_ascii=False).translate(HTML_SAFE)
 
 
@@ -46,7 +46,7 @@ def serverz(source: MonitoringSource) -> dict:
 
 
 def storez(source: MonitoringSource) -> dict:
-    """O323, of a server without limits for single channels."""
+    """O323, for a server without per-channel limits."""
     limits = source.current.limits
     return {
         **identity(source),
@@ -149,7 +149,8 @@ def shown(state: State, record: Subscription) -> dict:
         "last_sent": last_sent,
         "pending_count": len(pending),
         "is_stalled": len(pending) >= record.max_in_flight,
-        "lost_count": 0 if record.is_online else missed(state, record.channel_id, last_sent),
+        "lost_count": state.groups.get(record.group_id, record).lost
+        + (0 if record.is_online else missed(state, record.channel_id, last_sent)),
     }
     return without_empty(document, "durable_name", "queue_name")
 
@@ -169,12 +170,12 @@ def stand_in(state: State, group: Group) -> dict:
         "last_sent": group.holders.last,
         "pending_count": len(pending),
         "is_stalled": len(pending) >= last.max_in_flight > 0,
-        "lost_count": missed(state, group.channel_id, group.holders.last),
+        "lost_count": group.lost + missed(state, group.channel_id, group.holders.last),
     }
 
 
 def missed(state: State, channel_id: int, last_sent: int) -> int:
-    """O342, of somebody who is away."""
+    """O342, for an offline subscription."""
     return len(range(last_sent + 1, state.channels_by_id[channel_id].first_seq))
 
 
@@ -203,11 +204,11 @@ def totals(state: State) -> dict:
 
 
 def moment(time_ns: int) -> str:
-    """Of whole seconds and halves, which is what the tests have."""
+    """Format a timestamp. Only whole and half seconds are supported, because the tests use no others."""
     written = datetime.fromtimestamp(time_ns / 1e9, tz=ZONE).isoformat(timespec="milliseconds")
     return written.replace(".500", ".5").replace(".000", "")
 
 
 def without_empty(document: dict, *keys: str) -> dict:
-    """Without those of `keys` that have nothing to say."""
+    """Omit those of `keys` whose values are empty."""
     return {key: value for key, value in document.items() if value or key not in keys}

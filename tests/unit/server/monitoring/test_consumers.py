@@ -1,7 +1,7 @@
-"""What known readers of these pages ask for and read: exporters, scalers, agents, a console, and probes (O341).
+"""Compatibility with known monitoring consumers: exporters, scalers, agents, a console and probes (O341).
 
-Each test reads a page as that program does: strictly typed where its language is, by the same keys, with the same request.
-Source: their published code and documentation.
+Each test sends the same request as the consumer and reads the same keys, with strict types if the consumer's language
+has them. The tests are based on the consumers' published code and documentation.
 """
 
 import json
@@ -114,13 +114,16 @@ def keda(source: MonitoringSource, channel: str, durable: str, group: str) -> tu
 
 
 def test_keda_finds_the_group(source):
-    """By `durable:queue`; pending messages of its first entry make it active, the lag is what was not sent."""
+    """KEDA finds the queue group as `durable:queue`. It is active if its first entry has pending messages.
+
+    The lag is the number of messages that have not been sent.
+    """
     assert keda(source, "orders", "d", "paid") == (True, 0)
     assert keda(source, "invoices", "d", "late") == (True, 0)
 
 
 def test_keda_scales_a_group_without_members():
-    """Nobody is there, and yet the group's progress and what it holds are: that is what wakes the program up."""
+    """A queue group without members still reports its progress and pending messages, which triggers the scale-up."""
     machine = busy()
     machine.publish(INVOICES, messages(6, 4))
     source = source_of(machine.state)
@@ -154,7 +157,7 @@ def test_argo_finds_the_subscriptions(source):
 
 
 def test_datadog_reads_totals(source):
-    """By single keys of each page."""
+    """The endpoints provide the individual fields that Datadog reads, and their totals agree."""
     assert pages(source).respond("/streaming", "").status == 200
     server = asked(source, "serverz")
     read(server, dict.fromkeys(("clients", "subscriptions", "channels", "total_msgs", "total_bytes"), int))
@@ -166,7 +169,7 @@ def test_datadog_reads_totals(source):
 
 @pytest.mark.parametrize("limit", [1, 2, 3, 4, 100])
 def test_datadog_pages_until_nothing_comes(source, limit):
-    """By offset, until `count` is 0; it reads the channels of each page before it looks at the count."""
+    """Datadog advances the offset until `count` is 0, and reads each page's channels before checking the count."""
     found, offset = [], 0
     while True:
         document = asked(source, f"channelsz?subs=1&limit={limit}&offset={offset}")
@@ -254,7 +257,7 @@ def awk_second_of_lines_with(text: str, word: str) -> list[str]:
 
 
 def test_readiness_probe_finds_the_role(source):
-    """O306: one field on each line, the value behind a blank; exactly one line has the word."""
+    """O306: each line has one field with the value after a space, and exactly one line contains the word."""
     assert awk_second_of_lines_with(text_of(source, "serverz"), "role") == ['"Leader",']
 
 
@@ -273,7 +276,7 @@ def test_fields_are_found_by_their_indentation(source):
 
 
 def test_pages_are_polled_while_everything_changes():
-    """O310: readers see a server that restarts, with all kinds of states between; every answer is a document or an error."""
+    """O310: while the server restarts and passes through every state, each response is a valid document or an error."""
     machine = busy()
     source = source_of(None)
     requests = ("serverz", "storez", "clientsz?subs=1", "channelsz?subs=1", "channelsz?channel=orders&subs=1")

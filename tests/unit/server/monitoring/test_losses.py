@@ -1,11 +1,16 @@
 """Covers server/monitoring/losses.py, with a leader that delivers."""
 
+import json
+
 import pytest
 
 from server.config.model import StoreLimits
-from server.monitoring.losses import NO_STREAMS, lost_count
+from server.monitoring.endpoints.subscriptions import SubscriptionWriter
+from server.monitoring.losses import NO_DISPATCHERS, lost_count
 from server.protocol import stan_pb2 as pb
+from store.entries.operations import CloseSubscription, Expire, GroupProgress, Progress
 from tests.support.leader_harness import Leader, leading
+from tests.unit.store.builders import SETUP, Machine, messages, subscribe
 
 KEPT = 3
 """Messages that the channel keeps."""
@@ -23,12 +28,17 @@ def lost(leader: Leader) -> tuple[int, int]:
     state = leader.store.state
     (record,) = (one for one in (*state.subscriptions.values(), *state.groups.values()) if not getattr(one, "slot", 0))
     channel = state.channels_by_id[record.channel_id]
-    return lost_count(record, channel, leader.leadership.roles.engine.streams), lost_count(record, channel, NO_STREAMS)
+    return lost_count(record, channel, leader.leadership.components.engine.dispatchers), lost_count(
+        record, channel, NO_DISPATCHERS
+    )
 
 
 @pytest.mark.parametrize("group", ["", "g"])
 def test_a_durable_that_is_away(leader, group):
-    """O342: every node counts what is gone behind the last message it was sent; after its return the leader still knows."""
+    """O342: every node counts the messages that were removed after an offline durable's last delivery.
+
+    The leader keeps the count when the durable resumes.
+    """
     me = leader.client()
     first = me.subscribe("foo", "in", durable="d", group=group)
     me.publish("foo", 2)
@@ -81,21 +91,43 @@ def test_who_begins_late_has_lost_nothing(leader):
     assert lost(leader) == (0, 0)
 
 
-def test_another_leader_counts_anew(leader):
-    """O342: it knows what was skipped only where nothing was sent behind that."""
+@pytest.mark.parametrize("group", ["", "g"])
+def test_the_count_survives_a_leader_change_and_a_close(leader, group):
+    """O342: limits removed message 1, which was pending, and 2 and 3, which were never sent. Each counts once."""
     me = leader.client()
-    held = me.subscribe("foo", "in", max_in_flight=1, ack_wait_s=1000)
+    me.subscribe("foo", "in", durable="d", group=group, max_in_flight=1, ack_wait_s=4)
     me.publish("foo")
     me.publish("foo", KEPT + 2)
-    assert lost(leader)[0] == 2
-    leader.restart()
-    assert lost(leader)[0] == 2
-    me.ack(held, 1)
-    assert leader.seqs("in") == [1, "4r1"]
+    leader.loop.move(5)
+    assert leader.seqs("in") == [1, 4]
     leader.loop.move(1)  # until that is replicated
-    assert lost(leader)[0] == 2
+    assert lost(leader) == (3, 3)
     leader.restart()
-    assert lost(leader)[0] == 0
+    assert lost(leader) == (3, 3)
+    me.end("subclose", "foo", "in")
+    assert lost(leader) == (3, 3)
+    me.subscribe("foo", "again", durable="d", group=group)
+    assert lost(leader) == (3, 3)
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+def test_a_follower_shows_the_replicated_total(group):
+    """O342: a queue member shows its group's total; an offline durable adds the removals after its last message."""
+    machine = Machine(*SETUP)
+    state = machine.state
+
+    def shown() -> int:
+        texts = SubscriptionWriter("")
+        list(texts.look_up(state, state.subscriptions, state.groups))
+        (entry,) = state.subscriptions.values() or state.groups.values()
+        return json.loads(texts.fragment(entry).text)["lost_count"]
+
+    machine.publish(1, messages(1, 10))
+    progress = GroupProgress(1, 4, 4, (), (), 0, b"", lost=3) if group else Progress(1, 4, 4, (), lost=3)
+    machine.apply(subscribe(1, durable="d", queue_group=group), progress, Expire(1, 7))
+    assert shown() == 3
+    machine.apply(CloseSubscription(1))
+    assert shown() == 3 + 2
 
 
 def test_a_channel_that_is_gone(leader):
@@ -104,4 +136,4 @@ def test_a_channel_that_is_gone(leader):
     me.subscribe("foo", "in", durable="d")
     me.close()
     (record,) = leader.store.state.subscriptions.values()
-    assert lost_count(record, None, NO_STREAMS) == 0
+    assert lost_count(record, None, NO_DISPATCHERS) == 0

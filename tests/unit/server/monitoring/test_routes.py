@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.monitoring.routes import Responder, Route, normal_base, parameters, route
+from server.monitoring.routes import Responder, Route, normalize_base_path, parameters, route
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ from server.monitoring.routes import Responder, Route, normal_base, parameters, 
     ],
 )
 def test_targets_with_a_child(target: str, expected: Route) -> None:
-    """O303, O305: our pages are ours, everything else is the child's, as the client wrote it."""
+    """O303, O305: this server handles its own endpoints, and passes other requests to the child unchanged."""
     assert route(target, base_path="", has_child=True) == expected
 
 
@@ -63,7 +63,7 @@ def test_targets_without_a_child(target: str, place: Responder) -> None:
     """O304: `/healthz` is about us; the NATS server's pages are elsewhere."""
     found = route(target, base_path="", has_child=False)
     assert found is not None
-    assert found.place == place
+    assert found.responder == place
 
 
 @pytest.mark.parametrize(
@@ -90,7 +90,7 @@ def test_targets_with_a_base_path(target: str, expected: Route) -> None:
 )
 def test_base_paths_are_made_normal(given: str, expected: str) -> None:
     """O303: `nats`, `/nats` and `/nats/` mean the same."""
-    assert normal_base(given) == expected
+    assert normalize_base_path(given) == expected
 
 
 def test_parameters() -> None:

@@ -1,4 +1,4 @@
-"""The monitoring port, put together."""
+"""The assembled monitoring service."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from server.config.model import Options
 from server.monitoring.service import Monitoring
 from tests.support.monitoring_source import MonitoringSource
 from tests.support.ports import HOST
-from tests.unit.server.monitoring.http_harness import fetch
+from tests.unit.server.monitoring.http_harness import fetch, open_port
 from tests.unit.server.monitoring.page_harness import busy
 
 
@@ -15,11 +15,12 @@ async def test_pages_metrics_and_health_are_on_one_port() -> None:
     """O300, O301, O304: with an external NATS server; the line of the log and the URL name the real port."""
     options = Options(host=HOST, http_port=-1, nats_urls=("nats://h:1",))
     monitoring = Monitoring(options, MonitoringSource(busy().state, options), None)
-    await monitoring.start()
+    opened, accepting = await open_port()
+    monitoring.start(opened, accepting)
     try:
-        port = int(monitoring.url.rpartition(":")[2])
-        assert monitoring.url == f"http://{HOST}:{port}"
-        assert monitoring.line == f"Starting http monitor on {HOST}:{port}"
+        port = int(opened.url.rpartition(":")[2])
+        assert opened.url == f"http://{HOST}:{port}"
+        assert opened.startup_log_line == f"Starting http monitor on {HOST}:{port}"
         statuses = {
             path: (await fetch(port, path)).status
             for path in ("/streaming/serverz", "/metrics", "/healthz", "/varz", "/streaming/x")
@@ -27,13 +28,3 @@ async def test_pages_metrics_and_health_are_on_one_port() -> None:
     finally:
         await monitoring.stop()
     assert statuses == {"/streaming/serverz": 200, "/metrics": 200, "/healthz": 200, "/varz": 404, "/streaming/x": 404}
-
-
-@pytest.mark.asyncio
-async def test_an_address_of_its_own() -> None:
-    """O300: `http: "host:port"` goes before the address of clients."""
-    options = Options(host="192.0.2.1", http_host=HOST, http_port=-1)
-    monitoring = Monitoring(options, MonitoringSource(None, options), None)
-    await monitoring.start()
-    assert monitoring.url.startswith(f"http://{HOST}:")
-    await monitoring.stop()

@@ -1,4 +1,4 @@
-"""A NATS server whose every byte is the test's choice, and a recorder of what a connection reports."""
+"""A fake NATS server whose output the test controls, and a recorder of a connection's events."""
 
 import asyncio
 import json
@@ -14,13 +14,13 @@ DEADLINE_S = 20.0
 
 
 class Changes:
-    """Lets a test wait until something is true, looking whenever something changed."""
+    """Lets a test wait for a condition, which is checked after every change."""
 
     def __init__(self) -> None:
         self._changed = asyncio.Event()
 
     def tell(self) -> None:
-        """Something changed."""
+        """Wake the waiters after a change."""
         self._changed.set()
 
     async def until(self, condition: Callable[[], object], deadline_s: float = DEADLINE_S) -> None:
@@ -45,11 +45,11 @@ class Session:
         self._changes = changes
 
     def send(self, data: bytes) -> None:
-        """Bytes to the client."""
+        """Send raw bytes to the client."""
         self.writer.write(data)
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self.writer.close()
 
     async def serve(self) -> None:
@@ -95,7 +95,7 @@ class FakeNats:
 
     @property
     def port(self) -> int:
-        """Where it listens."""
+        """The port on which the server listens."""
         assert self._server is not None
         port: int = self._server.sockets[0].getsockname()[1]
         return port
@@ -106,7 +106,7 @@ class FakeNats:
         return f"nats://{HOST}:{self.port}"
 
     async def session(self, number: int) -> Session:
-        """The client that came as number `number`, from 0."""
+        """Return the session of client `number`, counting from 0 in order of arrival."""
         await self.changes.until(lambda: len(self.sessions) > number)
         return self.sessions[number]
 
@@ -137,7 +137,7 @@ class FakeNats:
 
 
 class Recorder:
-    """A connection under test with a small parser, and everything that it reports, in order."""
+    """A connection under test with a small parser, and an ordered record of its events."""
 
     def __init__(
         self,
@@ -161,7 +161,7 @@ class Recorder:
             on_closed=lambda reason: self._event(f"closed: {reason}"),
             on_writable=lambda: self._event("writable"),
             security=security,
-            answers_on=answers_on,
+            reply_probe_subject=answers_on,
         )
 
     async def __aenter__(self) -> NatsConnection:
@@ -178,7 +178,7 @@ class Recorder:
         await self.changes.until(condition, deadline_s)
 
     async def reconnected(self, times: int = 1) -> None:
-        """Return when the connection came back `times` times."""
+        """Wait until the connection has reconnected `times` times."""
         await self.until(lambda: self.events.count("connected") > times)
 
     def _event(self, text: str) -> None:

@@ -21,7 +21,7 @@ from server.nats.address import DISCOVERED_MAX, Address, Login, candidates, disc
     ],
 )
 def test_url_is_read(url: str, expected: Address) -> None:
-    """Scheme, login, host and port are told apart; a user without password is a token, nobody is no login."""
+    """Scheme, credentials, host and port are parsed. A user without a password is a token; an empty user is ignored."""
     assert parse(url) == expected
 
 
@@ -29,7 +29,7 @@ def test_url_is_read(url: str, expected: Address) -> None:
     "url", ["", "h:1", "http://h:1", "nats://", "nats://:1", "nats://h:0", "nats://h:x", "nats://[1"]
 )
 def test_unusable_url_is_refused(url: str) -> None:
-    """What is no address of a NATS server is the operator's error, with what is allowed."""
+    """An invalid NATS address is a configuration error that lists the allowed forms."""
     with pytest.raises(
         ConfigError, match=r"^option --nats_server cannot be .*, allowed: nats://host:port or tls://host:port$"
     ):
@@ -45,7 +45,7 @@ def test_refusal_does_not_show_the_login() -> None:
 
 
 def test_shown_address_hides_the_login() -> None:
-    """O243: `nats://[REDACTED]@host:port`, and no trace of the login in any representation of its secrets."""
+    """O243: the address is shown as `nats://[REDACTED]@host:port`, and no representation contains the credentials."""
     address = parse("nats://bob:secret@[::1]:4222")
     assert address.shown == "nats://[REDACTED]@[::1]:4222"
     assert address.url == "nats://[::1]:4222"
@@ -54,7 +54,7 @@ def test_shown_address_hides_the_login() -> None:
 
 
 def test_announced_servers_inherit_login_and_certificate_name() -> None:
-    """A server announced by number is reached with the login of its announcer and must have its certificate."""
+    """A server announced by IP address inherits the credentials and the certificate name of its announcer."""
     source = parse("tls://u:p@nats.example:4222")
     by_number, by_name = discovered(["10.0.0.1:4222", "other.example:4223"], source)
     assert by_number == Address("10.0.0.1", 4222, is_secure=True, login=source.login, tls_name="nats.example")

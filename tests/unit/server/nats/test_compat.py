@@ -50,7 +50,7 @@ def test_missing_method_is_refused(name: str) -> None:
 
 @pytest.mark.parametrize("name", compat.READ_ATTRIBUTES)
 def test_missing_attribute_is_refused(name: str) -> None:
-    """An attribute that we read and that nobody sets is refused."""
+    """The check fails for an attribute that this server reads and the library never sets."""
     module = copy_of_library()
     others = [other for other in compat.READ_ATTRIBUTES if other != name]
     namespace: dict[str, object] = {}
@@ -70,7 +70,7 @@ def test_missing_module_member_is_refused(name: str) -> None:
 
 
 def test_install_is_idempotent_and_leaves_asyncio_alone() -> None:
-    """The second call changes nothing, and nobody else's asyncio loses a check."""
+    """A second call changes nothing, and other users of asyncio lose no check."""
     module = copy_of_library()
     before = dict(vars(asyncio))
     compat.install(module)
@@ -81,7 +81,7 @@ def test_install_is_idempotent_and_leaves_asyncio_alone() -> None:
     assert dict(vars(asyncio)) == before
 
 
-@pytest.mark.parametrize("name", compat.LOOP_TAKERS)
+@pytest.mark.parametrize("name", compat.LOOP_FUNCTIONS)
 def test_asyncio_does_not_take_loop(name: str) -> None:
     """The reason for the proxy still exists on this Python."""
     assert "loop" not in inspect.signature(getattr(asyncio, name)).parameters
@@ -108,7 +108,7 @@ async def test_wait_for_drops_loop() -> None:
 
 @pytest.mark.asyncio
 async def test_wait_for_is_cancelled_although_the_result_is_there() -> None:
-    """Python 3.11 would return the result, and who closes a connection that is just being made would wait for ever."""
+    """Python 3.11 would return the result, and closing a connection that is being established would hang."""
     answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
     waiting = asyncio.create_task(compat.proxy().wait_for(answer, 5))
     await asyncio.sleep(0)
@@ -134,6 +134,13 @@ async def test_open_connection_drops_loop() -> None:
         assert await reader.readline() == b"hello\n"
         writer.close()
         await writer.wait_closed()
+
+
+def test_iscoroutinefunction_outlives_that_of_asyncio(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The library calls it on each connect, and Python 3.16 removes it."""
+    monkeypatch.delattr(asyncio, "iscoroutinefunction", raising=False)
+    assert compat.proxy().iscoroutinefunction(asyncio.sleep)
+    assert not compat.proxy().iscoroutinefunction(print)
 
 
 def test_everything_else_is_forwarded() -> None:

@@ -1,4 +1,4 @@
-"""Covers server/nats/connection.py against a fake server; tests/integration/test_nats_connection.py has the real one."""
+"""Covers server/nats/connection.py with a fake server. tests/integration/test_nats_connection.py uses a real one."""
 
 import asyncio
 import logging
@@ -8,7 +8,7 @@ import pytest
 
 from server.errors import NatsUnavailableError, ProtocolError
 from server.nats.address import Login
-from server.nats.connection import CLOSE_TIMEOUT_S, FIRST_PONG_S, PING_INTERVAL_S, RECONNECT_WAIT_S, SILENCES_MAX
+from server.nats.connection import CLOSE_TIMEOUT_S, FIRST_PONG_S, MISSED_PINGS_MAX, PING_INTERVAL_S, RECONNECT_WAIT_S
 from server.nats.dial import NO_SERVERS, Security
 from tests.support.ports import HOST, free_port
 from tests.unit.server.nats.harness import FakeNats, Recorder
@@ -40,7 +40,7 @@ def tasks_of_connections() -> int:
 
 @pytest.mark.asyncio
 async def test_subscriptions_are_written_before_the_connection_is_told() -> None:
-    """What the owner writes when it learns of a (re)connection comes behind all SUB lines, which are one write."""
+    """Data that the owner writes on (re)connection follows all SUB lines, which are sent in one write."""
     async with FakeNats() as server:
         recorder = Recorder(server.url, on_connected=lambda connection: connection.write((b"PUB x 0\r\n\r\n",)))
         first = recorder.connection.subscribe("a.>")
@@ -99,7 +99,7 @@ async def test_pings_are_answered() -> None:
     ("sent", "reason"),
     [
         (b"WHAT IS THIS\r\n", "unknown line: b'WHAT IS THIS'"),
-        (b"INFO {\r\n", "INFO without an object"),
+        (b"INFO {\r\n", "INFO line does not contain a JSON object"),
         (b"-ERR 'Maximum Connections Exceeded'\r\n", "nats: Maximum Connections Exceeded"),
         (b"-ERR 'Stale Connection'\r\n", "nats: Stale Connection"),
         (b"-ERR 'Authorization Violation'\r\n", "nats: Authorization Violation"),
@@ -108,7 +108,7 @@ async def test_pings_are_answered() -> None:
 async def test_unreadable_line_or_fatal_error_makes_the_connection_anew(
     sent: bytes, reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Nothing that a server says ends the connection for good; the reason is told and logged."""
+    """No input from the server closes the connection permanently; the reason is reported and logged."""
     async with FakeNats() as server:
         recorder = Recorder(server.url)
         async with recorder as connection:
@@ -154,7 +154,7 @@ async def test_harmless_error_goes_on(caplog: pytest.LogCaptureFixture) -> None:
 
 
 def test_refused_subscription_is_asked_for_until_it_is_permitted(caplog: pytest.LogCaptureFixture) -> None:
-    """O244: told once for each, and once more when it is permitted, which the NATS server does not tell."""
+    """O244: each refusal is reported once, and so is the later permission, which NATS does not announce."""
     caplog.set_level(logging.INFO, logger="server")
     refusal = b"-ERR 'Permissions Violation for Subscription to \"%b\"'\r\n"
 
@@ -210,10 +210,10 @@ def test_what_is_refused_is_awaited(refusal: bytes, permission: str, caplog: pyt
             recorder = Recorder(server.url, answers_on="answers")
             async with recorder as connection:
                 connection.subscribe("a")
-                await connection.permitted()
+                await connection.wait_permitted()
                 session = server.sessions[0]
                 session.answers_pings = False
-                permitted = asyncio.create_task(connection.permitted())
+                permitted = asyncio.create_task(connection.wait_permitted())
                 await server.changes.until(lambda: session.received.count(b"PING") == 3)
                 session.send(refusal * 2 + b"PONG\r\nMSG a 1 0\r\n\r\n")
                 await recorder.until(lambda: recorder.messages)
@@ -230,7 +230,7 @@ def test_what_is_refused_is_awaited(refusal: bytes, permission: str, caplog: pyt
                 await asyncio.wait_for(permitted, 10)
                 session.send(refusal)
                 await recorder.until(lambda: connection.refusal)
-                permitted = asyncio.create_task(connection.permitted())
+                permitted = asyncio.create_task(connection.wait_permitted())
                 session.close()
                 await asyncio.wait_for(permitted, 10)
                 assert len(server.sessions) == 2
@@ -243,7 +243,7 @@ def test_what_is_refused_is_awaited(refusal: bytes, permission: str, caplog: pyt
 
 @pytest.mark.asyncio
 async def test_barriers_are_released_in_order_by_their_pongs() -> None:
-    """A barrier waits for the PONG of its own PING, which was written behind everything before."""
+    """A barrier waits for the PONG of its own PING, which is written after all earlier data."""
     async with FakeNats() as server:
         server.answers_pings = False
         async with Recorder(server.url) as connection:
@@ -285,20 +285,20 @@ async def test_barrier_that_nobody_waits_for_takes_its_pong() -> None:
 
 @pytest.mark.parametrize("speaks", [True, False])
 def test_silent_server_holds_up_no_end(speaks: bool) -> None:
-    """Once the end is near, who does not say a word is given up soon, and with it all barriers; who is busy is not."""
+    """During shutdown an unresponsive server is soon abandoned, with all barriers; a busy server is not."""
 
     async def ending(loop: MovedLoop) -> None:
         async with FakeNats() as server, Recorder(server.url) as connection:
             session = await server.session(0)
             session.answers_pings = False
-            connection.hurry()
+            connection.shorten_timeouts()
             barrier = asyncio.create_task(connection.barrier())
-            for pings in range(3, 3 + SILENCES_MAX):
+            for pings in range(3, 3 + MISSED_PINGS_MAX):
                 await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
                 if speaks:
                     session.send(b"PING\r\n")
                     await server.changes.until(lambda pings=pings: session.received.count(b"PONG") == pings - 2)
-                loop.offset_s += CLOSE_TIMEOUT_S / SILENCES_MAX
+                loop.offset_s += CLOSE_TIMEOUT_S / MISSED_PINGS_MAX
             session.send(b"PONG\r\n" * 3 * speaks)
             (error,) = await asyncio.wait_for(asyncio.gather(barrier, return_exceptions=True), 10)
             assert isinstance(error, NatsUnavailableError) != speaks
@@ -308,7 +308,7 @@ def test_silent_server_holds_up_no_end(speaks: bool) -> None:
 
 @pytest.mark.asyncio
 async def test_barrier_fails_with_the_connection() -> None:
-    """Who waits learns that the connection went down, at once and when it is down already."""
+    """A waiter fails at once when the connection goes down, or if it is already down."""
     async with FakeNats() as server:
         server.answers_pings = False
         recorder = Recorder(server.url)
@@ -343,7 +343,7 @@ async def test_writes_while_down_are_dropped_and_never_replayed() -> None:
 
 @pytest.mark.asyncio
 async def test_server_that_does_not_read_makes_us_unwritable(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Above the high-water mark `is_writable` says so and `on_writable` tells the end; above the bound writes are dropped."""
+    """Above the high-water mark `is_writable` is false until `on_writable`; above the limit, writes are dropped."""
     monkeypatch.setattr("server.nats.connection.WRITE_BUFFER_MAX", 32 << 20)
     async with FakeNats() as server:
         recorder = Recorder(server.url)
@@ -392,7 +392,7 @@ async def test_paused_reading_lasts_over_a_reconnect() -> None:
 
 
 def test_pause_does_not_make_a_server_stale() -> None:
-    """A server that we do not listen to is not silent by its own will; pings go on, to notice its end."""
+    """A server is not considered stale while reading is paused; pings continue, to detect a lost connection."""
 
     async def paused(loop: MovedLoop) -> None:
         async with FakeNats() as server:
@@ -402,7 +402,7 @@ def test_pause_does_not_make_a_server_stale() -> None:
                 connection.pause_reading()
                 session = server.sessions[0]
                 loop.offset_s += FIRST_PONG_S
-                for pings in range(3, 3 + 2 * SILENCES_MAX):
+                for pings in range(3, 3 + 2 * MISSED_PINGS_MAX):
                     await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
                     loop.offset_s += PING_INTERVAL_S
                 assert connection.is_connected
@@ -427,7 +427,7 @@ async def test_any_server_of_the_list_is_used_and_announced_ones_too() -> None:
 
 @pytest.mark.asyncio
 async def test_first_connection_must_succeed() -> None:
-    """O241: nobody there is an error with the original's text, without a second try."""
+    """O241: an unreachable server gives the original's error, without a retry."""
     recorder = Recorder(f"nats://u:secret@{HOST}:{free_port()}", f"nats://{HOST}:{free_port()}")
     with pytest.raises(NatsUnavailableError) as caught:
         await recorder.connection.connect()
@@ -450,7 +450,7 @@ async def test_first_connection_tells_why_a_server_refused() -> None:
 
 @pytest.mark.asyncio
 async def test_log_shows_no_login(caplog: pytest.LogCaptureFixture) -> None:
-    """O243: the two lines of a loss, with `[REDACTED]` in place of the login."""
+    """O243: the two lines logged for a lost connection show `[REDACTED]` instead of the credentials."""
     caplog.set_level(logging.DEBUG, logger="server")
     async with FakeNats() as server:
         recorder = Recorder(
@@ -505,7 +505,7 @@ def test_silent_server_is_given_up_after_missed_pings() -> None:
                 await server.changes.until(lambda: session.received.count(b"PING") == 3)
                 await connection.barrier()
                 session.answers_pings = False
-                for pings in range(5, 5 + SILENCES_MAX):
+                for pings in range(5, 5 + MISSED_PINGS_MAX):
                     assert connection.is_connected
                     loop.offset_s += PING_INTERVAL_S
                     await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
@@ -532,7 +532,7 @@ def test_server_that_ended_during_the_handover_is_noticed() -> None:
 
 @pytest.mark.asyncio
 async def test_close_writes_what_waits_and_ends_everything() -> None:
-    """What was written before `close` arrives, and is answered; `on_closed` is the last event; a second call is harmless."""
+    """Data written before `close` is delivered and answered, `on_closed` comes last, and `close` is idempotent."""
     async with FakeNats() as server:
         recorder = Recorder(server.url)
         connection = await recorder.__aenter__()
@@ -575,7 +575,7 @@ async def test_close_while_reconnecting_ends_the_attempts() -> None:
 
 @pytest.mark.asyncio
 async def test_bug_in_a_callback_is_reported_as_closed(caplog: pytest.LogCaptureFixture) -> None:
-    """The connection never ends in silence: who owns it is told that it is not kept any more."""
+    """The connection never closes silently: its owner is notified that it will not reconnect."""
     async with FakeNats() as server:
 
         def fail_second_time(_: object) -> None:
@@ -587,7 +587,7 @@ async def test_bug_in_a_callback_is_reported_as_closed(caplog: pytest.LogCapture
             (await server.session(0)).close()
             await recorder.until(lambda: recorder.events[-1].startswith("closed"))
     assert recorder.events[-1] == "closed: ZeroDivisionError: bug"
-    assert "cannot be kept" in caplog.text
+    assert "will not reconnect" in caplog.text
 
 
 @pytest.mark.asyncio

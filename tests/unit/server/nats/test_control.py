@@ -4,7 +4,7 @@ import pytest
 
 from server.errors import ProtocolError
 from server.nats import control
-from server.nats.control import ServerFault, Verb
+from server.nats.control import ErrorLine, Verb
 
 
 @pytest.mark.parametrize(
@@ -46,8 +46,8 @@ def test_info_is_an_object() -> None:
 
 @pytest.mark.parametrize("line", [b"INFO", b"INFO {", b"INFO []", b"INFO \xff", b"INFO 1"])
 def test_info_without_object_is_a_protocol_error(line: bytes) -> None:
-    """Anything else behind INFO is refused."""
-    with pytest.raises(ProtocolError, match="INFO without an object"):
+    """INFO followed by anything but a JSON object is refused."""
+    with pytest.raises(ProtocolError, match="INFO line does not contain a JSON object"):
         control.info(line)
 
 
@@ -56,17 +56,17 @@ def test_info_without_object_is_a_protocol_error(line: bytes) -> None:
     [
         (
             b"-ERR 'Permissions Violation for Publish to \"a.b\"'",
-            ServerFault('Permissions Violation for Publish to "a.b"', "a.b", is_harmless=True),
+            ErrorLine('Permissions Violation for Publish to "a.b"', "a.b", is_harmless=True),
         ),
-        (b"-ERR 'Slow Consumer'", ServerFault("Slow Consumer", "", is_harmless=True)),
-        (b"-ERR 'Maximum Payload Violation'", ServerFault("Maximum Payload Violation", "", is_harmless=False)),
-        (b"-ERR 'Stale Connection'", ServerFault("Stale Connection", "", is_harmless=False)),
-        (b"-ERR 'Authorization Violation'", ServerFault("Authorization Violation", "", is_harmless=False)),
-        (b"-ERR", ServerFault("", "", is_harmless=False)),
-        (b"-ERR '\xff'", ServerFault("\\xff", "", is_harmless=False)),
+        (b"-ERR 'Slow Consumer'", ErrorLine("Slow Consumer", "", is_harmless=True)),
+        (b"-ERR 'Maximum Payload Violation'", ErrorLine("Maximum Payload Violation", "", is_harmless=False)),
+        (b"-ERR 'Stale Connection'", ErrorLine("Stale Connection", "", is_harmless=False)),
+        (b"-ERR 'Authorization Violation'", ErrorLine("Authorization Violation", "", is_harmless=False)),
+        (b"-ERR", ErrorLine("", "", is_harmless=False)),
+        (b"-ERR '\xff'", ErrorLine("\\xff", "", is_harmless=False)),
     ],
 )
-def test_error_is_harmless_or_ends_the_connection(line: bytes, fault: ServerFault) -> None:
+def test_error_is_harmless_or_ends_the_connection(line: bytes, fault: ErrorLine) -> None:
     """O244: permission errors leave the connection open; what is not known to be harmless ends it."""
     assert control.fault(line) == fault
 

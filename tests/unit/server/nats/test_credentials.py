@@ -1,4 +1,7 @@
-"""Covers server/nats/credentials.py; that NATS servers take the proofs is shown in tests/integration/test_nats_security.py."""
+"""Covers server/nats/credentials.py.
+
+tests/integration/test_nats_security.py checks that real NATS servers accept the credentials.
+"""
 
 import base64
 from pathlib import Path
@@ -102,8 +105,8 @@ def test_names_are_expanded_as_by_nats_clients(path: Path, monkeypatch: pytest.M
 
 SEED = "NKey seed"
 CREDENTIALS = "NATS credentials"
-NO_SEED = "holds no NKey seed of a user, which is a line that begins with SU"
-NO_JWT = "holds no JWT of a user"
+NO_SEED = "contains no user NKey seed (a line that begins with SU)"
+NO_JWT = "contains no user JWT"
 
 
 @pytest.mark.parametrize(
@@ -113,10 +116,10 @@ NO_JWT = "holds no JWT of a user"
         ("hidden", SEED_KEY, SEED, NO_SEED),
         (user_key().public, SEED_KEY, SEED, NO_SEED),
         (Key(nkeys.PREFIX_BYTE_ACCOUNT).seed, SEED_KEY, SEED, NO_SEED),
-        (user_key().seed[:-1], SEED_KEY, SEED, "holds a damaged NKey seed"),
-        (user_key().seed[:10], SEED_KEY, SEED, "holds a damaged NKey seed"),
-        ("SU", SEED_KEY, SEED, "holds a damaged NKey seed"),
-        (user_key().seed + "AAAAAAAA", SEED_KEY, SEED, "holds a damaged NKey seed"),
+        (user_key().seed[:-1], SEED_KEY, SEED, "contains a corrupt NKey seed"),
+        (user_key().seed[:10], SEED_KEY, SEED, "contains a corrupt NKey seed"),
+        ("SU", SEED_KEY, SEED, "contains a corrupt NKey seed"),
+        (user_key().seed + "AAAAAAAA", SEED_KEY, SEED, "contains a corrupt NKey seed"),
         (user_key().seed, CREDENTIALS_KEY, CREDENTIALS, NO_JWT),
         (Operator().credentials("bob").partition("*")[0], CREDENTIALS_KEY, CREDENTIALS, NO_SEED),
     ],
@@ -134,7 +137,7 @@ def test_seed_with_a_wrong_letter_is_refused(path: Path) -> None:
     """Its checksum is looked at, which the library does not do: NATS would only say that we are not welcome."""
     seed = user_key().seed
     wrong = seed[:20] + ("A" if seed[20] != "A" else "B") + seed[21:]
-    assert str(refusal(path, wrong, SEED_KEY)).endswith("holds a damaged NKey seed")
+    assert str(refusal(path, wrong, SEED_KEY)).endswith("contains a corrupt NKey seed")
 
 
 def test_secrets_are_in_no_representation(path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Covers server/nats/dial.py; TLS and logins against a real server are in tests/integration/test_nats_security.py."""
+"""Covers server/nats/dial.py. tests/integration/test_nats_security.py covers TLS and authentication."""
 
 import asyncio
 from pathlib import Path
@@ -31,7 +31,7 @@ class Received(asyncio.Protocol):
 
 @pytest.mark.asyncio
 async def test_connect_announces_what_we_need() -> None:
-    """B51: headers and no-responders are asked for; the name is ours (O242); nothing verbose; echo on."""
+    """B51: CONNECT requests headers, no-responders and echo, is not verbose, and has this server's name (O242)."""
     async with FakeNats() as server:
         dialled = await dial(parse(server.url), "_NSS-test-general", Security())
         options = (await server.session(0)).connect_options
@@ -60,9 +60,9 @@ async def test_connect_announces_what_we_need() -> None:
 async def test_login_of_the_url_goes_before_the_configured_one(
     url_login: str, configured: Login, expected: dict[str, str]
 ) -> None:
-    """O245: a user alone counts as one with an empty password (O94); a login in a URL is meant for that server.
+    """O245: credentials in a URL apply to that server, and a user alone has an empty password (O94).
 
-    It is said unasked: a server with a user for those who say nothing does not ask (`no_auth_user`).
+    They are sent unprompted, because a server with `no_auth_user` does not request them.
     """
     async with FakeNats() as server:
         address = parse(f"nats://{url_login}{HOST}:{server.port}")
@@ -109,7 +109,7 @@ async def test_files_are_read_at_each_dial(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_unusable_tls_files_fail_the_attempt(tmp_path: Path) -> None:
-    """The same for certificates."""
+    """An unreadable CA file fails the connection attempt, but does not count as a refusal."""
     path = tmp_path / "ca"
     security = Security(tls_context=TlsFiles(ClientTls(ca=str(path))).context)
     with pytest.raises(DialError, match="cannot be read: no such file or directory") as caught:
@@ -119,7 +119,7 @@ async def test_unusable_tls_files_fail_the_attempt(tmp_path: Path) -> None:
 
 @pytest.mark.asyncio
 async def test_bytes_behind_the_pong_are_handed_over() -> None:
-    """nats-server sends an INFO right behind the first PONG: what the library had read already must not be lost."""
+    """nats-server sends an INFO right after the first PONG, so bytes that the library already read must be kept."""
     async with FakeNats() as server:
         server.after_pong = b"INFO {}\r\nMSG a 1 2\r\nh"
         dialled = await dial(parse(server.url), "n", Security())
@@ -134,7 +134,7 @@ async def test_bytes_behind_the_pong_are_handed_over() -> None:
 
 @pytest.mark.asyncio
 async def test_nobody_listening_is_a_refusal() -> None:
-    """The caller can tell a server that is not there from one that does not want us (O241)."""
+    """The caller can distinguish an unreachable server from one that rejects the connection (O241)."""
     with pytest.raises(DialError) as caught:
         await dial(Address(HOST, free_port()), "n", Security())
     assert caught.value.is_refused
@@ -164,7 +164,7 @@ async def test_broken_handshake_fails_the_attempt(greeting: bytes, pong: bytes, 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(("scheme", "required"), [("tls", False), ("nats", True)])
 async def test_demanded_tls_is_not_given_up(scheme: str, required: bool) -> None:
-    """O73: a server without TLS is refused before any login is sent."""
+    """O73: a server without TLS is refused before any credentials are sent."""
     async with FakeNats() as server:
         address = parse(f"{scheme}://bob:secret@{HOST}:{server.port}")
         with pytest.raises(DialError) as caught:

@@ -16,7 +16,7 @@ def test_content_is_read_as_it_is(tmp_path: Path) -> None:
 
 
 def test_file_that_cannot_be_read_is_refused_by_name(tmp_path: Path) -> None:
-    """O162: the text names the file and the system's reason; an empty name is no file either."""
+    """O162: the error names the file and the system's reason; an empty name is refused too."""
     for path, reason in (
         (str(tmp_path / "missing"), "no such file or directory"),
         (str(tmp_path), "is a directory"),

@@ -1,11 +1,11 @@
-"""Covers server/nats/link.py with a real NATS server; more is in the tests of those who use it."""
+"""Covers server/nats/link.py with a real NATS server. The tests of its callers cover the rest."""
 
 import asyncio
 
 import pytest
 
 from server.nats.dial import Security
-from server.nats.link import Link, NobodyError
+from server.nats.link import Link, NoRespondersError
 from tests.support.nats_process import NatsProcess
 from tests.unit.server.nats.harness import FakeNats, Recorder
 
@@ -14,28 +14,28 @@ DEADLINE_S = 20.0
 
 @pytest.mark.asyncio
 async def test_what_a_question_can_end_with() -> None:
-    """Nobody listens, nobody answers, whoever asked is told why no answer will come, and an answer after a reconnect."""
+    """A request can end with no responders, a timeout, an error that gives the reason, or a reply after a reconnect."""
     with NatsProcess() as nats:
         connected = asyncio.Event()
         asked: asyncio.Queue[bytes] = asyncio.Queue()
         link = Link(name="test", servers=[nats.url], security=Security(), on_connected=connected.set)
         await link.connect()
         try:
-            with pytest.raises(NobodyError):
-                await link.ask("subject", b"", DEADLINE_S)
+            with pytest.raises(NoRespondersError):
+                await link.request_or_raise("subject", b"", DEADLINE_S)
             link.listen("subject", lambda _payload, reply: asked.put_nowait(reply))
             with pytest.raises(TimeoutError) as caught:
-                await link.ask("subject", b"", 0.05)
-            assert not isinstance(caught.value, NobodyError)
+                await link.request_or_raise("subject", b"", 0.05)
+            assert not isinstance(caught.value, NoRespondersError)
             link.publish(await asked.get(), b"late")
 
-            question = asyncio.create_task(link.ask("subject", b"", DEADLINE_S))
+            question = asyncio.create_task(link.request_or_raise("subject", b"", DEADLINE_S))
             await asked.get()
-            link.fail(ValueError("no"))
+            link.fail_requests(ValueError("no"))
             with pytest.raises(ValueError, match="no"):
                 await question
 
-            question = asyncio.create_task(link.ask("subject", b"", DEADLINE_S))
+            question = asyncio.create_task(link.request_or_raise("subject", b"", DEADLINE_S))
             reply = await asked.get()
             connected.clear()
             await asyncio.to_thread(nats.stop)

@@ -1,4 +1,4 @@
-"""The reader of NATS's protocol: every case whole, byte by byte, and with more behind it."""
+"""The NATS protocol reader. Every case is fed whole, byte by byte, and followed by more data."""
 
 import pytest
 
@@ -26,7 +26,7 @@ CASES = {
     ),
     "nobody listens": (
         b"HMSG in 3 %d %d\r\n%b\r\n" % (len(STATUS), len(STATUS), STATUS),
-        {3: Received(refusals=1)},
+        {3: Received(no_responders=1)},
         [],
     ),
     "payload behind a status": (
@@ -53,7 +53,7 @@ def merged(parts: list[dict[int, Received]]) -> dict[int, Received]:
                 whole.replies += [b""] * (len(whole.payloads) - len(whole.replies))
             whole.payloads += received.payloads
             whole.replies += received.replies
-            whole.refusals += received.refusals
+            whole.no_responders += received.no_responders
     return found
 
 

@@ -1,9 +1,9 @@
-"""Requests of the server: one answer each, the first in time."""
+"""Requests that the server sends: each gets one reply, the first to arrive before the timeout."""
 
 import pytest
 
-from server.hot.core import Message
-from server.hot.outbox import Outbox
+from server.nats.message import Message
+from server.nats.outbox import Outbox
 from server.nats.requests import Requests
 from tests.support.leader_harness import parse_frames
 from tests.support.moved_loop import MovedLoop
@@ -62,7 +62,7 @@ def test_no_answer_in_time(asked):
     ],
 )
 def test_no_responders(asked, headers, payload, answer):
-    """B51: the status of NATS is no answer; an empty payload is one (B24)."""
+    """B51: a NATS status message is not a reply, but an empty payload is (B24)."""
     asked.answer(asked.ask(), payload, headers)
     assert asked.answers == [answer]
 
@@ -85,7 +85,7 @@ def test_answers_to_an_earlier_process_go_nowhere(asked):
 
 
 def test_cancelled_requests_are_never_answered(asked):
-    """Leadership is lost: nobody is called, no timer stays."""
+    """When leadership is lost, no callback runs and no timer remains."""
     frame = asked.ask()
     asked.requests.cancel_all()
     asked.answer(frame, b"x")
@@ -104,7 +104,7 @@ def test_no_request_times_out_while_this_node_is_silent(asked):
     asked.loop.move(1.9)
     assert asked.answers == []
     asked.requests.confirm = lambda: True
-    asked.requests.release()
+    asked.requests.resume()
     asked.loop.move(0.9)
     asked.answer(frame, b"yes")
     assert asked.answers == [b"yes"]

@@ -11,16 +11,20 @@ from server.nats.address import Login
 from server.nats.credentials import CREDENTIALS_KEY, SEED_KEY, KeyFile
 from server.nats.dial import Security
 from server.nats.security import build_security
-from server.nats.tls import OwnServer
+from server.nats.tls import EmbeddedServerTls
 from tests.support.nats_jwt import Operator, user_key
 
 LOGIN = Login(user="u", password="p")
 
 
 def build(
-    *, client_tls: ClientTls | None = None, credentials: str = "", seed: str = "", own_server: OwnServer | None = None
+    *,
+    client_tls: ClientTls | None = None,
+    credentials: str = "",
+    seed: str = "",
+    own_server: EmbeddedServerTls | None = None,
 ) -> Security:
-    """With the login above."""
+    """Build the security settings with the credentials above."""
     return build_security(
         login=LOGIN,
         client_tls=client_tls or ClientTls(),
@@ -64,7 +68,7 @@ def test_key_files_are_in_addition_to_the_login(tmp_path: Path) -> None:
 
 
 def test_files_are_looked_at_before_anything_is_dialled(tmp_path: Path) -> None:
-    """O162: unreadable is no start, for every file; the text names the file and the reason."""
+    """O162: any unreadable file prevents the start, and the error names the file and the reason."""
     missing = str(tmp_path / "missing")
     reason = f'"{missing}" cannot be read: no such file or directory'
     cases = (
@@ -72,7 +76,7 @@ def test_files_are_looked_at_before_anything_is_dialled(tmp_path: Path) -> None:
         (lambda: build(seed=missing), f"NKey seed file {reason}"),
         (lambda: build(client_tls=ClientTls(ca=missing)), f"client CA file {reason}"),
         (lambda: build(client_tls=ClientTls(cert=missing, key=missing)), f"client certificate file {reason}"),
-        (lambda: build(own_server=OwnServer(((missing, missing),))), f"TLS certificate file {reason}"),
+        (lambda: build(own_server=EmbeddedServerTls(((missing, missing),))), f"TLS certificate file {reason}"),
     )
     for build_it, text in cases:
         assert str(refusal(build_it)) == text

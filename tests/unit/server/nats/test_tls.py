@@ -1,4 +1,7 @@
-"""Covers server/nats/tls.py with handshakes in memory; real NATS servers are in tests/integration/test_nats_security.py."""
+"""Covers server/nats/tls.py with in-memory handshakes.
+
+tests/integration/test_nats_security.py uses real NATS servers.
+"""
 
 import datetime as dt
 import ssl
@@ -11,14 +14,14 @@ from cryptography.hazmat.primitives import serialization
 from server.config.client_tls import ClientTls
 from server.config.option_error import OptionError
 from server.nats import tls
-from server.nats.tls import OwnServer, TlsFiles, own_server
+from server.nats.tls import EmbeddedServerTls, TlsFiles, own_server
 from tests.support.certificates import CertificateFiles, write_authority, write_certificate
 
 NAME = "nats.example"
 
 
 class Pki:
-    """Authorities and certificates in files: those of the NATS server, and those of somebody else."""
+    """CA and certificate files for the NATS server and for an unrelated party."""
 
     def __init__(self, folder: Path) -> None:
         self.authority, self.other = trustme.CA(), trustme.CA()
@@ -85,7 +88,7 @@ def test_any_named_certificate_is_an_anchor(pki: Pki, anchor: str, tmp_path: Pat
     [(NAME, True, "unable to get local issuer certificate"), ("nats", False, "Hostname mismatch")],
 )
 def test_wrong_authority_and_wrong_name_are_refused(pki: Pki, name: str, trusts_other: bool, reason: str) -> None:
-    """O246: both who vouches and for whom are looked at; the text for operators has the reason."""
+    """O246: both the issuer and the name are verified, and the error gives the reason."""
     context = TlsFiles(ClientTls(ca=pki.other_ca if trusts_other else pki.ca)).context()
     with pytest.raises(ssl.SSLCertVerificationError) as caught:
         shake(context, serving(pki.server), name)
@@ -124,7 +127,7 @@ def test_strictness_of_new_pythons_is_off() -> None:
 
 
 def test_nothing_is_verified_when_told_so(pki: Pki) -> None:
-    """O171: neither who vouches nor for whom, even with an authority named."""
+    """O171: neither the issuer nor the name is verified, even if a CA is configured."""
     for options in (ClientTls(skip_verify=True), ClientTls(skip_verify=True, ca=pki.other_ca, server_name="x")):
         shake(TlsFiles(options).context(), serving(pki.server), "whatever")
 
@@ -143,9 +146,12 @@ def test_certificate_is_shown_to_servers_that_demand_one(pki: Pki) -> None:
 
 
 def test_own_server_is_known_by_its_certificate_alone(pki: Pki, tmp_path: Path) -> None:
-    """It is reached on loopback, so no name is asked for; another certificate is not believed, whoever vouches for it."""
+    """The embedded server is reached on loopback, so its certificate is pinned and no host name is checked.
+
+    Any other certificate is rejected, whichever CA signed it.
+    """
     sibling = write_certificate(pki.between, tmp_path, "sibling", "127.0.0.1")
-    context = TlsFiles(ClientTls(), OwnServer((pki.server,))).context()
+    context = TlsFiles(ClientTls(), EmbeddedServerTls((pki.server,))).context()
     shake(context, serving(pki.server), "127.0.0.1")
     with pytest.raises(ssl.SSLCertVerificationError):
         shake(context, serving(sibling), "127.0.0.1")
@@ -153,14 +159,14 @@ def test_own_server_is_known_by_its_certificate_alone(pki: Pki, tmp_path: Path) 
 
 def test_each_certificate_of_the_own_server_is_believed(pki: Pki) -> None:
     """A NATS server may have several, for clients that ask for different names."""
-    context = TlsFiles(ClientTls(), OwnServer((pki.server, pki.stranger))).context()
+    context = TlsFiles(ClientTls(), EmbeddedServerTls((pki.server, pki.stranger))).context()
     for files in (pki.server, pki.stranger):
         shake(context, serving(files), "127.0.0.1")
 
 
 def test_operator_says_whom_to_believe_of_the_own_server(pki: Pki) -> None:
     """A named authority counts instead; a name is asked for when it is given; and nothing with skip_verify."""
-    own = OwnServer((pki.server,))
+    own = EmbeddedServerTls((pki.server,))
     shake(TlsFiles(ClientTls(ca=pki.ca), own).context(), serving(pki.server), "127.0.0.1")
     shake(TlsFiles(ClientTls(server_name=NAME), own).context(), serving(pki.server), NAME)
     shake(TlsFiles(ClientTls(skip_verify=True), own).context(), serving(pki.stranger), "127.0.0.1")
@@ -172,21 +178,21 @@ def test_operator_says_whom_to_believe_of_the_own_server(pki: Pki) -> None:
 def test_own_server_that_demands_a_certificate_is_shown_its_own(pki: Pki) -> None:
     """Unless we have one of our own, or it demands none."""
     demanding = serving(pki.server, client_ca=pki.ca)
-    own = OwnServer((pki.server,), demands_certificate=True)
+    own = EmbeddedServerTls((pki.server,), demands_certificate=True)
     shown = shake(TlsFiles(ClientTls(), own).context(), demanding, "127.0.0.1")
     assert shown["subjectAltName"] == (("DNS", NAME),)
     ours = ClientTls(cert=pki.client.cert, key=pki.client.key)
     shown = shake(TlsFiles(ours, own).context(), demanding, "127.0.0.1")
     assert shown["subjectAltName"] == (("DNS", "client.example"),)
     with pytest.raises(ssl.SSLError, match="PEER_DID_NOT_RETURN_A_CERTIFICATE"):
-        shake(TlsFiles(ClientTls(), OwnServer((pki.server,))).context(), demanding, "127.0.0.1")
+        shake(TlsFiles(ClientTls(), EmbeddedServerTls((pki.server,))).context(), demanding, "127.0.0.1")
 
 
 def test_own_server_is_believed_before_and_after_it_takes_up_a_new_certificate(pki: Pki, tmp_path: Path) -> None:
     """The file is renewed, and only a later reload makes the NATS server show it: both must do meanwhile."""
     old = write_certificate(pki.authority, tmp_path, "server", NAME)
     before = serving(old)
-    made = TlsFiles(ClientTls(), OwnServer((old,)))
+    made = TlsFiles(ClientTls(), EmbeddedServerTls((old,)))
     shake(made.context(), before, "127.0.0.1")
     renewed = write_certificate(pki.authority, tmp_path, "server", NAME)
     for server in (before, serving(renewed)):
@@ -202,24 +208,24 @@ def test_own_server_is_believed_before_and_after_it_takes_up_a_new_certificate(p
         ({"tls": {}}, None),
         ({"tls": "x"}, None),
         ({"tls": {"cert_store": "WindowsLocalMachine"}}, None),
-        ({"tls": {"cert_file": "c", "key_file": "k"}}, OwnServer((("c", "k"),))),
-        ({"TLS": {"Cert_File": "c", "KEY_FILE": "k"}}, OwnServer((("c", "k"),))),
-        ({"tls": {"cert_file": "c", "key_file": "k", "verify": False}}, OwnServer((("c", "k"),))),
+        ({"tls": {"cert_file": "c", "key_file": "k"}}, EmbeddedServerTls((("c", "k"),))),
+        ({"TLS": {"Cert_File": "c", "KEY_FILE": "k"}}, EmbeddedServerTls((("c", "k"),))),
+        ({"tls": {"cert_file": "c", "key_file": "k", "verify": False}}, EmbeddedServerTls((("c", "k"),))),
         (
             {"tls": {"cert_file": "c", "key_file": "k", "verify": True}},
-            OwnServer((("c", "k"),), demands_certificate=True),
+            EmbeddedServerTls((("c", "k"),), demands_certificate=True),
         ),
         (
             {"tls": {"cert_file": "c", "key_file": "k", "verify_and_map": True}},
-            OwnServer((("c", "k"),), demands_certificate=True),
+            EmbeddedServerTls((("c", "k"),), demands_certificate=True),
         ),
         (
             {"tls": {"certs": [{"cert_file": "c", "key_file": "k"}, {"cert_file": "d", "key_file": "l"}]}},
-            OwnServer((("c", "k"), ("d", "l"))),
+            EmbeddedServerTls((("c", "k"), ("d", "l"))),
         ),
     ],
 )
-def test_own_server_is_read_from_its_settings(settings: dict[str, object], expected: OwnServer | None) -> None:
+def test_own_server_is_read_from_its_settings(settings: dict[str, object], expected: EmbeddedServerTls | None) -> None:
     """Names in any case, one certificate or several, as the NATS server reads them."""
     assert own_server(settings) == expected
 
@@ -260,7 +266,7 @@ def test_unusable_authorities_are_refused(tmp_path: Path, pki: Pki) -> None:
         path = tmp_path / "ca.crt"
         path.write_bytes(content)
         error = refusal(TlsFiles(ClientTls(ca=str(path))))
-        assert str(error) == f'client CA file "{path}" holds no certificate in PEM form'
+        assert str(error) == f'client CA file "{path}" contains no PEM certificate'
         assert error.option == "--tls_client_cacert"
 
 
@@ -281,12 +287,22 @@ def test_unusable_certificates_are_refused(tmp_path: Path, pki: Pki) -> None:
     cases = (
         (missing, key, "--tls_client_cert", f'certificate file "{missing}" cannot be read: no such file or directory'),
         (cert, missing, "--tls_client_key", f'key file "{missing}" cannot be read: no such file or directory'),
-        (str(junk), key, "--tls_client_cert", f'certificate file "{junk}" holds no certificate in PEM form'),
-        (key, key, "--tls_client_cert", f'certificate file "{key}" holds no certificate in PEM form'),
-        (cert, str(junk), "--tls_client_key", f'key file "{junk}" holds no private key in PEM form for "{cert}"'),
-        (cert, pki.server.key, "--tls_client_key", f'key file "{pki.server.key}" does not belong to the certificate in "{cert}"'),
-        (cert, str(encrypted), "--tls_client_key", f'key file "{encrypted}" is encrypted: it must be readable without a password'),
-    )  # fmt: skip
+        (str(junk), key, "--tls_client_cert", f'certificate file "{junk}" contains no PEM certificate'),
+        (key, key, "--tls_client_cert", f'certificate file "{key}" contains no PEM certificate'),
+        (cert, str(junk), "--tls_client_key", f'key file "{junk}" contains no PEM private key for "{cert}"'),
+        (
+            cert,
+            pki.server.key,
+            "--tls_client_key",
+            f'key file "{pki.server.key}" does not belong to the certificate in "{cert}"',
+        ),
+        (
+            cert,
+            str(encrypted),
+            "--tls_client_key",
+            f'key file "{encrypted}" is encrypted: it must be readable without a password',
+        ),
+    )
     for cert_name, key_name, option, reason in cases:
         error = refusal(TlsFiles(ClientTls(cert=cert_name, key=key_name)))
         assert str(error) == f"client {reason}"
@@ -296,11 +312,11 @@ def test_unusable_certificates_are_refused(tmp_path: Path, pki: Pki) -> None:
 def test_unusable_certificates_of_the_own_server_are_refused(tmp_path: Path) -> None:
     """They were good enough for the NATS server, or it would not have started; the text names them nevertheless."""
     path = tmp_path / "server.crt"
-    made = TlsFiles(ClientTls(), OwnServer(((str(path), "key"),)))
+    made = TlsFiles(ClientTls(), EmbeddedServerTls(((str(path), "key"),)))
     for content, reason in (
-        (b"hidden", "holds no certificate in PEM form"),
-        (b"-----BEGIN CERTIFICATE-----\nhidden\n-----END CERTIFICATE-----", "holds a damaged certificate"),
-        (b"-----BEGIN CERTIFICATE-----\n\xff\n-----END CERTIFICATE-----", "holds a damaged certificate"),
+        (b"hidden", "contains no PEM certificate"),
+        (b"-----BEGIN CERTIFICATE-----\nhidden\n-----END CERTIFICATE-----", "contains a corrupt certificate"),
+        (b"-----BEGIN CERTIFICATE-----\n\xff\n-----END CERTIFICATE-----", "contains a corrupt certificate"),
     ):
         path.write_bytes(content)
         assert str(refusal(made)) == f'TLS certificate file "{path}" {reason}'

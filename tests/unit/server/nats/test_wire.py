@@ -13,7 +13,7 @@ from server.nats.wire import READ_BYTES, Wire
 
 
 class Owner:
-    """Records what the wire tells."""
+    """Records the wire's callbacks."""
 
     def __init__(self) -> None:
         self.events: list[str] = []
@@ -30,7 +30,7 @@ class Owner:
 
 
 class Parser:
-    """Keeps data; raises what it is told to."""
+    """Keeps the data it receives, and raises an exception on request."""
 
     def __init__(self, error: Exception | None = None) -> None:
         self.data: list[bytes] = []
@@ -69,19 +69,19 @@ async def wired(parser: Parser) -> AsyncIterator[tuple[Wire, Owner, socket.socke
 
 @pytest.mark.asyncio
 async def test_end_of_the_server_is_told_with_a_reason() -> None:
-    """What arrived is handed on unparsed before the end is told."""
+    """Received data is passed on unparsed before the disconnect is reported."""
     parser = Parser()
     async with wired(parser) as (wire, owner, theirs):
         theirs.send(b"PING\r\nMS")
         theirs.shutdown(socket.SHUT_WR)
         assert await asyncio.wait_for(owner.lost, 10) == "EOF"
     assert b"".join(parser.data) == b"PING\r\nMS"
-    assert wire.heard
+    assert wire.has_received
 
 
 @pytest.mark.asyncio
 async def test_reads_grow_while_much_arrives() -> None:
-    """A read reserves what it may bring, which is much only behind a full one."""
+    """A read allocates its maximum size, which is large only after a full read."""
     parser = Parser()
     loop = asyncio.get_running_loop()
     async with wired(parser) as (_, _, theirs):
@@ -121,7 +121,7 @@ async def test_failing_parser_ends_the_transport_and_is_logged(
 @pytest.mark.asyncio
 @pytest.mark.parametrize("pauses", [False, True])
 async def test_nothing_is_read_until_everything_is_taken(pauses: bool) -> None:
-    """What is left comes to its turn whether reading is paused or not."""
+    """The remaining data is processed whether or not reading is paused."""
     parser = Parser()
     parser.turns_left = 5
     async with wired(parser) as (wire, _, theirs):
@@ -154,7 +154,7 @@ async def test_nothing_is_parsed_after_an_abort() -> None:
 
 @pytest.mark.asyncio
 async def test_first_reason_wins() -> None:
-    """The cause is told, not its consequences."""
+    """The cause is reported, not its consequences."""
     async with wired(Parser()) as (wire, owner, _):
         wire.abort("cause")
         wire.abort("consequence")

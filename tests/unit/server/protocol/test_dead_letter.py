@@ -1,4 +1,4 @@
-"""Where a dead letter comes from survives its way through a reply field, and nothing else is taken for one."""
+"""A dead letter's origin round-trips through a reply field, and no other reply is mistaken for an origin."""
 
 import pytest
 from hypothesis import given

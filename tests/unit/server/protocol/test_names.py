@@ -13,7 +13,7 @@ def test_client_ids(name):
 
 @pytest.mark.parametrize("name", ["", "a b", "a.b", "abc\n", "é", "a/b", "٣"])
 def test_refused_client_ids(name):
-    """B60: a trailing newline or a digit of another script is no valid id."""
+    """B60: an ID with a trailing newline or a digit from another script is invalid."""
     assert not names.is_client_id(name)
 
 

@@ -1,4 +1,4 @@
-"""The Python client's own table of messages is that of the server."""
+"""The Python client's protocol message definitions match the server's."""
 
 import importlib.util
 

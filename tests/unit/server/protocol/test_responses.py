@@ -1,10 +1,10 @@
-"""Refusals of publishes, made of the PubAcks that the hot loop had ready."""
+"""Publish errors that are built from the PubAcks that the hot loop had prepared."""
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from server.hot.core import Core
-from server.hot.live_channel import LiveChannel
+from server.broker.ingest.core import Core
+from server.broker.ingest.live_channel import LiveChannel
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.message import varint
@@ -23,7 +23,7 @@ publishes = st.lists(st.tuples(replies, guids, st.integers(1, 5)), max_size=20)
 
 
 def acks_of(received):
-    """The PubAck frames of a batch: each publish comes as often as it says, its guid made anew but as long."""
+    """Build a batch's PubAck frames, repeating each publish as specified with new GUIDs of the same length."""
     channel = LiveChannel("foo", 1, 0)
     core = Core(lambda _message, _line, _payload: channel, lambda _message: None, MAX_PAYLOAD)
     core.publish_sids = frozenset((1,))

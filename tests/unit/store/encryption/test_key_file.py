@@ -35,7 +35,7 @@ def test_wrong_key_changes_nothing(tmp_path: Path) -> None:
 
 
 def test_damage_is_no_wrong_key(tmp_path: Path) -> None:
-    """A flipped bit and a lost end are told as what they are."""
+    """A flipped bit and a truncated file are reported as damage, not as a wrong key."""
     open_key_file(tmp_path, RIGHT)
     file = tmp_path / KEY_FILE
     whole = file.read_bytes()

@@ -1,4 +1,4 @@
-"""Data keys: what sealed values look like, what opens them, and how the operator's key is changed."""
+"""Data keys: the format of encrypted values, which keys decrypt them, and rotation of the operator's key."""
 
 import hmac
 

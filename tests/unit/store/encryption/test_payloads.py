@@ -1,4 +1,7 @@
-"""Payloads in the original's form: every expected value is computed here from its documented form, or was written down."""
+"""Encrypted payloads in the original's format.
+
+Every expected value is either computed here from the documented format or a recorded constant.
+"""
 
 import hashlib
 from collections.abc import Callable
@@ -45,7 +48,10 @@ def begun(cipher: str = "AES", *, key: str = KEY, channel: str = "foo", last_seq
 @pytest.mark.parametrize(("name", "code", "encrypt"), [("AES", b"\x01", aes), ("CHACHA", b"\x02", chacha)])
 @pytest.mark.parametrize("channel", ["foo", "größe.9"])
 def test_form(name: str, code: bytes, encrypt: Callable[[bytes, bytes, bytes], bytes], channel: str) -> None:
-    """O573, O580: cipher, nonce, ciphertext with tag; the channel has its own key; nonces count up from last sequence + 1."""
+    """O573, O580: a payload is the cipher, the nonce, and the ciphertext with its tag.
+
+    Each channel has its own key, and nonces count up from the last sequence + 1.
+    """
     cipher = begun(name, channel=channel, last_seq=0x1FF)
     for end, text in (("0200", b"first"), ("0201", b"second" * 1000)):
         nonce = RANDOM + bytes.fromhex("000000000000" + end)

@@ -1,4 +1,4 @@
-"""Blocks: round trip, merging, and what verification finds."""
+"""Blocks: round trip, merging, and the errors that verification detects."""
 
 import struct
 

@@ -1,4 +1,4 @@
-"""The log entry: round trip of all operations, layout, and what is refused."""
+"""The log entry: the round trip of all operations, the layout, and invalid input."""
 
 import struct
 from typing import get_args
@@ -39,6 +39,7 @@ i64 = st.integers(-(2**63), 2**63 - 1)
 text = st.text(max_size=10)
 limits = st.builds(Limits, u64, u64, u64, st.none() | st.builds(LeaderLimits, u64, u64, u64))
 blocks = st.lists(st.binary(max_size=20), min_size=1, max_size=3).map(block.encode)
+tallies = st.lists(st.tuples(u64, st.integers(0, 65535)), max_size=4).map(tuple)
 
 kinds = {
     InitCluster: st.builds(InitCluster, text, text),
@@ -55,7 +56,7 @@ kinds = {
     Subscribe: st.builds(Subscribe, u64, u64, text, text, text, text, text, u64, u64, u64),
     CloseSubscription: st.builds(CloseSubscription, u64),
     Unsubscribe: st.builds(Unsubscribe, u64),
-    Progress: st.builds(Progress, u64, u64, u64, st.lists(st.tuples(u64, u64), max_size=4).map(tuple)),
+    Progress: st.builds(Progress, u64, u64, u64, st.lists(st.tuples(u64, u64), max_size=4).map(tuple), tallies, u64),
     GroupProgress: st.builds(
         GroupProgress,
         u64,
@@ -65,6 +66,8 @@ kinds = {
         st.lists(st.tuples(u64, st.integers(0, 65535)), max_size=4).map(tuple),
         u64,
         st.binary(max_size=5).map(lambda data: data * 2),
+        tallies,
+        u64,
     ),
     CleanStop: st.just(CleanStop()),
     BeginLeadership: st.builds(BeginLeadership, u64),
@@ -132,7 +135,9 @@ def wrapped(envelope: bytes) -> bytes:
         (wrapped(b""), "no format version"),
         (wrapped(b"\x08\x01\x1a\x00"), "operation 0 is of an unknown kind; allowed: init_cluster"),
         (wrapped(b"\x08\x01\x1a\x04\x92\x06\x01\x00"), "operation 0 is of an unknown kind"),
-        (wrapped(b"\x08\x01\x1a\x05\x62\x03\x22\x01\x05"), "range without end"),
+        (wrapped(b"\x08\x01\x1a\x05\x62\x03\x22\x01\x05"), "ack range without an end"),
+        (wrapped(b"\x08\x01\x1a\x05\x62\x03\x2a\x01\x05"), "subscription 0 has a sequence without its delivery count"),
+        (wrapped(b"\x08\x01\x1a\x08\x7a\x06\x42\x04\x05\x80\x80\x04"), "value of 65536, allowed: 0 to 65535"),
     ],
 )
 def test_other_bytes_are_refused(data, text):

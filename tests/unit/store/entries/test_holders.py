@@ -1,7 +1,9 @@
-"""Who holds which sequence, against a dictionary."""
+"""Compares the record of which queue member holds each sequence with a plain dictionary."""
 
+import random
 import struct
 from array import array
+from itertools import cycle
 
 import pytest
 from hypothesis import given
@@ -31,9 +33,9 @@ class HoldersMachine(RuleBasedStateMachine):
 
     @initialize()
     def start(self):
-        """Places are given up and back after a few."""
+        """Pages are tiny."""
         self.patches = pytest.MonkeyPatch()
-        for name, value in (("KEEP", 8), ("SHED_AT", 20), ("SCAN", 4), ("TRIM_MIN", 6)):
+        for name, value in (("DENSE_WINDOW", 8), ("PAGE", 4), ("SEARCH_MAX", 2)):
             self.patches.setattr(holders_module, name, value)
 
     def teardown(self):
@@ -51,7 +53,31 @@ class HoldersMachine(RuleBasedStateMachine):
     def put(self, data, slot):
         seq = data.draw(st.sampled_from(sorted(self.slots)))
         self.holders.put(seq, slot)
-        self.slots[seq] = slot
+        self.slots[seq] = slot if self.slots[seq] else 0
+
+    @rule(data=st.data())
+    def take(self, data):
+        seq = data.draw(st.integers(0, self.last + 3))
+        assert self.holders.take(seq) == self.slots.get(seq, 0)
+        if seq in self.slots:
+            self.slots[seq] = 0
+
+    @rule(slot=st.integers(1, 3))
+    def give(self, slot):
+        seqs = self.holders.held()[::2]
+        self.holders.assign(seqs, slot)
+        self.slots |= dict.fromkeys(seqs, slot)
+
+    @rule()
+    def encode(self):
+        """Pages that were encoded before must not be served from the cache once they have changed."""
+        held = {seq: slot for seq, slot in self.slots.items() if slot}
+        older = [seq for seq in held if seq <= self.last - 8]
+        first = min(held.keys() - set(older), default=self.last + 1)
+        slots = [held.get(seq, 0) for seq in (*older, *range(first, self.last + 1))]
+        expected = struct.pack(f"<QI{len(older)}Q{len(slots)}H", self.last, len(older), *older, *slots)
+        assert self.holders.encode() == expected
+        assert Holders.decode(expected).held() == list(held)
 
     @rule(data=st.data())
     def advance(self, data):
@@ -63,9 +89,17 @@ class HoldersMachine(RuleBasedStateMachine):
         self.slots = {seq: slot for seq, slot in self.slots.items() if seq > self.floor}
 
     @rule(slot=st.integers(1, SLOT_MAX))
-    def give_all(self, slot):
-        self.holders.give_all(slot)
+    def assign_all(self, slot):
+        self.holders.assign_all(slot)
         self.slots = {seq: slot if held else 0 for seq, held in self.slots.items()}
+
+    @rule(data=st.data(), others=st.lists(st.integers(1, SLOT_MAX), min_size=1, max_size=4))
+    def redistribute(self, data, others):
+        slot = data.draw(st.sampled_from(sorted({1, 256, *self.slots.values()} - {0})))
+        others = [one for one in others if one != slot] or [slot % SLOT_MAX + 1]
+        seqs = [seq for seq, held in self.slots.items() if held == slot]
+        assert self.holders.redistribute(slot, others) == bool(seqs)
+        self.slots |= {seq: others[number % len(others)] for number, seq in enumerate(seqs)}
 
     @rule()
     def copy(self):
@@ -86,12 +120,10 @@ class HoldersMachine(RuleBasedStateMachine):
         assert {seq: holders.at(seq) for seq in range(self.last + 3) if holders.at(seq)} == held
         for slot in {1, 2, *held.values()}:
             mine = [seq for seq, one in held.items() if one == slot]
-            assert holders.held_by(slot, 1, self.last) == mine
-            assert holders.is_any_held_by(slot, 1, self.last) == bool(mine)
-            assert holders.held_by(slot, self.floor + 3, self.last - 3) == [
-                seq for seq in mine if self.floor + 3 <= seq <= self.last - 3
-            ]
+            assert holders.held_by([slot])[slot] == holders.held_by([slot, 1, 2])[slot] == mine
             assert holders.counts().get(slot, 0) == len(mine)
+        first, last = self.floor + 3, self.last - 3
+        assert holders.is_any_held(first, last) == any(first <= seq <= last for seq in held)
         seq = self.floor + 1 + (self.last - self.floor) // 2
         sent = slots_of(holders.slots_from(seq))
         assert [one for one in held if one >= seq] == [one for one, slot in enumerate(sent, seq) if slot]
@@ -100,15 +132,26 @@ class HoldersMachine(RuleBasedStateMachine):
 TestHolders = HoldersMachine.TestCase
 
 
+@pytest.mark.parametrize("copies", [1, 10, 300])
+def test_reassigning_pages_of_full_size(copies):
+    """B313, B316: covers rare and frequent slots, slot bytes that recur across two slots, and cached encodings."""
+    slots = random.Random(copies).choices([0, 256, 257, SLOT_MAX] * copies + [1] * 10, k=20_000)
+    held = {seq: slot for seq, slot in enumerate(slots, 1) if slot}
+    holders = Holders.of(len(slots), held)
+    holders.encode()
+    assert holders.redistribute(1, [257, 2, 256])
+    held |= zip([seq for seq in held if held[seq] == 1], cycle([257, 2, 256]))
+    assert holders == Holders.of(len(slots), held)
+    holders.assign_all(SLOT_MAX)
+    assert holders == Holders.of(len(slots), dict.fromkeys(held, SLOT_MAX))
+
+
 @given(st.lists(st.tuples(st.integers(0, 40), st.integers(0, 20)), max_size=10))
 def test_floor_in_steps(steps):
-    """The floor stops at the first held sequence, wherever the steps of the scan end and whatever was given back."""
+    """The floor stops at the first held sequence, wherever the pages end."""
     holders, held = Holders(0), []
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(holders_module, "SCAN", 4)
-        patch.setattr(holders_module, "TRIM_MIN", 8)
-        patch.setattr(holders_module, "KEEP", 16)
-        patch.setattr(holders_module, "SHED_AT", 40)
+        patch.setattr(holders_module, "PAGE", 4)
         for acked, pending in steps:
             holders.skip(holders.last + acked)
             held += range(holders.last + 1, holders.last + 1 + pending)
@@ -160,5 +203,5 @@ def test_hundred_thousand_unacked():
     for _ in range(100):
         holders.append(array("H", [1]) * 1000)
     assert len(holders.encode()) < 1_000_000
-    assert holders.held_by(1, 1, holders.last) == list(range(1, 100_001))
+    assert holders.held_by([1])[1] == list(range(1, 100_001))
     assert holders.counts() == {1: 100_000}

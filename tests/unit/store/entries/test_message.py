@@ -1,4 +1,4 @@
-"""Reading and marking encoded messages, against protobuf."""
+"""Compares reading and marking encoded messages with the results of protobuf."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""Ranges of sequences against a plain set."""
+"""Compares ranges of sequences with a plain set."""
 
 import pytest
 from hypothesis import given

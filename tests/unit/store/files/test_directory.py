@@ -1,4 +1,4 @@
-"""Where the data lies: lock, foreign data, private directories."""
+"""The data directory: locking, foreign data and private permissions."""
 
 import fcntl
 import os
@@ -70,14 +70,14 @@ def test_data_of_the_original_is_refused(tmp_path):
     with pytest.raises(ForeignDirectoryError) as caught:
         DataDirectory(tmp_path)
     assert str(caught.value) == (
-        f'"{tmp_path}" holds data of the Go server: take it over with "nats-streaming-server import stan-file {tmp_path}'
-        ' --dir <new directory>", or use an empty directory'
+        f'"{tmp_path}" contains data of the original server: import it with "nats-streaming-server import'
+        f' stan-file {tmp_path} --dir <new directory>", or use an empty directory'
     )
     assert [path.name for path in tmp_path.iterdir()] == ["server.dat"]
 
 
 def test_our_store_beside_a_file_of_that_name(tmp_path):
-    """What counts is whether our store is there."""
+    """Only the presence of this server's store matters."""
     DataDirectory(tmp_path).unlock()
     before = {path.name for path in tmp_path.iterdir()}
     (tmp_path / "server.dat").write_bytes(b"something")

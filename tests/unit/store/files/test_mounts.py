@@ -1,4 +1,4 @@
-"""On which file system a directory lies."""
+"""Finding the file system that contains a directory."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Covers store/files/temporary.py: what a killed process leaves is removed, what a living one has stays."""
+"""Covers store/files/temporary.py: the files of a killed process are removed, and those of a running one are kept."""
 
 import os
 import signal
@@ -49,7 +49,7 @@ def test_next_one_removes_what_killed_processes_left(tmp_path):
 
 
 def test_directories_of_others_stay(tmp_path, monkeypatch):
-    """Of another kind, without the file of an owner, a link, or of another user."""
+    """Cleanup skips symlinks, and directories with another prefix, no owner file or another user as owner."""
     for name in ("theirs-1", "ours-without"):
         (tmp_path / name).mkdir()
     for name in ("theirs-2", "elsewhere"):

@@ -12,7 +12,7 @@ from store.lmdb.live import copy_live, read_applied
 
 
 def main(directory: Path, what: str, target: str = "") -> None:
-    """Do it, and print the result."""
+    """Run the command and print the result."""
     if what == "applied":
         print(read_applied(directory)[1], flush=True)
     elif what == "copy":

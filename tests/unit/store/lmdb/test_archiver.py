@@ -1,4 +1,4 @@
-"""What limits remove from a real store is in files before it is deleted."""
+"""Messages that limits remove from a real store are archived to files before they are deleted."""
 
 import errno
 import os
@@ -6,8 +6,8 @@ import os
 import pytest
 
 from server.protocol.stan_pb2 import MsgProto
-from store.archive.files import INDEX, LENGTH, left_over
-from store.archive.units import UnitBounds
+from store.archive.files import INDEX, LENGTH, unfinished_slices
+from store.archive.slices import SliceBounds
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.encryption.payloads import PayloadCipher
@@ -18,12 +18,12 @@ from store.lmdb import layout
 from store.lmdb.archiver import Archiver
 from tests.unit.store.builders import UNLIMITED, fill, log_entry, messages, opened
 
-BOUNDS = UnitBounds(max_msgs=10)
+BOUNDS = SliceBounds(max_msgs=10)
 MAX_MSGS = 25
 
 
 class Archived:
-    """A store with an archiver; what it told is in `units`."""
+    """A store with an archiver, whose reports are collected in `units`."""
 
     def __init__(self, directory, bounds=BOUNDS, payloads=None, **options):
         self.units = []
@@ -91,7 +91,7 @@ def test_encrypted_store(tmp_path):
 
 
 def test_nonces_of_archived_payloads(tmp_path):
-    """O574: a channel that was deleted begins again with sequence 1 and the same key; nothing of a nonce may follow from that."""
+    """O574: a recreated channel restarts at sequence 1 with the same key, so nonces must not derive from these."""
     key = OperatorKey(b"k", cipher=Cipher.AES)
     with Archived(tmp_path, payloads=PayloadCipher(b"k"), operator_key=key) as archived:
         archived.apply(InitCluster("test-cluster", "t"), CreateChannel(1, "foo", Limits(5, 0, 0)))
@@ -130,8 +130,8 @@ def test_messages_that_die_before_they_are_stored_are_archived(archived):
 
 def test_many_units_take_several_transactions(archived, monkeypatch):
     """Others become durable in between, and nothing else has to happen for the rest to follow."""
-    monkeypatch.setattr("store.lmdb.archiver.PIECE_S", 0)
-    monkeypatch.setattr("store.archive.files.UNITS_MAX", 3)
+    monkeypatch.setattr("store.lmdb.archiver.TIME_BUDGET_S", 0)
+    monkeypatch.setattr("store.archive.files.SLICES_MAX", 3)
     archived.apply(SetLimits(1, UNLIMITED))
     archived.fill(101, per_block=33)
     archived.apply(Expire(1, 102))
@@ -189,7 +189,7 @@ def test_units_are_the_same_after_a_restart(tmp_path):
 
 
 def test_removed_messages_are_archived_when_archiving_is_turned_on_later(tmp_path):
-    """Those that the store still has; deleted ones leave no hole that would stop it."""
+    """Messages still in the store are archived. Those already deleted leave no gap that blocks the archiver."""
     with opened(tmp_path) as (store, _):
         store.apply([log_entry(1, [InitCluster("test-cluster", "t"), CreateChannel(1, "foo", Limits(5, 0, 0))])])
         fill(store, 300, per_block=100, size=100)
@@ -211,13 +211,16 @@ def test_left_over_units_are_found_once_they_are_complete(tmp_path):
     first.done()
     second.data_file.unlink()
     third.data_file.rename(f"{third.data_file}.tmp")  # as between the two steps of giving names
-    assert left_over(tmp_path) == [third, fourth]
+    assert unfinished_slices(tmp_path) == [third, fourth]
     assert content(third) == list(range(21, 31))
     assert not second.mark.is_symlink()
 
 
 def test_unit_that_was_written_before_a_crash_is_not_written_again(tmp_path, monkeypatch):
-    """The files are there, the transaction that deletes the messages is not: replaying the log comes to the same unit."""
+    """The files exist, but the transaction that deletes the messages was lost.
+
+    Replaying the log produces the same unit.
+    """
     with Archived(tmp_path) as archived:
         archived.apply(InitCluster("test-cluster", "t"), CreateChannel(1, "foo", Limits(5, 0, 0)))
     real = Archiver.archive
@@ -225,7 +228,7 @@ def test_unit_that_was_written_before_a_crash_is_not_written_again(tmp_path, mon
     with pytest.raises(WriteError, match="division"), Archived(tmp_path) as crashed:
         crashed.fill(16, per_block=16)
     monkeypatch.undo()
-    (unit,) = left_over(tmp_path)
+    (unit,) = unfinished_slices(tmp_path)
     assert content(unit) == list(range(1, 11))
     with Archived(tmp_path) as again:
         again.fill(26, per_block=26)
@@ -233,7 +236,7 @@ def test_unit_that_was_written_before_a_crash_is_not_written_again(tmp_path, mon
 
 
 def test_full_disk_keeps_the_messages(archived, monkeypatch, caplog):
-    """What cannot be archived stays in the store, one line says so, and it is archived when there is room."""
+    """Messages that cannot be archived stay in the store until there is disk space. One line is logged."""
     real = os.statvfs
     monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((512, 512, *([0] * 8))))
     archived.fill(49, per_block=7)
@@ -247,6 +250,44 @@ def test_full_disk_keeps_the_messages(archived, monkeypatch, caplog):
     archived.store.flush()
     assert [seq for unit in archived.units for seq in content(unit)] == list(range(1, 31))
     assert caplog.text.count("No space left on device") == 1
+
+
+def test_drain_archives_only_dead_messages_and_survives_a_restart(tmp_path):
+    """O606: the next unit begins after the part."""
+    with Archived(tmp_path) as archived:
+        archived.apply(InitCluster("test-cluster", "t"), CreateChannel(1, "foo", Limits(5, 0, 0)))
+        archived.fill(8)
+        archived.archiver.drain(archived.store.state)
+        archived.store.resume_work()
+        archived.host.run_until(lambda: archived.units)
+    with Archived(tmp_path) as again:
+        again.fill(10)
+    assert [content(unit) for unit in archived.units + again.units] == [[1, 2, 3], list(range(4, 14))]
+
+
+def test_unit_that_does_not_fit_is_written_in_parts(archived, monkeypatch):
+    """O606: each part waits for the script of the previous one. Deleting the channel writes the rest of the unit."""
+    monkeypatch.setattr("store.lmdb.archiver.fits", lambda _directory, _size: False)
+    monkeypatch.setattr("store.lmdb.archiver.ARCHIVE_RETRY_S", float("inf"))
+    monkeypatch.setattr("store.archive.files.PART_MAX_BYTES", 1)
+    archived.fill(35)
+    archived.fill(1)
+    assert [content(unit) for unit in archived.units] == [[1]]
+    archived.units[0].done()
+    archived.store.resume_work()
+    archived.host.run_until(lambda: len(archived.units) == 2)
+    archived.apply(DeleteChannel(1))
+    archived.store.flush()
+    assert [content(unit) for unit in archived.units] == [[1], [2], list(range(3, 11))]
+
+
+def test_deletion_on_a_full_disk_reports_what_is_not_archived(archived, monkeypatch, caplog):
+    """O607: the delete does not wait for room."""
+    monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((512, 512, *([0] * 8))))
+    archived.fill(35)
+    archived.apply(DeleteChannel(1))
+    archived.store.flush()
+    assert "are deleted with their channel: channel=foo first_seq=1 " in caplog.text
 
 
 def test_disk_error_keeps_the_messages(archived, tmp_path, monkeypatch, caplog):

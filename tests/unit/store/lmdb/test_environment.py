@@ -1,4 +1,4 @@
-"""Opening: identity, format, damaged files."""
+"""Opening the LMDB environment: identity, format and damaged files."""
 
 import threading
 
@@ -196,7 +196,7 @@ def test_half_of_a_limited_address_space_is_left(tmp_path, monkeypatch, caplog):
     """The process needs room beside the store; the operator learns how far the file can grow."""
     monkeypatch.setattr(environment, "address_limit", lambda: 3 << 30)
     open_and_load(tmp_path)
-    assert f"{tmp_path / 'data.mdb'} can grow to 1536 MiB only" in caplog.text
+    assert f"{tmp_path / 'data.mdb'} can grow to only 1536 MiB" in caplog.text
 
 
 def test_identity_is_read_without_opening_for_use(directory):
@@ -256,7 +256,7 @@ def test_identity_of_a_truncated_file_is_not_read(directory, share):
 
 
 def test_nothing_is_opened_while_another_is_closed(directory, tmp_path):
-    """A new file has the number of one that is just freed, and lmdb takes them for the same until the closing is over."""
+    """A new file can reuse a freed inode number, and lmdb treats the two files as one until the close has finished."""
 
     class Closing:
         def close(self):

@@ -1,4 +1,4 @@
-"""Covers store/lmdb/live.py: copies from another process while the owner of the store goes on writing."""
+"""Covers store/lmdb/live.py: another process copies the store while its owner continues to write."""
 
 import shutil
 import subprocess
@@ -32,7 +32,7 @@ def answer(process):
 
 @pytest.fixture
 def directories(tmp_path):
-    """Of the store, and of the copy."""
+    """Create one directory for the store and one for the copy."""
     paths = tmp_path / "store", tmp_path / "copy"
     for path in paths:
         path.mkdir()
@@ -95,7 +95,7 @@ def test_same_process_id_in_another_container_is_named(directories):
         other = child(directory, "applied", prefix=isolated, stderr=subprocess.PIPE)
         _, errors = other.communicate(timeout=60)
         reader.kill()
-    assert "the same process id as ours, 1: run this in the container of the server" in errors
+    assert "the same process ID (1): run this command in the server's container" in errors
 
 
 @pytest.mark.parametrize("times", [1, live.COPY_TRIES])
@@ -127,3 +127,18 @@ def test_copy_of_a_store_that_was_replaced_meanwhile_does_not_count(directories,
         with pytest.raises(StoreError, match="replaced"):
             live.copy_live(directory, target)
         assert list(target.iterdir()) == []
+
+
+def test_error_while_the_store_is_replaced_does_not_count(directories, monkeypatch):
+    """A reader that has opened the old lock file and the new data file may take an intact store for a damaged one."""
+    directory, _ = directories
+    open_environment(directory, OWNER, is_synced=False).close()
+
+    def replace_and_fail(*_):
+        monkeypatch.undo()
+        shutil.copy(directory / "data.mdb", directory / "new")
+        (directory / "new").rename(directory / "data.mdb")
+        raise StoreError("looks damaged")
+
+    monkeypatch.setattr(live, "checked_identity", replace_and_fail)
+    assert live.read_applied(directory) == (OWNER, 0)

@@ -1,4 +1,4 @@
-"""Rebuilding the state: equal to what was written, and references that do not fit are damage."""
+"""The loaded state equals the written one, and inconsistent references are reported as damage."""
 
 import pytest
 
@@ -50,7 +50,7 @@ def test_state_comes_back(machine, environment):
     ("name", "number", "text"),
     [
         (layout.PROGRESS, 1, "expected the progress of subscription 1, found none"),
-        (layout.SUBSCRIPTIONS, 1, r"expected a subscription for each progress, found none for \[1\]"),
+        (layout.SUBSCRIPTIONS, 1, r"expected a subscription for each progress record, found none for \[1\]"),
         (layout.CHANNELS, 1, "expected the channel 1 of subscription 1, found none"),
         (layout.CLIENTS, 3, "expected the client b of subscription 4, found none"),
     ],

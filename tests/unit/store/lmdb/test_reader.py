@@ -1,4 +1,4 @@
-"""Reading blocks from LMDB, and what it says about damage."""
+"""Reading blocks from LMDB, and reporting damage."""
 
 import pytest
 
@@ -50,7 +50,7 @@ def test_missing_block_is_damage(environment, channel_id, seq):
 
 
 def test_empty_store_has_no_block(tmp_path):
-    """The same in a store without any message."""
+    """Reading a block from a store without messages raises `CorruptionError`."""
     environment = open_environment(tmp_path, StoreIdentity("c", "n", "i"), is_synced=False)
     with pytest.raises(CorruptionError, match="found none"):
         LmdbReader(environment).block_at(1, 1)
@@ -77,7 +77,7 @@ def test_damaged_block_names_channel_and_sequence(environment, change):
 
 
 def test_lengths_of_a_block(environment):
-    """Of any block of the channel; damaged ones are found by their sum, and then by the checksum."""
+    """Message lengths can be read for any block. Damage is detected by their sum, and then by the checksum."""
     reader = LmdbReader(environment)
     expected = [len(one) for one in messages(5, 5)]
     assert reader.lengths_at(2, 7) == (5, expected)

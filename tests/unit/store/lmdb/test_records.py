@@ -1,4 +1,4 @@
-"""Sealed records: what is not what was written is found."""
+"""Any change to a sealed record is detected."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""What is left of a damaged store, and that it can be used."""
+"""Repairing a damaged store: which data survives, and that the result is usable."""
 
 import pytest
 
@@ -134,7 +134,7 @@ def test_lost_record_of_a_channel(directory, caplog, blocks):
     for first_seq in blocks:
         damage(directory, layout.MESSAGES, layout.MESSAGE_KEY.pack(1, first_seq))
     repair_store(directory / "store")
-    assert "made the record of channel foo anew from its messages" in caplog.text
+    assert "rebuilt the record of channel foo from its messages" in caplog.text
     with opened(directory) as (store, _):
         lost = {seq for first_seq in blocks for seq in range(first_seq, first_seq + PER_BLOCK)}
         assert read(store) == [seq for seq in range(1, 501) if seq not in lost]
@@ -148,7 +148,7 @@ def test_lost_record_of_a_channel(directory, caplog, blocks):
 
 
 def test_lost_channel(directory, caplog):
-    """O556: without its record and messages nobody knows its name: it goes, and may be created anew."""
+    """O556: without its record and messages, the channel's name is unknown. It is dropped and may be recreated."""
     damage(directory, layout.CHANNELS, layout.ID_KEY.pack(2))
     damage(directory, layout.MESSAGES, layout.MESSAGE_KEY.pack(2, 1))
     repair_store(directory / "store")

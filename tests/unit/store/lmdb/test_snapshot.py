@@ -1,4 +1,4 @@
-"""Covers store/lmdb/snapshot.py: what a copy contains, what is refused of one from elsewhere, and what is left of files."""
+"""Covers store/lmdb/snapshot.py: the contents of a snapshot, the validation of a received one, and file cleanup."""
 
 import os
 import resource
@@ -52,7 +52,7 @@ def environment(machine, tmp_path):
 
 @pytest.fixture
 def directory(tmp_path):
-    """Of the copy."""
+    """Create the directory for the copy."""
     directory = tmp_path / "copy"
     directory.mkdir()
     return directory
@@ -226,7 +226,7 @@ def test_damage_of_any_record_is_found(copy, name, position):
 
 @pytest.mark.parametrize("key", [layout.FORMAT_KEY, layout.IDENTITY_KEY, layout.APPLIED_KEY, layout.CLUSTER_KEY])
 def test_missing_record_is_found(copy, key):
-    """Of those that are there once."""
+    """A copy is rejected if it lacks one of the records that occur exactly once."""
     changed(copy, layout.META, lambda cursor: cursor.pop(key))
     refused(copy, CorruptionError, rf"expected a record {key.decode()}, found none")
 
@@ -314,7 +314,7 @@ def test_full_disk_refuses_a_copy(copy, limited):
 
 
 def test_installed_copy_takes_the_place_of_the_store(copy, tmp_path):
-    """Of both of its files; the environment stays open, and messages name the new place."""
+    """Both store files are replaced. The environment stays open, and error messages use the new path."""
     store = tmp_path / "store"
     store.mkdir()
     old = open_environment(store, FOLLOWER, is_synced=True)
@@ -335,7 +335,7 @@ def test_installed_copy_takes_the_place_of_the_store(copy, tmp_path):
 
 
 def test_installed_copy_without_a_place_loses_its_name(copy):
-    """Of a MEMORY store: nothing is left of it when the process dies."""
+    """The copy for a MEMORY store is unlinked, so no file remains if the process dies."""
     prepared = prepare_copy(copy, FOLLOWER, is_synced=False)
     installed = prepared.install(None)
     assert not copy.exists()

@@ -1,4 +1,4 @@
-"""Covers store/lmdb/stored.py and conversion.py: sealed blocks beside plain ones."""
+"""Covers store/lmdb/stored.py and conversion.py: a mix of encrypted and plaintext blocks."""
 
 import pytest
 
@@ -55,7 +55,7 @@ def test_damage_is_found():
             stored.from_stored(KEY, bytes(changed), keyring)
         with pytest.raises(CorruptionError):
             stored.verify(KEY, bytes(changed), None)
-    with pytest.raises(CorruptionError, match="its data key opens"):
+    with pytest.raises(CorruptionError, match="its data key can decrypt"):
         stored.from_stored(layout.MESSAGE_KEY.pack(7, 301), value, keyring)
 
 
@@ -193,7 +193,7 @@ def test_encrypted_copy_without_its_keys(tmp_path):
     copy.mkdir()
     copy_environment(sender.environment, copy)
     check_file(copy / "data.mdb")
-    with pytest.raises(EncryptionKeyError, match="did not come with it"):
+    with pytest.raises(EncryptionKeyError, match="data keys were not provided"):
         prepare_copy(copy, IDENTITY, is_synced=False, keyring_of=lambda _: None)
     assert not copy.exists()
 

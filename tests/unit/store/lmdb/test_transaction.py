@@ -1,4 +1,4 @@
-"""What a transaction leaves in the environment: merged blocks, no dead ones, nothing of deleted channels."""
+"""After a transaction, blocks are merged, and no dead blocks or records of deleted channels remain."""
 
 import pytest
 from hypothesis import given, settings

@@ -1,4 +1,4 @@
-"""Entries as a whole: one result for each operation, refusals that change nothing."""
+"""Applying whole entries: each operation has one result, and a refused operation changes nothing."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Registration and end of clients."""
+"""Registering and closing clients."""
 
 from store.entries.operations import CloseClient, ConnectClient
 from store.machine.refusals import DUPLICATE_CLIENT_ID, UNKNOWN_CLIENT_ID

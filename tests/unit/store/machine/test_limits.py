@@ -76,7 +76,7 @@ steps = st.lists(
 @settings(max_examples=200)
 @given(limits, steps, st.booleans())
 def test_is_the_naive_model(first_limits, todo, is_on_disk):
-    """Range, sizes and total are those of removing messages one by one, whether blocks are in memory or on disk (B326)."""
+    """B326: the range, sizes and total equal those of removing messages one by one, for blocks in memory or on disk."""
     state, reader, model, index = State(), DiskReader(), Model(first_limits), 0
 
     def apply(operation, blocks=()):

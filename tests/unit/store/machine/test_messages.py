@@ -57,7 +57,7 @@ def test_timestamp_does_not_go_back():
 
 
 def test_damaged_block_stops_the_node():
-    """A block whose bytes are not what its checksum says is never stored."""
+    """A block that does not match its checksum is never stored."""
     machine = Machine(*SETUP)
     operation, data = append(1, 1, messages(1, 3))
     with pytest.raises(CorruptionError):
@@ -68,7 +68,7 @@ def test_wrong_count_stops_the_node():
     """An operation that says another number than its block is a bug of a leader."""
     machine = Machine(*SETUP)
     data = block.encode(messages(1, 3))
-    with pytest.raises(InvariantError, match="block of 3 messages, its operation says 4"):
+    with pytest.raises(InvariantError, match="block has 3 messages, but its operation specifies 4"):
         machine.apply(Append(1, 1, 4, len(data), START_NS), blocks=[data])
 
 

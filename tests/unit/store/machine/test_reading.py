@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from store.entries import block
 from store.entries.operations import Limits
 from store.errors import CorruptionError, InvariantError
-from store.machine.reading import SPLIT_OVERHEAD_BYTES, Reading
+from store.machine.reading import SPLIT_OVERHEAD_BYTES, ChannelReader
 from store.machine.state import Channel
 from store.machine.tail import Block, Tail
 from tests.unit.store.builders import START_NS, message
@@ -42,7 +42,7 @@ def make(counts, *, first_seq=1, in_memory=0, times=None, primed=False):
         channel.last_seq += count
     channel.first_seq = first_seq
     channel.last_timestamp_ns = times[-1] if times else START_NS + channel.last_seq
-    return channel, disk, Reading(disk)
+    return channel, disk, ChannelReader(disk)
 
 
 @given(
@@ -79,7 +79,7 @@ def test_block_on_disk_is_read_once_for_its_readers():
 def test_kept_blocks_are_bounded():
     """Blocks of many channels do not add up."""
     channel, disk, _ = make([10, 10])
-    reading = Reading(disk, cache_max_bytes=2 * (len(disk.blocks[1]) + 10 * SPLIT_OVERHEAD_BYTES))
+    reading = ChannelReader(disk, cache_max_bytes=2 * (len(disk.blocks[1]) + 10 * SPLIT_OVERHEAD_BYTES))
     other = Channel(2, "bar", channel.limits, 1, 20)
     third = Channel(3, "baz", channel.limits, 1, 20)
     for one in (channel, other, channel, third):  # the one longest unused goes
@@ -113,11 +113,11 @@ def test_channel_that_never_had_a_message():
 
 
 def test_timestamp_of_a_message():
-    """Of one that exists; another one is a bug."""
+    """A stored message's timestamp is returned. Requesting any other sequence violates an invariant."""
     channel, _, reading = make([3, 3], first_seq=2, in_memory=1)
     assert [reading.timestamp_ns(channel, seq) - START_NS for seq in range(2, 7)] == [2, 3, 4, 5, 6]
     for seq in (1, 7):
-        with pytest.raises(InvariantError, match=f"timestamp of foo:{seq} was asked for, it has 2 to 6"):
+        with pytest.raises(InvariantError, match=f"timestamp of foo:{seq}: the channel has sequences 2 to 6"):
             reading.timestamp_ns(channel, seq)
 
 

@@ -1,4 +1,4 @@
-"""Making, resuming and ending subscriptions."""
+"""Creating, resuming and closing subscriptions."""
 
 import pytest
 

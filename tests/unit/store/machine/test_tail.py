@@ -1,4 +1,4 @@
-"""The tail: finding, eviction and its bound."""
+"""The in-memory tail of messages: lookup, eviction and the size limit."""
 
 from store.machine.tail import BLOCK_OVERHEAD_BYTES, COMPACT_MIN, Block, ChannelTail, Tail
 
@@ -22,7 +22,7 @@ def test_finds_the_block_of_a_sequence():
     filled(tail, channel, 4 * COMPACT_MIN)
     last = 8 * COMPACT_MIN
     for first in (1, 2, 3, COMPACT_MIN, 5 * COMPACT_MIN, last):
-        tail.drop_dead(channel, first)
+        tail.drop_before(channel, first)
         for seq in range(last + 3):
             found = channel.find(seq)
             is_there = (first - 1) // 2 * 2 < seq <= last
@@ -50,7 +50,7 @@ def test_dead_blocks_do_not_count():
     tail, one, two = Tail(max_bytes=COST), ChannelTail(), ChannelTail()
     filled(tail, one, 3)
     filled(tail, two, 2)
-    tail.drop_dead(one, 4)  # half of the second block lives
+    tail.drop_before(one, 4)  # half of the second block lives
     assert (len(one), tail.used_bytes) == (2, 4 * COST)
     tail.drop_all(one)
     assert (len(one), one.oldest(), tail.used_bytes) == (0, None, 2 * COST)

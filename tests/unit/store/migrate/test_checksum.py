@@ -1,4 +1,4 @@
-"""Covers store/migrate/checksum.py, by the published check values of the polynomials."""
+"""Covers store/migrate/checksum.py, using the published check values of the polynomials."""
 
 import pytest
 

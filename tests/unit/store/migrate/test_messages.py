@@ -1,4 +1,4 @@
-"""Covers store/migrate/messages.py: messages come out byte for byte, and what is missing or damaged is named."""
+"""Covers store/migrate/messages.py: messages are read byte for byte, and missing or damaged ones are reported."""
 
 import re
 import zlib
@@ -90,7 +90,10 @@ def test_cut_at_every_byte(size):
 
 @given(st.integers(4, len(slice_of(*WHOLE)) - 1), st.integers(1, 255))
 def test_any_flipped_byte(position, change):
-    """O534: nothing damaged is taken for a message; with permission only the damaged one is lost, and replaced if others follow."""
+    """O534: corrupt data is never accepted as a message.
+
+    If the operator permits loss, only the damaged message is lost, and it is replaced if others follow.
+    """
     data = bytearray(slice_of(*WHOLE))
     data[position] ^= change
     with pytest.raises(CorruptionError):
@@ -107,10 +110,10 @@ def test_any_flipped_byte(position, change):
 @pytest.mark.parametrize(
     ("encoded", "text"),
     [
-        ([message(1, CHANNEL), message(3, CHANNEL)], "a message with sequence 2, found none of 2 to 2"),
+        ([message(1, CHANNEL), message(3, CHANNEL)], "a message with sequence 2, found a gap from 2 to 2"),
         ([message(2, CHANNEL), message(2, CHANNEL)], "expected sequence 3, found 2"),
         ([message(0, CHANNEL)], "expected sequence 1, found 0"),
-        ([message(1, "bar")], 'expected a message of channel "foo", found one of "bar"'),
+        ([message(1, "bar")], 'expected a message of channel "foo", found one of channel "bar"'),
         ([b"\xff\xff"], "expected a message, found something else"),
     ],
 )
@@ -123,7 +126,7 @@ def test_what_cannot_be_is_refused(encoded, text):
 def test_missing_slice():
     """B204: its messages are listed and skipped, and the others keep their sequences."""
     first, last = slice_of(message(1, CHANNEL)), slice_of(message(5000, CHANNEL))
-    with pytest.raises(CorruptionError, match="none of 2 to 4999"):
+    with pytest.raises(CorruptionError, match="a gap from 2 to 4999"):
         read(first, last)
     found, reader = read(first, last, is_salvaging=True)
     assert list(found) == list(range(1, 5001))
@@ -134,7 +137,7 @@ def test_missing_slice():
 def test_too_many_missing_messages_are_refused(monkeypatch):
     """Each of them would be made."""
     monkeypatch.setattr(module, "FILL_MAX", 10)
-    with pytest.raises(CorruptionError, match="none of 2 to 12"):
+    with pytest.raises(CorruptionError, match="a gap from 2 to 12"):
         read(slice_of(message(1, CHANNEL), message(13, CHANNEL)), is_salvaging=True)
 
 
@@ -149,6 +152,6 @@ def test_encrypted_messages(cipher):
     assert opened == plain
     with pytest.raises(EncryptedSourceError, match=r"msgs.1.dat: message \d+ looks encrypted"):
         read(data)
-    with pytest.raises(CorruptionError, match="message 1 encrypted with the given key"):
+    with pytest.raises(CorruptionError, match="message 1 to be unencrypted or encrypted with the given key"):
         read(data, decrypt=lambda payload: PayloadCipher("other").open(CHANNEL, payload))
     assert len(read(data, is_plain=True)[0]) == len(plain)

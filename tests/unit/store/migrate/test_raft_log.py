@@ -1,4 +1,7 @@
-"""Covers store/migrate/bolt.py, msgpack.py, raft_log.py and replay.py: what a clustered server did behind its last snapshot."""
+"""Reading the operations that a clustered original logged after its last snapshot.
+
+Covers store/migrate/bolt.py, msgpack.py, raft_log.py and replay.py.
+"""
 
 import hashlib
 
@@ -35,7 +38,10 @@ def written(tmp_path, *datas, kind=0):
 
 
 def test_bolt_file(tmp_path):
-    """Keys in order over several pages, in a bucket with pages of its own and in one without; the newer meta page counts."""
+    """Keys are read in order across pages, from an inline bucket and from one with its own pages.
+
+    The newer meta page is used.
+    """
     data = written(tmp_path, *(bytes(300) for _ in range(100)))
     file = BoltFile(data, "raft.log")
     assert [int.from_bytes(key) for key, _ in file.items(b"logs")] == list(range(1, 101))
@@ -45,7 +51,7 @@ def test_bolt_file(tmp_path):
     assert len(list(BoltFile(torn, "raft.log").items(b"logs"))) == 100
     with pytest.raises(CorruptionError, match="expected a BoltDB file"):
         BoltFile(bytes(20_000), "raft.log")
-    with pytest.raises(CorruptionError, match=r"^raft.log, byte 20480 is damaged: expected a page"):
+    with pytest.raises(CorruptionError, match=r"^raft.log, byte 20480 is damaged: expected a B-tree page"):
         list(BoltFile(data[:20480] + bytes(4096) + data[24576:], "raft.log").items(b"logs"))
 
 
@@ -55,20 +61,21 @@ def test_bolt_file(tmp_path):
         (b"\x07", 7), (b"\xff", -1), (b"\xc0", None), (b"\xc3", True), (b"\xcd\x01\x00", 256), (b"\xd1\xff\xfe", -2),
         (b"\xcf" + b"\0" * 7 + b"\x09", 9), (b"\xa2hi", b"hi"), (b"\xc4\x01x", b"x"), (b"\xda\x00\x02hi", b"hi"),
         (b"\xd9\x01x", b"x"), (b"\xdb\0\0\0\x01x", b"x"), (b"\x92\x01\xa1x", [1, b"x"]), (b"\xdc\x00\x01\x05", [5]),
-        (b"\x81\xa1a\x90", {b"a": []}), (b"\xde\x00\x01\x01\x02", {1: 2}), (b"\xd4\x05z", b"z"), (b"\xc7\x02\x05zz", b"zz"),
+        (b"\x81\xa1a\x90", {b"a": []}), (b"\xde\x00\x01\x01\x02", {1: 2}), (b"\xd4\x05z", b"z"),
+        (b"\xc7\x02\x05zz", b"zz"),
     ],
 )  # fmt: skip
 def test_msgpack(data, value):
     """Every form, whole; cut off it is an error."""
     assert decode(data + b"more") == value
     if len(data) > 1:
-        with pytest.raises(ValueError, match="end within a value"):
+        with pytest.raises(ValueError, match="MessagePack value is truncated"):
             decode(data[:-1])
 
 
 def test_unknown_msgpack():
     """The one byte that begins nothing."""
-    with pytest.raises(ValueError, match="begins no value"):
+    with pytest.raises(ValueError, match="invalid MessagePack type byte"):
         decode(b"\xc1")
 
 
@@ -80,9 +87,7 @@ def test_encrypted_entries(tmp_path):
     data = written(tmp_path, sealed)
     (found,) = read_log(data, "raft.log", 0, log_opener(b"key"))
     assert found.disconnect.client_id == "me"
-    with pytest.raises(
-        EncryptedSourceError, match=r"^raft.log: message 1 is encrypted with another key than the given"
-    ):
+    with pytest.raises(EncryptedSourceError, match=r"^raft.log: message 1 was encrypted with a different key"):
         list(read_log(data, "raft.log", 0, log_opener(b"other")))
     with pytest.raises(CorruptionError, match=r"^raft.log, entry 2 is damaged"):
         list(read_log(written(tmp_path / "more", sealed, sealed[:-1]), "raft.log", 0, log_opener(b"key")))
@@ -120,17 +125,30 @@ PUBLISHED = operation(
         ([subscribe("a", "i", start=3, seq=2)], {1: ("a", 1, set())}),
         ([subscribe("a", "i", start=2)], {1: ("a", 3, set())}),
         ([subscribe("a", "i", start=2), progress("i", [2, 3], [3])], {1: ("a", 3, {2})}),
-        ([subscribe("a", "i"), progress("i", [1, 2]), progress("i", [3], [1]), progress("x", [9])], {1: ("a", 3, {2, 3})}),
+        (
+            [subscribe("a", "i"), progress("i", [1, 2]), progress("i", [3], [1]), progress("x", [9])],
+            {1: ("a", 3, {2, 3})},
+        ),
         ([subscribe("a", "i"), end(CLOSE, "a", "i")], {}),
         ([subscribe("a", "i", durable="d"), progress("i", [1]), end(CLOSE, "a", "i")], {1: ("a closed", 1, {1})}),
         ([subscribe("a", "i", durable="d"), progress("i", [1]), end(REMOVE, "a", "i")], {}),
         (
-            [subscribe("a", "i", durable="d"), progress("i", [1]), end(CLOSE, "a", "i"), subscribe("a", "j", durable="d")],
+            [
+                subscribe("a", "i", durable="d"),
+                progress("i", [1]),
+                end(CLOSE, "a", "i"),
+                subscribe("a", "j", durable="d"),
+            ],
             {1: ("a", 1, {1})},
         ),
         ([subscribe("a", "i", durable="d"), operation(DISCONNECT, 8, protobuf("a"))], {1: ("a closed", 0, set())}),
         (
-            [subscribe("a", "i", group="g"), progress("i", [1, 2]), subscribe("b", "j", group="g"), end(CLOSE, "a", "i")],
+            [
+                subscribe("a", "i", group="g"),
+                progress("i", [1, 2]),
+                subscribe("b", "j", group="g"),
+                end(CLOSE, "a", "i"),
+            ],
             {2: ("b", 2, {1, 2})},
         ),
         (
@@ -138,7 +156,12 @@ PUBLISHED = operation(
             {1: ("", 1, {1})},
         ),
         (
-            [subscribe("a", "i", group="g", durable="d"), progress("i", [1]), end(CLOSE, "a", "i"), subscribe("b", "j", group="g", durable="d")],
+            [
+                subscribe("a", "i", group="g", durable="d"),
+                progress("i", [1]),
+                end(CLOSE, "a", "i"),
+                subscribe("b", "j", group="g", durable="d"),
+            ],
             {1: ("b", 1, {1})},
         ),
         ([subscribe("a", "i"), operation(DELETE, 9, channel="foo")], None),

@@ -1,4 +1,4 @@
-"""Covers store/migrate/record.py: what is read of a file, and what is said of one that is not whole."""
+"""Covers store/migrate/record.py: reading the records of a file, and reporting a damaged file."""
 
 import struct
 import zlib
@@ -49,16 +49,19 @@ def test_cut_anywhere(written, draw):
     [
         (struct.pack("<I", 2), "expected version 1 of the original's format, found version 2"),
         (VERSION + record(b"abc")[:-1] + b"x", "byte 4 is damaged: expected a record with checksum 352441c2, found"),
-        (VERSION + bytes(20) + b"x" + bytes(9), "expected zeros up to the end of the file, found others at byte 24"),
+        (
+            VERSION + bytes(20) + b"x" + bytes(9),
+            "expected zeros up to the end of the file, found other data at byte 24",
+        ),
         (
             VERSION + record(b"abc", crc=checksum(CASTAGNOLI)),
-            "with checksum 364b3fb7, which is right with -file_crc_poly 2197175160, found 352441c2",
+            "with checksum 364b3fb7, which matches with -file_crc_poly 2197175160, found 352441c2",
         ),
     ],
     ids=["version", "checksum", "zeros", "polynomial"],
 )
 def test_damage_is_named(data, text):
-    """O533, O534, O547: the place, what was expected and what is there."""
+    """O533, O534, O547: the error gives the position, the expected value and the actual value."""
     with pytest.raises(CorruptionError) as caught:
         read(data, is_typed=False)
     assert text in str(caught.value)

@@ -1,4 +1,4 @@
-"""Covers store/migrate/recovery.py and survey.py: what clients and subscriptions of the original become."""
+"""Covers store/migrate/recovery.py and survey.py: converting the original's clients and subscriptions."""
 
 import pytest
 from hypothesis import given
@@ -27,8 +27,10 @@ def recovered(*subscriptions, clients=LIVING):
     """The state after an import into a channel `foo` with messages 3 to 40, and the changes that were noted."""
     survey = Survey()
     survey.append(survey.channel("foo", FIRST), Run(FIRST, [b"x"] * (LAST + 1 - FIRST), 0))
-    infos = {name: ClientInfo(client_id=name, heartbeat_inbox=f"hb.{name}", conn_id=name.encode()) for name in clients}
-    recovery = Recovery(survey.state, infos)
+    peer_infos = {
+        name: ClientInfo(client_id=name, heartbeat_inbox=f"hb.{name}", conn_id=name.encode()) for name in clients
+    }
+    recovery = Recovery(survey.state, peer_infos)
     survey.apply(list(recovery.operations({"foo": ChannelState({one.state.id: one for one in subscriptions})})))
     return survey.state, [change.what for change in recovery.changes]
 
@@ -49,7 +51,7 @@ def test_plain_subscription(seqs, is_durable, is_living):
     state, changes = recovered(one)
     if not is_living and not is_durable:
         assert state.subscriptions == {}
-        assert changes == ["dropped: its client is gone, and it is no durable"]
+        assert changes == ["dropped: it is not durable, and its client is not registered"]
         return
     (found,) = state.subscriptions.values()
     assert (found.is_online, found.last_sent, found.ack_inbox) == (is_living, 20, "ack1")
@@ -76,7 +78,7 @@ def test_durable_stored_twice():
 @pytest.mark.parametrize("is_durable", [True, False])
 @given(holders=st.dictionaries(st.integers(FIRST, 20), st.integers(1, 2)), chunk=st.integers(1, 30))
 def test_queue_group(is_durable, holders, chunk):
-    """B303, B312: each member keeps what it holds, however many operations it takes to say so."""
+    """B303, B312: each queue member keeps its pending messages, however many operations that requires."""
     group = "d:g" if is_durable else "g"
     members = [
         stored(
@@ -135,7 +137,7 @@ def test_what_a_resting_member_held_is_dealt():
 def test_group_of_the_dead():
     """B314: without a durable name nothing of it is left."""
     state, changes = recovered(stored(1, "gone", [4], queue_group="a:b"))
-    assert (state.groups, changes) == ({}, ["dropped: its client is gone"])
+    assert (state.groups, changes) == ({}, ["dropped: its client is not registered"])
 
 
 def test_progress_is_exact():

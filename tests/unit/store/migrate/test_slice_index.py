@@ -1,4 +1,4 @@
-"""Covers store/migrate/slice_index.py: a slice has the messages that the original's index says, whatever else is in it."""
+"""Covers store/migrate/slice_index.py: the original's index determines which messages a slice contains."""
 
 import zlib
 
@@ -38,19 +38,25 @@ def read(channel, **options):
 @pytest.mark.parametrize("options", [{}, {"decrypt": lambda payload: payload}, {"is_salvaging": True}])
 @pytest.mark.parametrize("left", [bytes(1), bytes(5000), INTACT, INTACT[:-1], INTACT + bytes(9), b"torn"])
 def test_what_was_not_finished_is_passed_over(channel, left, options):
-    """The next server writes behind it, and gives the same sequences to other messages. Only those were acknowledged."""
+    """The next server appends after the unfinished write and reuses its sequences.
+
+    Only the later messages were acknowledged.
+    """
     channel.unindexed(1, left).slice(1, seqs=range(5, 8)).unindexed(1, left).slice(1, seqs=range(8, 2000))
     found, reader = read(channel, **options)
     assert found == {seq: message(seq, CHANNEL) for seq in range(1, 2000)}
     assert reader.losses == []
-    assert [f"left out: {len(left)} bytes" in change.what for change in reader.changes] == [True, True]
+    assert [f"skipped: {len(left)} bytes" in change.what for change in reader.changes] == [True, True]
 
 
 def test_the_end_of_a_slice(channel):
-    """Whole messages behind the index are kept, as they may have been acknowledged without syncs; a torn one is no damage."""
+    """Complete messages past the end of the index are kept, as they may have been acknowledged without fsync.
+
+    A torn message does not count as damage.
+    """
     found, reader = read(channel.unindexed(1, INTACT + b"torn"))
     assert list(found) == [1, 2, 3, 4, 5, 6]
-    assert [change.what.partition(" that")[0] for change in reader.changes] == ["left out: 4 bytes"]
+    assert [change.what.partition(" of")[0] for change in reader.changes] == ["skipped: 4 bytes"]
 
 
 def test_damage_to_a_message(channel):

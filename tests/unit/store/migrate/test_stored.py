@@ -1,4 +1,4 @@
-"""Covers store/migrate/stored.py: what the journals of clients and subscriptions come to."""
+"""Covers store/migrate/stored.py: the state that results from the original's client and subscription files."""
 
 import struct
 import zlib
@@ -37,7 +37,7 @@ def test_server_without_identity(data):
 
 
 def test_clients(tmp_path):
-    """Those that came and did not leave, in their order; one that came back is a later one."""
+    """Replay yields the remaining clients in registration order. A client that registers again moves to the end."""
     OriginalStore(tmp_path).client("a").client("b").client("c").client_gone("b").client_gone("x").client("a", "hb2")
     found = {}
     data = (tmp_path / "clients.dat").read_bytes()
@@ -59,11 +59,11 @@ def test_subscriptions(tmp_path):
     ("records", "text"),
     [
         (record(b"", 6), "expected a known kind of record, found kind 6"),
-        (record(b"\xff", 4), "expected a record SubUpdate"),
+        (record(b"\xff", 4), "expected a SubUpdate record"),
     ],
 )
 def test_unknown_records(tmp_path, records, text):
-    """Of a newer version, perhaps: not skipped."""
+    """Unknown records, which a newer version may have written, raise an error instead of being skipped."""
     OriginalStore(tmp_path).channel("foo")
     with (tmp_path / "foo" / "subs.dat").open("ab") as file:
         file.write(records)
@@ -72,7 +72,7 @@ def test_unknown_records(tmp_path, records, text):
 
 
 def test_snapshot():
-    """O530, of a clustered server: what its Raft log was cut off behind."""
+    """O530: the snapshot at which a clustered server's Raft log was truncated."""
     subscription = protobuf(sub_state(3, "me", "in", durable="d", last_sent=9), b"\x07\x09")
     channel = protobuf("foo", 2, 9, subscription)
     content = protobuf(protobuf("me", "hb", b"conn", 1, 5, 3), channel, bytes(9))

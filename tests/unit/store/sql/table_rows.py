@@ -1,4 +1,4 @@
-"""Tables as plain Python rows: what a database would hold after the batches that were written."""
+"""Tables as plain Python rows, holding the data that a database would hold after the written batches."""
 
 from dataclasses import dataclass, field
 
@@ -61,7 +61,7 @@ class TableRows:
             _add(self.messages, (channel_id, seq), (time_ns, message))
 
     def stored(self) -> StoredRows:
-        """What a start reads."""
+        """Return the rows that a server reads at startup."""
         figures = {}
         for channel_id in {key[0] for key in self.messages}:
             rows = sorted((key[1], *row) for key, row in self.messages.items() if key[0] == channel_id)
@@ -73,7 +73,7 @@ class TableRows:
             info_bytes=self.info,
             clients=[(key, *row) for key, row in self.clients.items()],
             channels=[(key, *row) for key, row in self.channels.items()],
-            figures=figures,
+            message_stats=figures,
             subscriptions=[(*key, *row) for key, row in self.subscriptions.items()],
             pending=[(*key, *row) for key, row in self.pending.items()],
             max_channel_id=max(self.channels, default=0),

@@ -1,4 +1,4 @@
-"""Covers store/sql/backend.py on real databases: any log, all options, and a database that is away (O565, O567 to O569)."""
+"""Covers store/sql/backend.py on real databases: random logs, all options, and outages (O565, O567 to O569)."""
 
 import threading
 from collections import Counter
@@ -9,8 +9,8 @@ import psycopg
 import pymysql
 import pytest
 
-from store.durable.writer import THREAD_NAME
 from store.errors import CorruptionError, DatabaseError, StoreError, UnreadableError, WriteError
+from store.persistence.writer import THREAD_NAME
 from store.sql import backend as module
 from store.sql.mysql import MysqlSession
 from store.sql.postgres import PostgresSession
@@ -59,7 +59,10 @@ def wait_for(condition):
 
 
 def test_outage_is_outlasted(monkeypatch):
-    """O565: what was applied is written when the database is back; reading fails meanwhile, and is tried again by who reads."""
+    """O565: applied entries are written when the database is reachable again.
+
+    Reads fail during the outage, and the caller retries them.
+    """
     server = new_server("postgres")
     try:
         with opened(Tables("postgres", server.created()), tail_max_bytes=0) as (store, host):
@@ -81,7 +84,7 @@ def test_outage_is_outlasted(monkeypatch):
             timer = threading.Timer(0.5, restart)
             timer.start()
             store.flush()
-            assert store.trouble == ""
+            assert store.write_error == ""
             assert len(store.read_messages(channel, 1, 99, 99999)[1]) == 20
             assert is_up.wait(DEADLINE_S)  # the store may have been quicker than who started it
             server.kill()
@@ -105,12 +108,12 @@ def test_hanging_database_is_waited_for_once():
             fill(store, 10)
             store.flush()
             with server.paused():
-                wait_for(lambda: store.trouble != "")  # though nobody writes
+                wait_for(lambda: store.write_error != "")  # though nobody writes
                 begin = monotonic()
                 with pytest.raises(UnreadableError, match=r"^channel 1, sequence 1 cannot be read: sql: "):
                     store.read_messages(store.state.channels["foo"], 1, 1, 1000)
                 assert monotonic() - begin < 0.5
-            wait_for(lambda: store.trouble == "")
+            wait_for(lambda: store.write_error == "")
             assert len(store.read_messages(store.state.channels["foo"], 1, 99, 99999)[1]) == 10
     finally:
         server.remove()
@@ -135,7 +138,7 @@ def test_second_writer_is_found_out():
 
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_missing_rows_end_where_there_are_others(driver):
-    """O534: who shows messages goes on behind them."""
+    """O534: a reader that lists messages continues after the missing rows."""
     tables = Tables(driver, created(driver))
     with opened(tables, tail_max_bytes=0) as (store, _):
         store.apply([log_entry(1, SETUP)])
@@ -176,7 +179,10 @@ def test_lost_answer_of_a_commit_is_no_loss(monkeypatch):
     [("postgres", PostgresSession, psycopg.OperationalError), ("mysql", MysqlSession, pymysql.err.OperationalError)],
 )
 def test_connection_may_break_at_any_statement(monkeypatch, driver, session, lost):
-    """O565: before the server got it, or behind it, when nobody knows what became of it; COMMIT is one of them."""
+    """O565: the connection breaks before or after the database receives a statement, including COMMIT.
+
+    In the second case the outcome is unknown.
+    """
     calls, faults = Counter(), set()
 
     def breaking(real):
@@ -216,7 +222,10 @@ def test_connection_may_break_at_any_statement(monkeypatch, driver, session, los
 
 
 def test_installation_does_not_wait_for_ever(monkeypatch, tmp_path):
-    """Another node's state comes while the database is away: nothing else happens meanwhile, not even the end of the process."""
+    """A snapshot arrives while the database is unreachable.
+
+    The installation blocks everything, including process exit, so it must time out.
+    """
     monkeypatch.setattr(module, "WAIT_MAX_S", 0.5)
     with opened(tmp_path / "leader") as (leader, _):
         leader.apply([log_entry(1, SETUP)])

@@ -1,4 +1,4 @@
-"""State to rows and back: what was written is what is loaded, whatever happened in between."""
+"""Converting the state to rows and back: the loaded state equals the written one after any history."""
 
 import pytest
 from hypothesis import given, settings
@@ -30,7 +30,7 @@ def begin(*, is_caching=True):
 @settings(max_examples=40)
 @given(random=st.randoms(use_true_random=False), count=st.integers(1, 40))
 def test_rows_are_the_state(is_caching, random, count):
-    """O561: after any log, written in groups, collected in parts and loaded in between, the tables hold the whole state."""
+    """O561: the tables hold the whole state after any log, with grouped writes, partial collections and reloads."""
     entries = RandomLog(random).extend(count)
     rows, tables = begin(is_caching=is_caching)
     state = State()

@@ -1,4 +1,4 @@
-"""Covers store/sql/conversion.py on real databases: rows of all kinds, whenever it is interrupted, and damage."""
+"""Covers store/sql/conversion.py on real databases: all kinds of rows, interruption at any point, and damage."""
 
 from itertools import count
 
@@ -8,8 +8,8 @@ from store.encryption.ciphers import Cipher
 from store.encryption.payloads import PayloadCipher
 from store.entries.message import is_lost, lost
 from store.errors import CorruptionError
-from store.sql.conversion import PIECE_ROWS, convert
-from store.sql.keeper import StoreLeaseKeeper
+from store.sql.conversion import CHUNK_ROWS, convert
+from store.sql.lock_keeper import LockKeeper
 from store.sql.sealing import ENCRYPTED
 from tests.support.databases import DRIVERS, created
 from tests.support.original_tables import fill_as_original
@@ -21,12 +21,12 @@ from tests.unit.store.sql.test_sealing import LOOKS
 
 PLAIN = [
     *(original(seq) for seq in range(3, 9)),
-    *messages(9, PIECE_ROWS),
-    message(PIECE_ROWS + 9, data=LOOKS),
+    *messages(9, CHUNK_ROWS),
+    message(CHUNK_ROWS + 9, data=LOOKS),
     lost(START_NS),
-    message(PIECE_ROWS + 11, data=b""),
-    message(PIECE_ROWS + 12, data=bytes(300_000)),
-    message(PIECE_ROWS + 13),
+    message(CHUNK_ROWS + 11, data=b""),
+    message(CHUNK_ROWS + 12, data=bytes(300_000)),
+    message(CHUNK_ROWS + 13),
 ]
 """Several pieces, with everything in them that may be."""
 
@@ -42,8 +42,8 @@ def tables(request):
         store.apply([no_op(1)])
         fill(store, 100)
     with opened(tables._replace(operator_key=key(b"b", must_encrypt=False))) as (store, _):
-        fill(store, PIECE_ROWS - 100)
-        operation, block = append(1, PIECE_ROWS + 9, PLAIN[-5:])
+        fill(store, CHUNK_ROWS - 100)
+        operation, block = append(1, CHUNK_ROWS + 9, PLAIN[-5:])
         store.apply([log_entry(store.last_applied()[0] + 1, [operation], [block])])
     return tables
 
@@ -51,10 +51,10 @@ def tables(request):
 def converted(tables, given, report=lambda _done, _total: None):
     """As the command does it."""
     database = tables.connect()
-    keeper = StoreLeaseKeeper(database, print)
+    keeper = LockKeeper(database, print)
     keeper.take()
     try:
-        convert(database, keeper.lease, given, report)
+        convert(database, keeper.lock_row, given, report)
     finally:
         keeper.release()
         database.close()
@@ -82,7 +82,10 @@ def check_content(tables, given):
 
 
 def test_all_rows_have_the_new_key_or_none(tables):
-    """O574 to O577, O580: nothing else opens anything then; a second run changes nothing but the cipher, if that is another one."""
+    """O574 to O577, O580: after the conversion, no other key decrypts any row.
+
+    A second run changes only the cipher, if a different one is given.
+    """
     for wrong in (key(b"a"), key(b"a", must_encrypt=False)):
         before = info_of(tables), rows_of(tables)
         with pytest.raises(Exception, match=WRONG):

@@ -1,4 +1,4 @@
-"""Transactions on real servers of both kinds."""
+"""Transactions on real PostgreSQL and MySQL servers."""
 
 import threading
 from collections.abc import Iterator
@@ -106,7 +106,7 @@ def test_rest_of_a_password_is_in_no_text() -> None:
     source = created("postgres").replace("password=", "password=a hidden=")
     with pytest.raises(DatabaseError) as failure:
         Database.connect(parse_source("postgres", source.replace("password=a", f"password='{PASSWORD}'")))
-    assert "a password with blanks needs quotes" in str(failure.value)
+    assert "a password that contains spaces must be quoted" in str(failure.value)
     assert "hidden" not in str(failure.value)
 
 

@@ -1,4 +1,4 @@
-"""Several servers for one database: the one that can be written to is found, and it may have less than the one before."""
+"""Failover between database servers: the writable one is found, and it may have less data than its predecessor."""
 
 from collections.abc import Iterator
 
@@ -7,7 +7,7 @@ from psycopg.conninfo import make_conninfo
 
 from store.errors import DatabaseUnreachableError, LostCommitsError
 from store.sql.database import Database
-from store.sql.lease import StoreLease
+from store.sql.lock_row import LockRow
 from store.sql.opening import find
 from store.sql.source import parse_source
 from tests.support.databases import HOST, PostgresServer, PostgresStandby, new_server
@@ -61,7 +61,7 @@ def test_the_server_that_takes_writes_is_found(primary: PostgresServer, standby:
 
 
 def test_a_standby_can_be_read(primary: PostgresServer, standby: PostgresStandby) -> None:
-    """To import what is there, one needs no more; a server of ours says at its start that it is the wrong one."""
+    """A standby is sufficient for an import. A server reports at startup that it is the wrong database server."""
     source = primary.created()
     written = Database.connect(parse_source("postgres", source))
     fill_as_original(written)
@@ -73,12 +73,12 @@ def test_a_standby_can_be_read(primary: PostgresServer, standby: PostgresStandby
     database = Database.connect(alone.for_reading)
     found = find(database)
     assert found is not None
-    assert found.unseen == "this is a standby, which does not know who works on the other server"
+    assert found.blind_spot == "the database server is a standby and cannot see the sessions on the primary"
     database.close()
 
 
 def test_lost_commits_are_reported_as_such(primary: PostgresServer, standby: PostgresStandby) -> None:
-    """O565: nobody else has written; what is left can be used."""
+    """O565: no other server has written, and the remaining data is usable."""
     tables = Tables("postgres", both(primary.created(), primary, standby))
     host = Host()
     store = host.open(tables)
@@ -102,15 +102,15 @@ def test_lost_commits_are_reported_as_such(primary: PostgresServer, standby: Pos
 
 
 def test_a_lost_lock_may_be_a_lost_commit(primary: PostgresServer, standby: PostgresStandby) -> None:
-    """O566: the new server knows nothing of our start, and the one who renews the lock is the first to see it."""
+    """O566: the new database server has no record of this server's start, and the lock renewal detects it first."""
     database = Database.connect(parse_source("postgres", both(primary.created(), primary, standby)))
     standby.wait_until_equal()
     standby.fall_behind()
-    lease = StoreLease(database, "owner")
+    lease = LockRow(database, "owner")
     assert lease.acquire()
     primary.kill()
     standby.promote()
     with pytest.raises(LostCommitsError):
         lease.renew()
-    assert StoreLease(database, "other").acquire()
+    assert LockRow(database, "other").acquire()
     database.close()

@@ -1,4 +1,4 @@
-"""Covers store/sql/keys.py and encrypted rows on real databases: which keys open them, and what is in them."""
+"""Covers store/sql/keys.py and encrypted rows on real databases: their contents, and which keys decrypt them."""
 
 from contextlib import ExitStack
 
@@ -44,7 +44,10 @@ def refused(tables, text, given):
 
 
 def test_keys_and_ciphers_change(tables):
-    """O511, O574, O576 to O578: old rows stay readable, also when nothing was written with the new key; sizes are those of plain messages."""
+    """O511, O574, O576 to O578: old rows stay readable, even if nothing was written with the new key.
+
+    Reported sizes are those of the plaintext messages.
+    """
     with opened(tables) as (store, _):
         store.apply([log_entry(1, SETUP)])
         fill(store, 10)

@@ -1,4 +1,4 @@
-"""A database that the original server wrote, row by row as it does, opens and goes on (O560 to O562)."""
+"""A database with rows as the original writes them can be opened and used (O560 to O562)."""
 
 import re
 
@@ -63,7 +63,7 @@ def test_everything_is_taken_over(tables):
 
 
 def test_export_has_everything(tables, tmp_path):
-    """The same as an LMDB file, for whoever moves on to files."""
+    """Exporting the database produces an LMDB store with the same content, for migration to a FILE store."""
     database = tables.connect()
     identity = StoreIdentity(**IDENTITY)
     (tmp_path / "store").mkdir()
@@ -74,7 +74,7 @@ def test_export_has_everything(tables, tmp_path):
 
 
 def test_rows_stay_readable(tables):
-    """O562: what the original's tools look at has the same meaning; what is of no use any more is gone."""
+    """O562: the columns that the original's tools read keep their meaning, and obsolete data is removed."""
     with opened(tables) as (store, _):
         store.apply([no_op(1)])
     database = tables.connect()
@@ -93,7 +93,7 @@ def test_rows_stay_readable(tables):
 
 
 def test_the_original_may_have_had_it_in_between(tables):
-    """O562: it leaves our row of ServerInfo, and knows none of our numbers: its groups would all be one."""
+    """O562: the original keeps this server's ServerInfo row but not its numbers, so all queue groups would merge."""
     with opened(tables) as (store, _):
         store.apply([no_op(1)])
     database = tables.connect()
@@ -154,7 +154,10 @@ def test_other_owner_is_refused(tables):
 
 
 def test_size_of_messages_is_what_the_tables_take():
-    """O561: a BLOB, as in the original's tables, has room for 64 KiB; what is larger is refused, and does not stop everything."""
+    """O561: a BLOB, as in the original's tables, holds 64 KiB.
+
+    A larger message is refused without stopping the server.
+    """
     tables = Tables("mysql", created("mysql"))
     with opened(tables) as (store, _):
         assert store.message_max_bytes > 1 << 20
@@ -167,7 +170,7 @@ def test_size_of_messages_is_what_the_tables_take():
 
 
 def test_tables_without_transactions_are_refused():
-    """O560: a connection that breaks between two statements would lose the rest, and what was lost would be acknowledged."""
+    """O560: without transactions, a connection that breaks between two statements would lose acknowledged data."""
     tables = Tables("mysql", created("mysql"))
     database = tables.connect()
     with database.transaction() as connection:
@@ -219,7 +222,7 @@ def test_database_of_another_encoding(encoding):
 
 
 def test_gaps_of_the_original_are_skipped(tables, caplog):
-    """O562: where its database had failed. What is missing later is damage: somebody deleted it."""
+    """O562: the original left gaps where its database had failed. Rows that go missing later count as damage."""
 
     def without(*seqs):
         with database.transaction() as connection:
@@ -239,7 +242,9 @@ def test_gaps_of_the_original_are_skipped(tables, caplog):
         f'messages {first} to {last} of channel "foo" are not in the database: subscriptions skip them'
         for first, last in ((4, 5), (7, 7))
     ]
-    assert caplog.messages[2].startswith('channel "foo" counts 6 messages with those, above its max_msgs of 3: ')
+    assert caplog.messages[2].startswith(
+        'channel "foo" counts 6 messages including the missing ones, above its max_msgs of 3: '
+    )
     without(5)
     database.close()
     with (
@@ -275,9 +280,9 @@ def test_names_that_no_client_can_use(tables, caplog):
             assert durables == {"dur", long.decode()}
             assert {one.name for one in state.groups.values()} == {"g", "y", "plain", long.decode()}
             store.apply([no_op(store.last_applied()[0] + 1)])
-    assert [line.partition(", client")[2] for line in caplog.messages if "no UTF-8" in line] == [
-        r' "me", durable "f\xff": dropped: its name is no UTF-8, so no client can use it here',
-        r' "me", queue group "g\xff": dropped: its name is no UTF-8, so no client can use it here',
+    assert [line.partition(", client")[2] for line in caplog.messages if "not valid UTF-8" in line] == [
+        r' "me", durable "f\xff": dropped: its name is not valid UTF-8, which this server requires',
+        r' "me", queue group "g\xff": dropped: its name is not valid UTF-8, which this server requires',
     ]
 
 
@@ -300,7 +305,7 @@ def test_names_of_a_database_without_character_set(caplog):
             assert set(store.state.channels) == {"foo", "bar", "ü"}
             assert set(store.state.clients) == {"me", "old"}
             store.apply([no_op(store.last_applied()[0] + 1)])
-    assert r'channel "f\xff" is left out: its name is no UTF-8, so no client can use it here' in caplog.messages
+    assert r'channel "f\xff" was skipped: its name is not valid UTF-8, which this server requires' in caplog.messages
     with database.transaction() as connection:
         assert connection.rows("SELECT data FROM Messages WHERE id=4") == [(b"x",)]
     database.close()

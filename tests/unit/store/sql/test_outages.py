@@ -1,4 +1,4 @@
-"""What happens when the server of the database ends, comes back, hangs, or drops connections."""
+"""The database server stops, restarts, hangs or drops connections."""
 
 import threading
 import traceback
@@ -9,12 +9,12 @@ import pytest
 
 from store.errors import DatabaseError, DatabaseLostError, DatabaseUnreachableError
 from store.sql.database import Database
-from store.sql.lease import StoreLease
+from store.sql.lock_row import LockRow
 from store.sql.source import parse_source
 from tests.support.databases import DRIVERS, PASSWORD, DatabaseServer, shared_server
 
 LIMIT_S = 0.5
-"""Of the data source, seconds."""
+"""The read and write timeout of the data source, in seconds."""
 
 DEADLINE_S = 20.0
 
@@ -52,7 +52,7 @@ def numbers(database: Database) -> list[object]:
 
 
 def test_a_killed_server_that_comes_back_is_used_again(server: DatabaseServer, database: Database) -> None:
-    """O565: errors meanwhile, each at once; then all goes on with what was committed."""
+    """O565: calls fail at once during the outage, and work then resumes from the committed state."""
     add(database, 1)
 
     def interrupted() -> None:
@@ -111,7 +111,7 @@ def test_a_value_that_is_too_large_for_the_server_is_named() -> None:
     database = Database.connect(parse_source("mysql", server.created()))
     data = bytes(9 << 20)
     with pytest.raises(
-        DatabaseError, match=r"18874\d{3} bytes are more than max_allowed_packet of the server, 16777216"
+        DatabaseError, match=r"statement of 18874\d{3} bytes exceeds the server's max_allowed_packet of 16777216"
     ):
         add(database, 1, data)
     with server.with_options(f"--max-allowed-packet={32 << 20}"):
@@ -134,13 +134,13 @@ def test_a_machine_that_is_gone_does_not_keep_the_lock(server: DatabaseServer) -
     text = server.created()
     driver = "postgres" if server.account == "postgres" else "mysql"
     silent, living = (Database.connect(parse_source(driver, source)) for source in (text + server.impatience, text))
-    lease = StoreLease(silent, "gone")
+    lease = LockRow(silent, "gone")
     assert lease.acquire()
 
     def stalled() -> None:
         with silent.transaction() as connection:
             lease.confirm(connection)
-            assert StoreLease(living, "other", pause=lambda _: None).acquire()
+            assert LockRow(living, "other", pause=lambda _: None).acquire()
 
     with pytest.raises(DatabaseLostError):
         stalled()
@@ -168,7 +168,7 @@ def test_a_machine_that_is_gone_while_it_sends_rows_keeps_nobody_from_writing() 
     """O566: PostgreSQL waits for them as long as the connection seems to live, which may be hours."""
     text = shared_server("postgres").created()
     silent, living = (Database.connect(parse_source("postgres", text)) for _ in range(2))
-    lease, rows = StoreLease(silent, "gone"), Endless()
+    lease, rows = LockRow(silent, "gone"), Endless()
     assert lease.acquire()
     with living.transaction() as connection:
         connection.execute("INSERT INTO ServerInfo (id, version) VALUES ('x', 1)")
@@ -183,7 +183,7 @@ def test_a_machine_that_is_gone_while_it_sends_rows_keeps_nobody_from_writing() 
         writing = pool.submit(stalled)
         assert rows.is_read.wait(DEADLINE_S)
         try:
-            assert StoreLease(living, "other", pause=lambda _: None).acquire()
+            assert LockRow(living, "other", pause=lambda _: None).acquire()
             with living.transaction() as connection:
                 connection.execute("SET LOCAL lock_timeout='5s'")
                 connection.execute("UPDATE ServerInfo SET id='other'")

@@ -1,10 +1,10 @@
-"""Covers store/sql/pending.py: few rows, whatever the progress, and always the same meaning (O561, O567)."""
+"""Covers store/sql/pending.py: any progress is stored in few rows without changing its meaning (O561, O567)."""
 
 from random import Random
 
 import pytest
 
-from store.sql.pending import ARRAY_MAX, ROWS_MAX, WHOLE_MAX, PendingTable
+from store.sql.pending import ARRAY_MAX, FULL_REWRITE_MAX, ROWS_MAX, PendingTable
 
 
 class Rows(dict):
@@ -23,7 +23,10 @@ class Rows(dict):
 
 @pytest.mark.parametrize("is_caching", [True, False])
 def test_random_progress_is_found_again(is_caching):
-    """O567: with caching arrays in few rows, without it a row for each pending sequence; either reads what the other wrote."""
+    """O567: with caching, pending sequences are stored as arrays in a few rows, and without it as one row each.
+
+    Either mode reads the rows of the other.
+    """
     random = Random(7)
     table, rows = PendingTable(is_caching=is_caching), Rows()
     pending, last, column = set(), 0, 0
@@ -47,7 +50,7 @@ def test_random_progress_is_found_again(is_caching):
 def test_small_changes_of_much_are_written_alone():
     """Ten thousand pending messages are not written anew for each ack."""
     table, rows = PendingTable(is_caching=True), Rows()
-    pending = set(range(1, 20 * WHOLE_MAX))
+    pending = set(range(1, 20 * FULL_REWRITE_MAX))
     table.put(1, max(pending), pending, 0)
     assert len(rows.apply(table.take()).rows) == -(-len(pending) // ARRAY_MAX)
     table.put(1, max(pending) + 1, pending - {5} | {max(pending) + 1}, 0)
@@ -71,5 +74,5 @@ def test_what_did_not_change_is_not_written():
 @pytest.mark.parametrize("data", [b"{}", b"[1", b'["1"]', b"[0]", b"7"])
 def test_damaged_arrays_are_refused(data):
     """Somebody else wrote into the table."""
-    with pytest.raises(ValueError, match=r"bytes are no array of sequences|Expecting|delimiter"):
+    with pytest.raises(ValueError, match=r"bytes are not an array of sequences|Expecting|delimiter"):
         PendingTable(is_caching=True).recover(1, 0, [(1, 1, 0, 9, data, None)])

@@ -1,4 +1,4 @@
-"""PostgreSQL behind a pooler that gives each transaction another session: PgBouncer in transaction mode."""
+"""PostgreSQL behind PgBouncer in transaction mode, where each transaction may get a different session."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -8,7 +8,7 @@ import pytest
 
 from store.errors import DatabaseUnreachableError
 from store.sql.database import Database
-from store.sql.lease import StoreLease
+from store.sql.lock_row import LockRow
 from store.sql.source import parse_source
 from tests.support.databases import POOL_SIZE, Pooler, new_pooler
 
@@ -52,7 +52,7 @@ def test_statements_get_their_own_answers(pooler: Pooler) -> None:
     source = parse_source("postgres", pooler.created())
     for start in range(3):
         database = Database.connect(source)
-        lease = StoreLease(database, f"start {start}")
+        lease = LockRow(database, f"start {start}")
         assert lease.acquire()
         work(database, 1 + start * REPEATS)
         lease.renew()

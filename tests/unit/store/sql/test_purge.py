@@ -1,4 +1,4 @@
-"""Covers store/sql/purge.py: a deleted channel is gone at once, its rows soon after (O525)."""
+"""Covers store/sql/purge.py: a deleted channel disappears at once, and its rows are purged soon after (O525)."""
 
 import threading
 
@@ -20,8 +20,8 @@ def tables(request):
 
 
 @pytest.fixture(autouse=True)
-def _small_pieces(monkeypatch):
-    monkeypatch.setattr(purge, "PIECE_ROWS", 7)
+def _small_chunks(monkeypatch):
+    monkeypatch.setattr(purge, "CHUNK_ROWS", 7)
 
 
 def rows(tables):

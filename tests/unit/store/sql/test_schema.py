@@ -1,4 +1,4 @@
-"""The files with which administrators make and remove the tables."""
+"""The SQL files with which administrators create and drop the tables."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Covers store/sql/sealing.py: what rows of encrypted messages hold, and what comes out of any row."""
+"""Covers store/sql/sealing.py: the contents of encrypted message rows, and decoding arbitrary rows."""
 
 import pytest
 
@@ -41,7 +41,7 @@ def test_rows_are_readable_to_the_original(cipher, size):
 
 
 def test_messages_of_all_kinds_together():
-    """Sequences that get longer, sizes whose lengths do, data that looks like the fields before it, replies, lost ones."""
+    """Covers growing sequence and size encodings, data that resembles earlier fields, replies and lost messages."""
     plain = [
         MsgProto(
             sequence=number, subject="foo", reply="r" * (number % 7 == 0), data=data, timestamp=START_NS
@@ -77,7 +77,8 @@ def test_rows_of_the_original():
     for data in (b"plain", b"\1plain", b"\2" * 40):
         assert cipher.from_rows([message(7, data=data)]) == [message(7, data=data)]
     with pytest.raises(
-        CorruptionError, match="channel foo, sequence 7 is damaged: expected data that the store's keys"
+        CorruptionError,
+        match="channel foo, sequence 7 is damaged: expected data encrypted with one of the store's keys",
     ):
         cipher.from_rows([original(7, b"text", "unknown")])
 

@@ -1,4 +1,4 @@
-"""A server of the original that works on a database is found by its sessions, on real servers of both kinds (O562)."""
+"""An original that is using a database is detected by its sessions, on real PostgreSQL and MySQL servers (O562)."""
 
 import re
 from collections.abc import Iterator
@@ -8,11 +8,12 @@ import psycopg
 import pymysql
 import pytest
 
-from store.errors import OriginalAtWorkError
+from store.errors import OriginalRunningError
 from store.sql.database import Database
 from store.sql.opening import find
 from store.sql.source import parse_source
 from tests.support.databases import DRIVERS, HOST, PASSWORD, created, shared_server
+from tests.support.lock_conflicts import wait_until
 from tests.support.original_tables import OriginalTables, fill_as_original, original_at_work
 from tests.unit.store.builders import Host, fill, no_op, opened
 from tests.unit.store.places import Tables
@@ -31,11 +32,11 @@ def tables(request: pytest.FixtureRequest) -> Tables:
 
 
 def test_a_database_that_the_original_works_on_is_refused(tables: Tables) -> None:
-    """The text says how to end the session of a machine that is gone; then, or when the original stops, it is free."""
+    """The error explains how to end a dead machine's session. After that, or once the original stops, it opens."""
     with original_at_work(*tables[:2]):
-        with pytest.raises(OriginalAtWorkError, match=IN_USE) as refusal, opened(tables):
+        with pytest.raises(OriginalRunningError, match=IN_USE) as refusal, opened(tables):
             pass
-        command = re.search(r"if that is gone, (.*) ends its session$", str(refusal.value))
+        command = re.search(r"if that server has stopped, run (.*) to close its session$", str(refusal.value))
         assert command is not None
         database = tables.connect()
         with database.transaction() as connection:
@@ -78,7 +79,7 @@ def test_the_original_is_found_by_what_it_writes(tables: Tables, statement: str)
     database.close()
     store.apply([no_op(1)])
     host.run_until(lambda: bool(host.fatal))
-    assert "the original server as somebody who has changed it meanwhile" in str(host.fatal[0])
+    assert "the original server as an unknown user, which has written to the database" in str(host.fatal[0])
     store.close()
 
 
@@ -105,8 +106,12 @@ def test_what_we_remove_ourselves_is_no_trace(tables: Tables) -> None:
         connection.execute("INSERT INTO Subscriptions (id, subid, deleted) VALUES (3, 99, TRUE)")
     host = Host()
     store = host.open(tables)
-    with database.transaction() as connection:  # if it has not happened yet
-        connection.execute("DELETE FROM Subscriptions WHERE id=3")
+
+    def is_purged() -> bool:
+        with database.transaction() as connection:
+            return not connection.rows("SELECT subid FROM Subscriptions WHERE id=3")
+
+    wait_until(is_purged)
     store.apply([no_op(1)])
     store.flush()
     assert host.fatal == []
@@ -128,13 +133,13 @@ def test_what_the_original_did_last_tells_it(statement: str) -> None:
     tables = Tables("postgres", created("postgres"))
     database = tables.connect()
     OriginalTables(database)
-    with original_at_work("postgres", tables.source, statement), pytest.raises(OriginalAtWorkError):
+    with original_at_work("postgres", tables.source, statement), pytest.raises(OriginalRunningError):
         find(database)
     database.close()
 
 
 def test_others_may_be_there(tables: Tables) -> None:
-    """Who looks at the tables by hand, our own servers, and what is prepared in other databases."""
+    """Manual queries, servers of this project, and statements prepared in other databases are allowed."""
     with ExitStack() as stack:
         for _ in range(2):
             database = tables.connect()
@@ -150,7 +155,7 @@ def test_others_may_be_there(tables: Tables) -> None:
             stack.enter_context(original_at_work("mysql", created("mysql")))
         found = find(database)
         assert found is not None
-        assert found.unseen == ""
+        assert found.blind_spot == ""
 
 
 @pytest.fixture
@@ -182,7 +187,7 @@ def test_what_cannot_be_seen_is_said(tables: Tables, blind: Database) -> None:
     with original_at_work(*tables[:2]):
         found = find(blind)
     assert found is not None
-    assert re.search("nss has sessions, whose statements|sessions of other users are shown to", found.unseen)
+    assert re.search("the statements of nss are hidden|sessions of other users requires", found.blind_spot)
     found = find(blind)
     assert found is not None
-    assert found.unseen == ""
+    assert found.blind_spot == ""

@@ -1,4 +1,4 @@
-"""Covers store/sql/sizes.py: messages are removed without asking the database for their sizes (B326 to B328, O565)."""
+"""Covers store/sql/sizes.py: messages are removed without querying their sizes (B326 to B328, O565)."""
 
 import threading
 from random import Random
@@ -8,7 +8,7 @@ import pytest
 
 from store.entries.operations import CreateChannel, Expire, Limits, SetLimits
 from store.errors import CorruptionError
-from store.sql import pieces
+from store.sql import chunked
 from store.sql.sizes import THREAD_NAME, Sizes
 from tests.support.databases import DRIVERS, created
 from tests.support.store_digest import digest_state
@@ -23,13 +23,13 @@ drivers = pytest.mark.parametrize("driver", DRIVERS)
 
 
 @pytest.fixture(autouse=True)
-def _small_pieces(monkeypatch):
-    monkeypatch.setattr(pieces, "PIECE_ROWS", 10)
+def _small_chunks(monkeypatch):
+    monkeypatch.setattr(chunked, "CHUNK_ROWS", 10)
 
 
 @pytest.fixture
 def filled(driver):
-    """Tables with three channels, what the state says of them, and the sizes of the first one's messages."""
+    """Tables with three channels, their state, and the sizes of the first channel's messages."""
     tables = Tables(driver, created(driver))
     with opened(tables) as (store, _):
         store.apply([log_entry(1, [*SETUP, CreateChannel(2, "b", UNLIMITED), CreateChannel(3, "c", UNLIMITED)])])

@@ -51,19 +51,37 @@ def test_mysql(text: str, arguments: dict[str, object]) -> None:
     [
         ("dbname=nss", {"dbname": "nss"}),
         ("", {}),
-        ("  user=nss   password=p@ss:w/rd?\thost=db port=5433 ", {"user": "nss", "password": PASSWORD, "host": "db", "port": "5433"}),
+        (
+            "  user=nss   password=p@ss:w/rd?\thost=db port=5433 ",
+            {"user": "nss", "password": PASSWORD, "host": "db", "port": "5433"},
+        ),
         (r"password='it\'s a \\ \"secret\"' dbname=nss", {"password": 'it\'s a \\ "secret"', "dbname": "nss"}),
         (r"password=a\ b dbname=''", {"password": "a b", "dbname": ""}),
         ("password=a=b user= dbname=nss", {"password": "a=b", "user": "", "dbname": "nss"}),
-        ("host=/run/postgresql sslmode=verify-full sslrootcert=ca.pem", {"host": "/run/postgresql", "sslmode": "verify-full", "sslrootcert": "ca.pem"}),
-        ("host=::1 connect_timeout=3 application_name=x", {"host": "::1", "connect_timeout": "3", "application_name": "x"}),
+        (
+            "host=/run/postgresql sslmode=verify-full sslrootcert=ca.pem",
+            {"host": "/run/postgresql", "sslmode": "verify-full", "sslrootcert": "ca.pem"},
+        ),
+        (
+            "host=::1 connect_timeout=3 application_name=x",
+            {"host": "::1", "connect_timeout": "3", "application_name": "x"},
+        ),
         ("binary_parameters=yes dbname=nss", {"dbname": "nss"}),
-        ("postgres://nss:pw@db:5433/nss_db?sslmode=disable", {"user": "nss", "password": "pw", "host": "db", "port": "5433", "dbname": "nss_db", "sslmode": "disable"}),
-        ("postgresql://nss:p%40ss%3Aw%2Frd%3F@db/nss%20db", {"user": "nss", "password": PASSWORD, "host": "db", "dbname": "nss db"}),
+        (
+            "postgres://nss:pw@db:5433/nss_db?sslmode=disable",
+            {"user": "nss", "password": "pw", "host": "db", "port": "5433", "dbname": "nss_db", "sslmode": "disable"},
+        ),
+        (
+            "postgresql://nss:p%40ss%3Aw%2Frd%3F@db/nss%20db",
+            {"user": "nss", "password": PASSWORD, "host": "db", "dbname": "nss db"},
+        ),
         ("postgres://nss:a:b@db", {"user": "nss", "password": "a:b", "host": "db"}),
         ("postgres://[::1]:5433/nss_db", {"host": "::1", "port": "5433", "dbname": "nss_db"}),
         ("postgres://[::1]/", {"host": "::1"}),
-        ("postgres:///nss_db?host=/run/postgresql&user=a@b", {"dbname": "nss_db", "host": "/run/postgresql", "user": "a@b"}),
+        (
+            "postgres:///nss_db?host=/run/postgresql&user=a@b",
+            {"dbname": "nss_db", "host": "/run/postgresql", "user": "a@b"},
+        ),
         ("postgres://one:1,two:2/nss_db", {"host": "one,two", "port": "1,2", "dbname": "nss_db"}),
         ("postgres://", {}),
     ],
@@ -101,7 +119,11 @@ def test_time_limits(driver: str, text: str, limits_s: tuple[float | None, float
             "/nss?sql_mode=%27ANSI%27&innodb_lock_wait_timeout=5&a=b+c",
             {"sql_mode": "'ANSI'", "innodb_lock_wait_timeout": "5", "a": "b c"},
         ),
-        ("postgres", "search_path=nss dbname=x statement_timeout=5000", {"search_path": "nss", "statement_timeout": "5000"}),
+        (
+            "postgres",
+            "search_path=nss dbname=x statement_timeout=5000",
+            {"search_path": "nss", "statement_timeout": "5000"},
+        ),
         ("postgres", "postgres://db/x?search_path=a%2Cb", {"search_path": "a,b"}),
     ],
 )  # fmt: skip
@@ -112,7 +134,14 @@ def test_unknown_names_are_variables_of_the_session(driver: str, text: str, vari
 
 @pytest.mark.parametrize(
     ("value", "mode"),
-    [("true", "true"), ("True", "true"), ("1", "true"), ("0", "false"), ("skip-verify", "skip-verify"), ("Preferred", "preferred")],
+    [
+        ("true", "true"),
+        ("True", "true"),
+        ("1", "true"),
+        ("0", "false"),
+        ("skip-verify", "skip-verify"),
+        ("Preferred", "preferred"),
+    ],
 )  # fmt: skip
 def test_tls_of_mysql(value: str, mode: str) -> None:
     """O563: four ways."""
@@ -122,10 +151,10 @@ def test_tls_of_mysql(value: str, mode: str) -> None:
 DSN_FORMS = "expected user:password@tcp(host:port)/database or user:password@unix(/path)/database"
 SECRET = "s3cret"
 ESCAPE = (
-    "invalid URL of the database: expected postgres://user:password@host:port/database, with / ? # and @ in a password"
+    "invalid database URL: expected postgres://user:password@host:port/database, with / ? # and @ in a password"
     " written as %2F %3F %23 and %40"
 )
-PAIRS = "invalid connection string: expected name=value with blanks between, and quotes around a value with blanks"
+PAIRS = "invalid connection string: expected space-separated name=value pairs; quote values that contain spaces"
 
 
 @pytest.mark.parametrize(
@@ -136,7 +165,11 @@ PAIRS = "invalid connection string: expected name=value with blanks between, and
         ("mysql", f"nss:{SECRET}@tcp(db)", "invalid DSN: missing the slash separating the database name"),
         ("mysql", "", "invalid DSN: missing the slash separating the database name"),
         ("mysql", f"nss:{SECRET}@tcp(db/nss", "invalid DSN: network address not terminated (missing closing brace)"),
-        ("mysql", f"nss:{SECRET}@tcp(db)/nss?loc=Europe/Berlin", "invalid DSN: did you forget to escape a param value?"),
+        (
+            "mysql",
+            f"nss:{SECRET}@tcp(db)/nss?loc=Europe/Berlin",
+            "invalid DSN: did you forget to escape a param value?",
+        ),
         ("mysql", f"nss:{SECRET}@udp(db)/nss", f'default addr for network "udp" unknown: {DSN_FORMS}'),
         ("mysql", f"nss:{SECRET}/nss", f"default addr for network [REDACTED] unknown: {DSN_FORMS}"),
         ("mysql", f"nss:{SECRET}@tcp(db:x)/nss", 'invalid port "x": it must be 1 to 65535'),
@@ -144,7 +177,11 @@ PAIRS = "invalid connection string: expected name=value with blanks between, and
         ("mysql", f"nss:{SECRET}@/nss?readTimeout=5", 'time: missing unit in duration "5"'),
         ("mysql", f"nss:{SECRET}@/nss?timeout=x", 'time: invalid duration "x"'),
         ("mysql", f"nss:{SECRET}@/nss?tls=mine", "invalid value / unknown config name: mine"),
-        ("postgres", f"password={SECRET} readTimeout=5", 'unable to parse readTimeout: time: missing unit in duration "5"'),
+        (
+            "postgres",
+            f"password={SECRET} readTimeout=5",
+            'unable to parse readTimeout: time: missing unit in duration "5"',
+        ),
         ("postgres", "WRITETIMEOUT=x", 'unable to parse writeTimeout: time: invalid duration "x"'),
         ("postgres", f"password=my {SECRET}", PAIRS),
         ("postgres", f"password='{SECRET} dbname=nss", PAIRS),
@@ -175,7 +212,7 @@ def test_bad_sources(driver: str, text: str, error: str) -> None:
     ],
 )
 def test_passwords_are_in_no_text(driver: str, text: str, place: str) -> None:
-    """O565: neither in what messages say of the database nor in what a debugger prints."""
+    """O565: the password appears neither in messages about the database nor in debugger output."""
     source = parse_source(driver, text)
     assert source.place == place
     assert SECRET not in repr(source)

@@ -1,4 +1,4 @@
-"""TLS between us and the database, as the data source asks for it."""
+"""TLS between this server and the database, as configured in the data source."""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,4 +1,4 @@
-# What the groups share. Each adds its name and its nodes.conf.
+# The base of the three cluster groups. Each one adds its name and its nodes.conf.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: nats-streaming

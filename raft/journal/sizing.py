@@ -1,0 +1,49 @@
+"""Decides how much disk space the journal may use, based on the size of its volume (O601). Pure.
+
+The journal holds the entries that the store has not yet written, the trailing entries for lagging members, and up to
+three segments of preallocated or obsolete bytes. The limits are the same for all volumes of 8 GiB or more.
+"""
+
+from dataclasses import replace
+
+from raft.constants import PREPARE_STEP_BYTES, SEGMENT_BYTES
+from store.files.volume import Volume
+
+from .trailing import TrailingBounds
+
+
+def segment_bytes_for(volume: Volume) -> int:
+    """Return the segment size for `volume`: 1/128 of its size in whole MiB, between 1 MiB and `SEGMENT_BYTES`."""
+    steps = volume.total_bytes // 128 // PREPARE_STEP_BYTES
+    return min(max(steps, 1) * PREPARE_STEP_BYTES, SEGMENT_BYTES) if volume.total_bytes else SEGMENT_BYTES
+
+
+def trailing_bounds_for(volume: Volume, wanted: TrailingBounds) -> TrailingBounds:
+    """Return the `wanted` limits on the applied entries kept for lagging members, reduced to fit the volume.
+
+    The cap is 1/16 of the volume, or 1/8 during a snapshot transfer.
+    """
+    if not volume.total_bytes:
+        return wanted
+    return replace(
+        wanted,
+        bytes_max=min(wanted.bytes_max, volume.total_bytes // 16),
+        hold_bytes_max=min(wanted.hold_bytes_max, volume.total_bytes // 8),
+    )
+
+
+def may_preallocate(volume: Volume) -> bool:
+    """Return whether there is enough free disk space to preallocate the current Raft log segment and the ballast file.
+
+    The ballast file sets space aside for a full disk. Both are preallocated even while publishes are rejected for lack
+    of space. No other program can take that space, so votes and deletes can still be written when the disk is full.
+    """
+    return volume.free_bytes >= volume.reserve_bytes // 2
+
+
+def may_keep_spares(volume: Volume) -> bool:
+    """Return whether the disk has enough free space to keep obsolete Raft log segment files for reuse.
+
+    On a fuller disk, the space that they occupy could cause publishes to be refused.
+    """
+    return volume.free_bytes >= 2 * volume.reserve_bytes

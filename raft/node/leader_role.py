@@ -1,0 +1,135 @@
+"""Does the work that only a leader has: proposals, the lease, membership changes and leadership transfer.
+
+The application's `leading` callback is called when the leader has applied the no-op entry of its term, because only
+then has it applied all earlier commits. When leadership ends, `lost` is the first callback. Every waiting proposal then
+completes as `Unknown`: it may or may not be committed.
+"""
+
+from collections.abc import Callable, Sequence
+
+from raft.consensus.admission import Admission
+from raft.consensus.core import RaftCore
+from raft.errors import NotLeaderError
+from raft.messages import TimeoutNow
+
+from .driver import Driver
+from .events import NodeEvents
+from .leadership_transfer import LeadershipTransfer
+from .lease_keeper import LeaseKeeper
+from .messenger import Messenger
+from .proposals import Done, Proposals
+
+
+class LeaderRole:
+    """Does a node's work as Raft leader, from its election until it steps down. One object serves all terms."""
+
+    def __init__(  # keyword-only collaborators
+        self,
+        *,
+        core: RaftCore,
+        driver: Driver,
+        messenger: Messenger,
+        lease: LeaseKeeper,
+        admission: Admission,
+        proposals: Proposals,
+        events: NodeEvents,
+        configure_peers: Callable[[], None],
+    ) -> None:
+        self._core = core
+        self._consensus = core.consensus
+        self._driver = driver
+        self._messenger = messenger
+        self._lease = lease
+        self._admission = admission
+        self._proposals = proposals
+        self._events = events
+        self._configure_peers = configure_peers
+        self._transfer: LeadershipTransfer | None = None
+        self.is_serving = False
+        """Whether this node is the leader and ready for proposals, having applied the first entry of its term.
+
+        It is true from the `leading` callback to the application until the `lost` callback.
+        """
+        self.is_stopped = False
+        """Whether proposals are refused because the node is shutting down or transferring leadership."""
+
+    def begin_if_ready(self, applied_index: int) -> None:
+        """Start serving clients if this node is the leader and has applied the no-op entry that begins its term."""
+        if self._consensus.is_leader and not self.is_serving and not self.is_stopped:
+            noop_index = self._consensus.noop_index
+            if noop_index is not None and applied_index >= noop_index:
+                self.is_serving = True
+                self._lease.begin()
+                self._admission.begin()
+                self._events.leading(self._consensus.term)
+                self._lease.update()
+
+    def end(self) -> None:
+        """Stop serving as leader, and report an outcome to every pending proposal, membership change and transfer."""
+        self._lease.end()
+        if self.is_serving:
+            self.is_serving = False
+            self._events.lost()
+        self._admission.end()
+        self._proposals.abandon()
+        if self._transfer is not None:
+            self._transfer.finish()
+
+    def propose(self, parts: Sequence[bytes | memoryview], done: Done, encoded_from: object) -> int:
+        """Append an entry, send it to the followers, start the journal write, and return the entry's index."""
+        if not self.is_serving or self.is_stopped:
+            leader = self._consensus.leader
+            raise NotLeaderError(None if self.is_stopped or leader is None else leader.node_id)
+        logged = self._consensus.propose(parts)
+        assert logged is not None
+        self._proposals.add(*logged, done, encoded_from)
+        self._core.flush()
+        self._driver.write()
+        return logged[0]
+
+    def response_received(self) -> None:
+        """After an append response, renew the lease and continue any leadership transfer or membership change."""
+        if not self._consensus.is_leader:
+            return
+        self._lease.answered()
+        self._request_takeover()
+        self.advance_admission_if_busy()
+
+    def advance_admission_if_busy(self) -> None:
+        """Continue the pending membership changes, if there are any."""
+        if self._admission.is_busy:
+            self.advance_admission()
+
+    def advance_admission(self) -> None:
+        """Take the next step in adding or removing cluster members, and update the lease and peer connections."""
+        self._admission.advance()
+        self._lease.update()  # a leader that is now the only member gets no response that would renew its lease
+        self._configure_peers()
+        if self._admission.is_self_removed:
+            self._events.removed()
+        self._driver.tick_soon()
+
+    async def transfer(self, timeout_s: float, *, keep_running: bool, node_id: str) -> bool:
+        """Try to transfer leadership, and return whether this node is no longer the leader. See `RaftNode.transfer`."""
+        self.is_stopped = True
+        if self._core.sender is not None and self._core.configuration is not None and not self._driver.is_closed:
+            self._transfer = LeadershipTransfer(
+                self._core, is_up=self._messenger.is_up, is_full=self._messenger.is_full, node_id=node_id
+            )
+            self._request_takeover()
+            await self._transfer.wait(timeout_s)
+            self._transfer = None
+        if keep_running and not self._driver.is_closed:
+            self._core.resign()
+            self.is_stopped = False
+            self._driver.tick_soon()
+        return not self._consensus.is_leader
+
+    def _request_takeover(self) -> None:
+        """During a leadership transfer, revoke the lease and send `TimeoutNow` as soon as a successor is ready."""
+        successor = None if self._transfer is None else self._transfer.successor()
+        if self._transfer is not None and successor is not None:
+            self._transfer.is_requested = True
+            self._lease.revoke()
+            self._messenger.send_now(successor, TimeoutNow(self._consensus.term))
+            self._driver.flush_links()

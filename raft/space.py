@@ -1,0 +1,69 @@
+"""Decides what a cluster does when members run out of disk space (O603). Pure.
+
+A follower with a full disk never stops a cluster that has a quorum without it. Publishes are refused before a quorum
+runs out of space, because deleting data also needs a quorum. Members that run an earlier release do not report their
+disk space, and are assumed to have enough.
+"""
+
+from collections.abc import Mapping
+from enum import IntEnum
+from typing import Final
+
+from raft.membership import Configuration, Member
+
+PLENTY_MIB: Final = 4096
+"""The free disk space in MiB, excluding the emergency reserve, at which a node reports "plenty" instead of a number.
+
+The log entries that a leader has accepted but not yet stored always need far less.
+"""
+
+
+class SpaceLevel(IntEnum):
+    """How short of disk space a node is. Nodes send the numeric values to each other."""
+
+    OK = 0
+    LOW = 1
+    """Disk space is low: only the reserve is left, which is set aside for acks, close requests and deletes."""
+    FULL = 2
+    """The disk is treated as full: half of the space reserved for acks, close requests and deletes has been used
+    too."""
+
+
+def headroom_mib(above_reserve_bytes: int) -> int:
+    """Convert a node's free disk space, excluding its emergency reserve, to the MiB value that it reports to its peers.
+
+    The value is 0 for PLENTY_MIB or more, and otherwise at least 1. It is rounded down to four significant bits,
+    because every change is announced to every node.
+    """
+    mib = max(above_reserve_bytes >> 20, 1)
+    dropped_bits = max(mib.bit_length() - 4, 0)
+    return 0 if mib >= PLENTY_MIB else mib >> dropped_bits << dropped_bits
+
+
+def quorum_headroom_mib(configuration: Configuration, headrooms: Mapping[Member, int]) -> int:
+    """Return how much disk space, in MiB, a quorum of the members still has for new messages.
+
+    `headrooms` holds each reachable member's free space, not counting the space reserved for acks and deletes. The
+    result is the smallest value in the best quorum, or PLENTY_MIB if no quorum is reachable.
+    """
+    known = sorted((headrooms[one] or PLENTY_MIB for one in configuration.members if one in headrooms), reverse=True)
+    return known[configuration.majority - 1] if len(known) >= configuration.majority else PLENTY_MIB
+
+
+def members_blocking_publishes(configuration: Configuration, levels: Mapping[Member, SpaceLevel]) -> list[str]:
+    """Return the IDs of the nodes whose lack of disk space forces the cluster to reject publishes.
+
+    The list is empty if the nodes with enough disk space form a quorum. `levels` contains the reachable nodes only.
+    """
+    reachable = [member for member in configuration.members if member in levels]
+    short = [member.node_id for member in reachable if levels[member] is not SpaceLevel.OK]
+    return sorted(short) if len(reachable) - len(short) < configuration.majority else []
+
+
+def can_commit_without_full_members(configuration: Configuration, levels: Mapping[Member, SpaceLevel]) -> bool:
+    """Return whether the members whose disks are not full form a quorum, so that the rest may reject log entries.
+
+    Otherwise the members with full disks must use their last reserved space, so that deletes can still be committed.
+    """
+    able = sum(levels.get(member, SpaceLevel.FULL) is not SpaceLevel.FULL for member in configuration.members)
+    return able >= configuration.majority

@@ -1,0 +1,156 @@
+"""Rejects empty and ambiguous arguments of every command that changes something (O670).
+
+The check reads the raw command line, because the parser discards the evidence: it keeps only the last value of a
+repeated option, converts `1_000` and `1.000` to integers, and treats an empty environment variable as unset.
+"""
+
+import os
+import re
+import sys
+from collections.abc import Iterator
+from typing import Any, Final, NoReturn, get_args, get_type_hints
+
+import typer
+from typer.core import TyperArgument, TyperGroup, TyperOption
+
+from server.admin.output import clean, fail
+
+CHANGE_OPTIONS: Final = frozenset(("--yes", "--dry-run"))
+"""A command that accepts one of these options modifies something, so its arguments are checked more strictly."""
+
+CREDENTIALS: Final = frozenset(
+    (
+        "--user",
+        "--pass",
+        "--auth",
+        "--credentials",
+        "--nkey",
+        "--tls_client_cacert",
+        "--tls_client_cert",
+        "--tls_client_key",
+        "--encryption_key",
+    )
+)
+"""Options that may be empty, meaning "none", so that one script works with and without authentication."""
+
+_MAY_HOLD_SECRETS: Final = CREDENTIALS | {"--server", "--sql_source"}
+
+USAGE_STATUS: Final = 2
+"""Exit status for a malformed number. The parser uses the same status for a number that is out of range."""
+
+_NUMBERS: Final = {
+    int: (re.compile(r"[0-9]+"), "digits only, without a sign or separators, such as 1000"),
+    float: (re.compile(r"[0-9]*\.?[0-9]+|inf"), "a number of the digits 0-9 without sign or separators, such as 2.5"),
+}
+_FORMS: Final = {
+    "CHANNEL": "a channel name",
+    "DURABLE": "a durable name",
+    "DURATION": "a duration such as 30d",
+    "FROM": "a channel name",
+    "GROUP": "a group name",
+    "ID": "an ID",
+    "NAME": "a name",
+    "SEQ": "a sequence",
+    "TO": "a channel name",
+    "URL": "a URL",
+    "URL[,URL]": "URLs separated by commas",
+}
+"""A description of the allowed values for each placeholder in `--help`."""
+
+Parameter = TyperArgument | TyperOption
+
+
+class CheckedGroup(TyperGroup):
+    """The root of the command tree. It checks the arguments of all commands, so that none can omit the check."""
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        """Find the command that `args` names, and check its arguments before they are parsed."""
+        command: Any = self
+        words = list(args)
+        while isinstance(command, TyperGroup) and words:
+            word = words.pop(0)
+            if word != "--":
+                command = command.commands.get(word)
+        if command is not None and not ctx.resilient_parsing:
+            parameters = command.get_params(ctx)
+            if any(CHANGE_OPTIONS.intersection(one.opts) for one in parameters):
+                _check(parameters, get_type_hints(command.callback), words)
+        return super().resolve_command(ctx, args)
+
+
+def _check(parameters: list[Parameter], types: dict[str, Any], words: list[str]) -> None:
+    """Exit with an error at the first value that is empty or ambiguous."""
+    given = list(_values(parameters, words))
+    if any(label == "--help" for _, label, _ in given):
+        return
+    seen: dict[Parameter, str] = {}
+    for parameter, label, value in given:
+        if value is None:
+            continue
+        _check_value(parameter, types.get(parameter.name or ""), label, value)
+        is_single = isinstance(parameter, TyperOption) and not parameter.multiple
+        if is_single and seen.setdefault(parameter, value) != value:
+            is_secret = _MAY_HOLD_SECRETS.intersection(parameter.opts)
+            both = "different values" if is_secret else f"{seen[parameter]!r} and {value!r}"
+            fail(f"{label} is given twice, with {both}, allowed: one value")
+    for parameter in parameters:
+        if parameter not in seen and isinstance(parameter.envvar, str):
+            value = os.environ.get(parameter.envvar)
+            # An empty variable is harmless unless a default, such as the local NATS server, would replace it.
+            if value is not None and (value or parameter.default):
+                _check_value(parameter, types.get(parameter.name or ""), parameter.envvar, value)
+
+
+def _values(parameters: list[Parameter], words: list[str]) -> Iterator[tuple[Parameter, str, str | None]]:
+    """Yield each parameter on the command line with its name for errors and its value, which is None for a flag.
+
+    Unknown options and surplus arguments are skipped, because the parser reports them.
+    """
+    options = {name: one for one in parameters if isinstance(one, TyperOption) for name in one.opts}
+    arguments = [one for one in parameters if isinstance(one, TyperArgument)]
+    remaining, has_options = iter(words), True
+    for word in remaining:
+        name, equals, attached = word.partition("=")
+        if has_options and word == "--":
+            has_options = False
+        elif not has_options or word == "-" or not word.startswith("-"):
+            if arguments:
+                argument = arguments[0] if arguments[0].nargs < 0 else arguments.pop(0)
+                yield argument, argument.metavar or str(argument.name).upper(), word
+        elif name in options:
+            if equals or options[name].is_flag:
+                yield options[name], name, attached if equals else None
+                continue
+            value = next(remaining, None)
+            following = (value or "").partition("=")[0]
+            if following in options:
+                fail(
+                    f"{name} has no value: it is followed by the option {following},"
+                    f" allowed: {name} VALUE, or {name}=VALUE if the value looks like an option"
+                )
+            yield options[name], name, value
+
+
+def _check_value(parameter: Parameter, annotation: Any, label: str, value: str) -> None:
+    """Exit with an error if `value` is a malformed number, or is blank where a value is required."""
+    for kind, (pattern, allowed) in _NUMBERS.items():
+        if kind in (annotation, *get_args(annotation)) and not pattern.fullmatch(value):
+            _fail_usage(f"{label} cannot be {value!r}, allowed: {allowed}")
+    if not value.strip() and not CREDENTIALS.intersection(parameter.opts):
+        fail(f"{label} cannot be {value!r}, allowed: {_allowed(parameter)}")
+
+
+def _allowed(parameter: Parameter) -> str:
+    """Describe a parameter's valid values for an error, based on its `--help` placeholder, such as `first|last|SEQ`."""
+    from server.admin.times import ALLOWED  # noqa: PLC0415  only needed for an error
+
+    forms = _FORMS | {"TIME": ALLOWED}
+    return ", ".join(
+        form if form.islower() else forms.get(form, "a value that is not blank (see --help)")
+        for form in (parameter.metavar or "").split("|")
+    )
+
+
+def _fail_usage(text: str) -> NoReturn:
+    print(f"stan-admin: {clean(text)}", file=sys.stderr)
+    raise typer.Exit(USAGE_STATUS)

@@ -1,0 +1,163 @@
+"""Reads the monitoring endpoints of one node over HTTP or HTTPS."""
+
+import http.client
+import json
+import re
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
+from http import HTTPStatus
+from typing import Any, Final, NamedTuple
+from urllib.parse import urlencode, urlsplit
+
+from server.config.nats_urls import redact_url
+from server.errors import ServerError
+from store.tls import system_context
+
+TIMEOUT_S: Final = 5.0
+"""Timeout in seconds for connecting, and for each read of the response."""
+
+PAGE_ENTRIES: Final = 1000
+"""Number of list entries requested per page."""
+
+NATS_GREETING: Final = "INFO {"
+"""The first bytes that a NATS server sends on its client port."""
+
+Entry = dict[str, Any]
+"""A JSON object from a monitoring endpoint. Its fields are described in docs/reference/endpoints.md."""
+
+
+_LABEL: Final = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')
+
+
+class Sample(NamedTuple):
+    """The value and labels of one Prometheus sample from `/metrics`. Label values are not unescaped."""
+
+    value: float
+    labels: Mapping[str, str]
+
+
+class MonitorError(ServerError):
+    """A monitoring endpoint could not be read. The message includes the node's URL and the reason."""
+
+
+class NotFoundError(MonitorError):
+    """The requested client or channel does not exist."""
+
+
+class Monitor:
+    """An HTTP client for one node's monitoring port. Raises MonitorError unless `url` is a URL or `host:port`."""
+
+    def __init__(self, url: str) -> None:
+        has_scheme = "://" in url
+        self.url = (url if has_scheme else f"http://{url}").rstrip("/")
+        try:
+            parts = urlsplit(self.url)
+            host, self._port = parts.hostname, parts.port
+        except ValueError:
+            host, self._port = None, None
+            parts = urlsplit("")
+        is_web = parts.scheme in ("http", "https") and (has_scheme or self._port is not None)
+        if not is_web or not host or "@" in url or parts.query or parts.fragment:
+            raise MonitorError(
+                f'monitoring URL "{redact_url(url)}" cannot be used,'
+                " allowed: host:port, http://host:port or https://host:port"
+            )
+        self._host = host
+        self._is_secure = parts.scheme == "https"
+        self._prefix = parts.path
+
+    def get_json(self, path: str, **parameters: str | int) -> Entry:
+        """Return the JSON document at `path`. Raises MonitorError unless the status is 200."""
+        status, text = self.fetch(path, **parameters)
+        if status == HTTPStatus.NOT_FOUND and {"client", "channel"} & parameters.keys():
+            raise NotFoundError(text.strip())
+        if status != HTTPStatus.OK:
+            raise MonitorError(f"{self.url}{path}: {text[:200].strip()}")
+        return self._document(text)
+
+    def health(self) -> tuple[str, str]:
+        """Return the node's health (`ready`, `degraded` or `not ready`), and the reason if it is not `ready`."""
+        status, text = self.fetch("/healthz", kind="ready")
+        error = str(self._document(text).get("error", ""))
+        if status != HTTPStatus.OK:
+            return "not ready", error or text
+        return "degraded" if error else "ready", error
+
+    def entries(
+        self, path: str, field: str, *, has_subs: bool = True, offset: int = 0, limit: int = 0
+    ) -> Iterator[Entry]:
+        """Yield the objects in the list `field` of a paginated endpoint. A `limit` of 0 means all.
+
+        Objects may be missed if the list changes between two pages.
+        """
+        end = offset + limit if limit else None
+        total = offset + 1
+        while offset < (total if end is None else min(end, total)):
+            size = PAGE_ENTRIES if end is None else min(PAGE_ENTRIES, end - offset)
+            page = self.get_json(path, subs=int(has_subs), offset=offset, limit=size)
+            total = page["total"]
+            yield from page.get(field) or ()
+            offset += size
+
+    def samples(self, names: Collection[str]) -> Mapping[str, Sample]:
+        """Return the named metrics from `/metrics`, each of which has one sample. Missing ones are omitted.
+
+        Reading stops once all are found, because they come first in a response that may be long.
+        """
+        found: dict[str, Sample] = {}
+        with self._response("/metrics", {"subs": 0}) as response:
+            while response.status == HTTPStatus.OK and len(found) < len(names) and (line := response.readline()):
+                series, _, value = line.decode().rpartition(" ")
+                name, _, labels = series.partition("{")
+                if name in names:
+                    found[name] = Sample(float(value), dict(_LABEL.findall(labels)))
+        return found
+
+    def series(self, name: str) -> list[Sample]:
+        """Read all samples of one metric that has labels. Reading stops after the last of them."""
+        found: list[Sample] = []
+        with self._response("/metrics", {"subs": 0}) as response:
+            while response.status == HTTPStatus.OK and (line := response.readline().decode()):
+                if line.startswith(f"{name}{{"):
+                    labels, _, value = line.removeprefix(name).rpartition(" ")
+                    found.append(Sample(float(value), dict(_LABEL.findall(labels))))
+                elif found:
+                    break
+        return found
+
+    def fetch(self, path: str, **parameters: str | int) -> tuple[int, str]:
+        """Return the HTTP status and body of a GET request. Raises MonitorError."""
+        with self._response(path, parameters) as response:
+            return response.status, response.read().decode(errors="replace")
+
+    @contextmanager
+    def _response(self, path: str, parameters: Mapping[str, str | int]) -> Iterator[http.client.HTTPResponse]:
+        connection = (
+            http.client.HTTPSConnection(self._host, self._port, timeout=TIMEOUT_S, context=system_context())
+            if self._is_secure
+            else http.client.HTTPConnection(self._host, self._port, timeout=TIMEOUT_S)
+        )
+        try:
+            query = f"?{urlencode(parameters, errors='surrogateescape')}" if parameters else ""
+            connection.request("GET", f"{self._prefix}{path}{query}")
+            yield connection.getresponse()
+        except (OSError, http.client.HTTPException, UnicodeError) as error:  # UnicodeError: invalid host name
+            raise MonitorError(f"{self.url}: {_reason(error)}") from error
+        finally:
+            connection.close()
+
+    def _document(self, text: str) -> Entry:
+        try:
+            document = json.loads(text)
+        except ValueError:
+            document = None
+        if not isinstance(document, dict):
+            raise MonitorError(f"{self.url} is not the monitoring port of a streaming server")
+        return document
+
+
+def _reason(error: Exception) -> str:
+    if isinstance(error, http.client.BadStatusLine) and str(error).startswith(NATS_GREETING):
+        return "this is a NATS server's client port, monitoring is usually 8222"
+    reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
+    return f"{reason[:1].lower()}{reason[1:]}"

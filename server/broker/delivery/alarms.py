@@ -1,0 +1,114 @@
+"""Runs the timeouts of all subscriptions and queue groups, such as for redelivery, on one event loop timer (B263)."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from server.broker.delivery.pruned_heap import PrunedHeap
+from server.runtime.time_slices import run_slice
+
+NEVER_NS: Final = 2**63 - 1
+
+
+class Alarm:
+    """A reusable timer that calls a callback at its deadline."""
+
+    __slots__ = ("_action", "_alarms", "due_ns")
+
+    def __init__(self, alarms: "Alarms", action: Callable[[], None]) -> None:
+        self.due_ns = NEVER_NS
+        self._alarms = alarms
+        self._action: Callable[[], None] | None = action
+
+    def set(self, due_ns: int | None) -> None:
+        """Schedule the callback for `due_ns` (monotonic clock), unless it is None or an earlier deadline is set.
+
+        The callback may therefore run early, and must check for itself whether its work is due.
+        """
+        if due_ns is not None and due_ns < self.due_ns and self._action is not None:
+            self._alarms.add(self, due_ns)
+
+    def end(self) -> None:
+        """Cancel the alarm permanently, and drop the callback to break the reference cycle with its owner."""
+        self._action = None
+        if self.due_ns != NEVER_NS:
+            self.due_ns = NEVER_NS
+            self._alarms.ended()
+
+    def ring(self) -> None:
+        """Clear the deadline and call the callback."""
+        self.due_ns = NEVER_NS
+        if self._action is not None:
+            self._action()
+
+
+Entry = tuple[int, int, Alarm]
+"""A heap entry: deadline, tie-breaking serial number, and alarm. It is stale if the alarm's deadline has changed."""
+
+
+class Alarms:
+    """A heap of alarms, ordered by deadline and driven by one event loop timer."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, monotonic_ns: Callable[[], int]) -> None:
+        self._loop = loop
+        self._monotonic_ns = monotonic_ns
+        self._heap: PrunedHeap[Entry] = PrunedHeap(lambda entry: entry[2].due_ns == entry[0])
+        self._number = 0
+        self._active_count = 0
+        """The number of alarms that are set."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_ns = NEVER_NS
+
+    def add(self, alarm: Alarm, due_ns: int) -> None:
+        """Schedule `alarm` for `due_ns`, replacing its later deadline if it has one."""
+        if alarm.due_ns == NEVER_NS:
+            self._active_count += 1
+        alarm.due_ns = due_ns
+        self._number += 1
+        self._heap.push((due_ns, self._number, alarm))
+        if due_ns < self._timer_ns:
+            self._arm()
+
+    def ended(self) -> None:
+        """Record that a scheduled alarm was cancelled, and stop the timer if it was the last one."""
+        self._active_count -= 1
+        if not self._active_count:
+            self.stop()
+
+    def stop(self) -> None:
+        """Discard all scheduled alarms and cancel the timer."""
+        self._heap.clear()
+        self._active_count = 0
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._timer_ns = NEVER_NS
+
+    def _arm(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        entry = self._heap.peek()
+        self._timer_ns = NEVER_NS if entry is None else entry[0]
+        if entry is not None:
+            delay_s = max(self._timer_ns - self._monotonic_ns(), 0) / 1e9
+            self._timer = self._loop.call_later(delay_s, self._ring)
+
+    def _ring(self) -> None:
+        self._timer = None
+        self._timer_ns = 0  # keeps callbacks from arming the timer, which is armed once below
+        try:
+            run_slice(self._ring_due(self._monotonic_ns()), self._monotonic_ns)
+        finally:  # an error in one dispatcher must not stop the alarms of the others
+            if self._active_count:
+                self._arm()
+            else:
+                self.stop()
+
+    def _ring_due(self, now_ns: int) -> Iterator[None]:
+        while (entry := self._heap.peek()) is not None and entry[0] <= now_ns:
+            due_ns, _, alarm = self._heap.pop()
+            if alarm.due_ns == due_ns:
+                self._active_count -= 1
+                alarm.ring()
+            yield

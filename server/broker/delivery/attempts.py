@@ -1,0 +1,143 @@
+"""Counts how often each pending message was left unacknowledged or lost its subscriber (B453, B454). Pure.
+
+The two counts, *attempts* and *interruptions*, are used to enforce `max_deliveries` and to find *suspects*, messages
+that may be crashing their subscribers (see `triage`). They are replicated as one integer, the *tally*. A message gets a
+`History`, which starts from the replicated tally, when it is first due or interrupted, so messages that are
+acknowledged in time cost nothing.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+SUSPECT_AT: Final = 2
+"""The number of times that a message must lose its subscriber while in flight to be suspected of crashing it. After one
+loss it is redelivered as usual, because most crashes are unrelated to any message."""
+
+TALLY_ATTEMPTS_MAX: Final = 2**14 - 1
+"""The largest number of failed delivery attempts that is replicated for a message. It is stored in 14 bits, next to 2
+bits that count lost subscribers. After a failover, larger counts continue from this value."""
+
+IN_FLIGHT: Final = -1
+"""Sentinel for `History.idle_at`: the message was sent, and it is not yet known whether that delivery failed."""
+
+
+@dataclass(slots=True)
+class History:
+    """The delivery history of one pending message."""
+
+    attempts: int
+    """The number of deliveries that a subscriber could have processed but did not acknowledge."""
+    interruptions: int
+    """The number of times that a subscriber crashed or disconnected while processing this message, capped at
+    SUSPECT_AT. It is used to detect messages that crash their subscribers, and is reset when a subscriber stays
+    reachable for a whole ack wait after receiving the message."""
+    sent_ns: int
+    idle_at: int = IN_FLIGHT
+    """The subscriber that the message is assigned to while it awaits redelivery: a queue member's number, or 0 outside
+    a queue group. It is IN_FLIGHT while the outcome of the latest delivery is unknown."""
+    is_parked: bool = False
+    """True while the message's redelivery is postponed by `Triage`, which isolates messages that may be crashing their
+    subscribers. The message then has no redelivery deadline."""
+
+    @property
+    def is_suspect(self) -> bool:
+        """Whether so many subscribers died while processing this message that it may be what crashes them."""
+        return self.interruptions >= SUSPECT_AT
+
+
+class Attempts:
+    """Counts the failed deliveries of each unacknowledged message of one subscription or queue group.
+
+    Invariant: `idle` and `idle_suspects` count the histories that are not in flight.
+    """
+
+    __slots__ = ("_changed", "_counts", "_tally_of", "histories", "idle", "idle_suspects")
+
+    def __init__(self, tally_of: Callable[[int], int], counts: dict[int, int]) -> None:
+        """Start without delivery histories.
+
+        `tally_of` returns a message's replicated counts of failed attempts and lost subscribers as one integer.
+
+        `counts` maps sequences to the redelivery counts that clients see. Every message with a history is added to it,
+        because an ack discards the message's history only if `counts` is not empty.
+        """
+        self.histories: dict[int, History] = {}
+        self.idle: Counter[int] = Counter()
+        """The number of messages that await redelivery, by the number of the queue member that they are assigned to (0
+        outside a queue group). Messages in flight are not counted."""
+        self.idle_suspects = 0
+        self._tally_of = tally_of
+        self._counts = counts
+        self._changed: dict[int, None] = {}
+
+    def history_of(self, seq: int, sent_ns: int) -> History:
+        """Return the history of a pending message. If it has none, create one that is in flight since `sent_ns`."""
+        history = self.histories.get(seq)
+        if history is None:
+            attempts, interruptions = divmod(self._tally_of(seq), 4)
+            history = self.histories[seq] = History(attempts, interruptions, sent_ns)
+            self._counts.setdefault(seq, attempts)
+        return history
+
+    def is_in_flight(self, seq: int) -> bool:
+        """Return whether the message has a history, and the outcome of its latest delivery is still unknown."""
+        history = self.histories.get(seq)
+        return history is not None and history.idle_at == IN_FLIGHT
+
+    def settle(self, seq: int, slot: int, *, attempts: int = 0, interruptions: int = 0) -> None:
+        """Record that a delivery of `seq` ended without an ack, so that the message now awaits redelivery.
+
+        `attempts` and `interruptions` (lost subscribers) are added to the message's counts. `slot` is the number of the
+        queue member that it is assigned to, or 0 outside a queue group.
+        """
+        history = self.histories[seq]
+        self._uncount(history)
+        before = (history.attempts, history.interruptions)
+        history.attempts += attempts
+        history.interruptions = max(min(history.interruptions + interruptions, SUSPECT_AT), 0)
+        history.idle_at, history.is_parked = slot, False
+        self.idle[slot] += 1
+        self.idle_suspects += history.is_suspect
+        if (history.attempts, history.interruptions) != before:
+            self._changed[seq] = None
+
+    def sent(self, seq: int, now_ns: int) -> History:
+        """Record that the message was redelivered, and return its history."""
+        history = self.history_of(seq, now_ns)
+        self._uncount(history)
+        history.idle_at, history.sent_ns, history.is_parked = IN_FLIGHT, now_ns, False
+        return history
+
+    def forget(self, seq: int) -> None:
+        """Discard the history of a message that is acknowledged or treated as acknowledged."""
+        history = self.histories.pop(seq, None)
+        if history is not None:
+            self._uncount(history)
+            self._changed.pop(seq, None)
+
+    def _uncount(self, history: History) -> None:
+        if history.idle_at != IN_FLIGHT:
+            self.idle[history.idle_at] -= 1
+            self.idle_suspects -= history.is_suspect
+
+    @property
+    def unreported(self) -> int:
+        """The number of messages whose attempt or interruption count has changed and has yet to be replicated."""
+        return len(self._changed)
+
+    def take_tallies(self, limit: int) -> tuple[tuple[int, int], ...]:
+        """Return up to `limit` messages whose failure counts have yet to be replicated, and clear their changed flag.
+
+        Each is a `(sequence, tally)` pair. A tally packs a message's counts of failed attempts and of lost subscribers
+        into one integer.
+
+        The most recent changes come first, because a subscription that is closing gets only one more update in the log.
+        """
+        seqs = list(islice(reversed(self._changed), limit))
+        for seq in seqs:
+            del self._changed[seq]
+        found = zip(seqs, map(self.histories.__getitem__, seqs), strict=True)
+        return tuple((seq, min(one.attempts, TALLY_ATTEMPTS_MAX) * 4 + one.interruptions) for seq, one in found)

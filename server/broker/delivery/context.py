@@ -1,0 +1,67 @@
+"""Holds the dependencies and counters that all message dispatchers share while this node is the leader."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from server.broker.delivery.dead_letter_channels import DeadLetterChannels
+from server.broker.delivery.port import Port
+from server.broker.delivery.probes import Probes
+from server.broker.delivery.scheduler import Scheduler
+from server.broker.ingest.trace import Trace
+from server.config.channel_limits import EffectiveLimits
+from store.errors import CorruptionError
+from store.machine.state import Channel
+from store.store import Store
+
+FLUSH_BYTES: Final = 4 * 1024 * 1024
+"""Number of bytes of buffered deliveries after which they are written to the NATS connection, so that a slow connection
+can apply backpressure."""
+
+
+@dataclass(slots=True)
+class Context:
+    """The components and counters that all message dispatchers share while this node is the leader."""
+
+    store: Store
+    port: Port
+    scheduler: Scheduler[Any]
+    probes: Probes
+    monotonic_ns: Callable[[], int]
+    wall_ns: Callable[[], int]
+    max_payload: int
+    on_unreadable: Callable[[CorruptionError], None]
+    read_max_bytes: int
+    """The configured maximum size of one store read, in bytes. 0 means one message per read (O545)."""
+    limits_of: Callable[[str], EffectiveLimits] = field(init=False)
+    """Returns the limits in effect for the named channel. It is assigned after construction, once the channel registry
+    (`Channels`) exists, as is the next field."""
+    dead_letter_channels: DeadLetterChannels = field(init=False)
+    trace: Trace | None = None
+    delivered: int = 0
+    redelivered: int = 0
+    lost: int = 0
+    """The number of messages that channel limits removed before a subscription acknowledged them."""
+    dead_letters: int = 0
+    """The number of messages that were moved to a dead-letter channel."""
+    dropped: int = 0
+    """The number of messages that reached `max_deliveries` and were dropped for lack of a dead-letter channel."""
+    unflushed_bytes: int = 0
+    sent_bytes: int = 0
+    """The total size of all delivered and redelivered messages, in bytes."""
+
+    def read(self, channel: Channel, seq: int, max_count: int, max_bytes: int) -> tuple[int, list[bytes]]:
+        """Call `Store.read_messages`, with the size further limited by `read_max_bytes`."""
+        bound = self.read_max_bytes
+        return self.store.read_messages(channel, seq, max_count if bound else 1, min(max_bytes, bound or max_bytes))
+
+    def sent(self, size: int) -> None:
+        """Count `size` bytes of deliveries added to the NATS output buffer, and flush it once FLUSH_BYTES accumulate.
+
+        A smaller amount is flushed by the delivery scheduler before it yields to the event loop.
+        """
+        self.sent_bytes += size
+        self.unflushed_bytes += size
+        if self.unflushed_bytes >= FLUSH_BYTES:
+            self.unflushed_bytes = 0
+            self.port.outbox.flush()

@@ -1,0 +1,79 @@
+"""Appends messages that exceeded `max_deliveries` to dead-letter channels, with the checks of a publish (B277)."""
+
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+from server.broker.ingest.backpressure import WAITING_MAX_BYTES
+from server.broker.ingest.batches import Batches
+from server.broker.ingest.core import Core
+from server.broker.ingest.internal import add_message
+from server.broker.ingest.live_channel import LiveChannel
+from server.config.units import quote
+from server.errors import RequestError
+from server.protocol import names
+from server.protocol.dead_letter import DeadLetter
+from server.protocol.stan_pb2 import PubMsg
+from server.runtime.logs.output import RateLimit
+
+logger = logging.getLogger(__name__)
+
+LOG_INTERVAL_NS: Final = 60_000_000_000
+"""The minimum interval between similar log lines about the dead letters of one channel, in nanoseconds."""
+
+
+@dataclass(slots=True)
+class DeadLetterChannels:
+    """Writes messages that exceeded `max_deliveries` to dead-letter channels, and logs the outcome. Leader only."""
+
+    core: Core
+    batches: Batches
+    storable: Callable[[PubMsg, str], LiveChannel]
+    """Returns the named channel if the message could be published there now. Otherwise raises RequestError."""
+    is_local: Callable[[str], bool]
+    """Returns whether a channel name belongs to this server, not to another one with the same cluster ID (B140)."""
+    monotonic_ns: Callable[[], int]
+    _limit: RateLimit = field(default_factory=lambda: RateLimit(LOG_INTERVAL_NS))
+
+    @property
+    def has_capacity(self) -> bool:
+        """Return whether the backlog of input waiting for the Raft log has room for more dead letters.
+
+        Dead letters may fill only half of the backlog, so that the rest remains available to publishers.
+        """
+        return self.batches.waiting_bytes < WAITING_MAX_BYTES // 2
+
+    def append(self, name: str, letter: DeadLetter, data: bytes) -> bool:
+        """Queue a message that exceeded `max_deliveries` for publishing to the dead-letter channel `name`.
+
+        Return False if it is refused, and log the reason. The caller must add the acknowledgement of the source message
+        before it yields to the event loop, so that both are in the same log entry.
+        """
+        if self.batches.is_stopped:
+            return False
+        reply = letter.encode()
+        if not names.is_channel(name) or not self.is_local(name):
+            self._refused(name, letter, "the channel name is invalid or belongs to another partition")
+            return False
+        try:
+            channel = self.storable(PubMsg(subject=name, reply=reply, data=data), name)
+        except RequestError as error:
+            self._refused(name, letter, error.wire_text)
+            return False
+        add_message(self.core, channel, reply, data)
+        self.log_outcome(letter, f'is moved to "{name}"')
+        return True
+
+    def log_outcome(self, letter: DeadLetter, outcome: str) -> None:
+        """Log that a message reached `max_deliveries` and was moved or dropped. The line is rate-limited."""
+        subscriber = quote(letter.durable or letter.group) if letter.durable or letter.group else "a subscription"
+        if self._limit.admit(f"{letter.channel} {subscriber}", self.monotonic_ns()) is not None:
+            logger.info(
+                'Message %d of channel "%s" was not acknowledged by %s after %d deliveries, and %s',
+                letter.sequence, letter.channel, subscriber, letter.deliveries, outcome,
+            )  # fmt: skip
+
+    def _refused(self, name: str, letter: DeadLetter, reason: str) -> None:
+        if self._limit.admit(f"{letter.channel} {reason}", self.monotonic_ns()) is not None:
+            logger.error('Dead letters of channel "%s" cannot be moved to "%s": %s', letter.channel, name, reason)

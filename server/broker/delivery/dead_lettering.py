@@ -1,0 +1,124 @@
+"""Drops messages that have reached `max_deliveries`, or moves them to a dead-letter channel (B276 to B278).
+
+A move is one Raft log entry, which both appends the message to the dead-letter channel and acknowledges it for the
+subscription. The message counts as unacknowledged until that entry is applied. Otherwise the leader's periodic
+recording of acks could put the ack into an earlier or later entry, and the move would not be atomic.
+"""
+
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, Protocol
+
+from server.broker.delivery.attempts import Attempts
+from server.broker.delivery.context import Context
+from server.config.channel_limits import EffectiveLimits
+from server.protocol.dead_letter import DeadLetter
+from server.protocol.stan_pb2 import MsgProto
+from store.entries.operations import GroupProgress, Progress
+from store.machine.state import Channel, Refusal, Result
+
+GIVE_UP_MAX: Final = 128
+"""The maximum number of messages that are dropped or dead-lettered without yielding to the event loop. That many take
+about 4 ms."""
+
+GIVE_UP_RETRY_NS: Final = 1_000_000_000
+"""The delay before retrying a message that could not be dropped or dead-lettered yet, in nanoseconds."""
+
+
+class DeadLetterOrigin(Protocol):
+    """The interface through which dead-lettering reads and acknowledges a subscription's unacknowledged messages.
+
+    The subscription's dispatcher implements it. See `dispatcher.py` for the details.
+    """
+
+    context: Context
+    channel: Channel
+    limits: EffectiveLimits
+
+    @property
+    def names(self) -> tuple[str, str]: ...
+    @property
+    def replicated_last(self) -> int: ...
+    def read_pending(self, pending: list[int]) -> tuple[int, list[int], list[bytes]]: ...
+    def postpone(self, seqs: list[int], due_ns: int) -> None: ...
+    def acknowledgement(self, seqs: list[int]) -> Progress | GroupProgress: ...
+    def mark_acked(self, seq: int) -> bool: ...
+    def drop(self, seq: int) -> None: ...
+
+
+@dataclass(slots=True)
+class DeadLettering:
+    """Drops the messages that reached `max_deliveries`, or moves them to a dead-letter channel.
+
+    An instance serves one subscription or queue group.
+    """
+
+    dispatcher: DeadLetterOrigin
+    attempts: Attempts
+    _moving: set[int] = field(default_factory=set)
+    """The sequences of the messages whose move to the dead-letter channel is queued for Raft but not yet applied."""
+
+    def give_up(self, seqs: list[int], now_ns: int) -> list[int]:
+        """Drop or dead-letter `seqs` (B276), and return the sequences that must be redelivered instead (B278).
+
+        `seqs` must be in ascending order and must not be scheduled for redelivery.
+        """
+        done, found, messages = self.dispatcher.read_pending(seqs[:GIVE_UP_MAX])
+        moved: list[int] = []
+        kept = [seq for seq, message in zip(found, messages, strict=True) if not self._give_up_one(seq, message, moved)]
+        self._acknowledge(moved)
+        histories = self.attempts.histories
+        waiting = sorted(set(filter(histories.__contains__, seqs[:done])).difference(kept))
+        self.dispatcher.postpone(waiting, now_ns + GIVE_UP_RETRY_NS)
+        self.dispatcher.postpone(seqs[done:], now_ns)
+        return kept
+
+    def _give_up_one(self, seq: int, message: bytes, moved: list[int]) -> bool:
+        """Try to drop or dead-letter one message. Return False if it must be redelivered instead.
+
+        If the message's copy for the dead-letter channel was queued for the next Raft log entry, `seq` is appended to
+        `moved`.
+        """
+        context, name = self.dispatcher.context, self.dispatcher.channel.name
+        target = self.dispatcher.limits.dead_letter_channel(name)
+        if target == name:
+            return False
+        if seq in self._moving:
+            return True
+        stored = MsgProto.FromString(message)
+        if DeadLetter.decode(stored.reply) is not None:  # already a dead letter: moving it again could loop
+            return False
+        letter = DeadLetter(name, seq, *self.dispatcher.names, self.attempts.histories[seq].attempts, stored.reply)
+        if not target:
+            context.dead_letter_channels.log_outcome(letter, "is dropped")
+            self.dispatcher.drop(seq)
+            context.dropped += 1
+            return True
+        if seq > self.dispatcher.replicated_last or not context.dead_letter_channels.has_capacity:
+            return True  # the log is lagging, so retry at the next deadline
+        is_accepted = context.dead_letter_channels.append(target, letter, stored.data)
+        if is_accepted:
+            moved.append(seq)
+        return is_accepted
+
+    def _acknowledge(self, moved: list[int]) -> None:
+        """Acknowledge the dead-lettered messages `moved` on behalf of their subscriber.
+
+        The acks go into the Raft log entry that appends the messages to the dead-letter channel, so the move is atomic.
+        """
+        if moved:
+            self._moving.update(moved)
+            self.dispatcher.context.port.batches.add(
+                self.dispatcher.acknowledgement(moved), partial(self._on_applied, moved)
+            )
+
+    def _on_applied(self, seqs: list[int], result: Result) -> None:
+        """Finish dead-lettering `seqs` once its Raft log entry has a result: record the messages as acknowledged.
+
+        Nothing is recorded if the entry was refused, because the subscription or the leadership ended first.
+        """
+        self._moving.difference_update(seqs)
+        if not isinstance(result, Refusal):
+            self.dispatcher.context.dead_letters += len(seqs)
+            for seq in seqs:
+                self.dispatcher.mark_acked(seq)

@@ -1,0 +1,446 @@
+"""Manages message delivery on the leader: sending to online subscriptions, processing acks and redelivering.
+
+Each subscription or queue group has a dispatcher (see `plain` and `queue_group`). All state here is volatile: it is
+rebuilt from the store when this node becomes leader, and discarded when it steps down. Deliveries and acks that must
+survive are replicated through the Raft log. The engine never sends a message directly, but queues work for `scheduler`.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+
+from server.broker.delivery.context import Context
+from server.broker.delivery.dispatcher import STEP_MAX_BYTES, Dispatcher
+from server.broker.delivery.plain import PlainDispatcher
+from server.broker.delivery.queue_group import REASSIGNED_MAX, QueueGroupDispatcher
+from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
+from server.broker.ingest.ack_windows import AckWindow
+from server.broker.ingest.core import Core
+from server.broker.ingest.live_channel import LiveChannel
+from server.runtime.time_slices import clear_in_steps
+from store.entries.operations import GroupProgress, Progress, Subscribe
+from store.machine.state import Channel, GroupKey, Subscription, group_key
+
+AnyProgress = Progress | GroupProgress
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryStatistics:
+    """Delivery statistics, summed over all online subscriptions."""
+
+    subscriptions: int
+    pending: int
+    delivered: int
+    redelivered: int
+    stalled: int
+    waiting: int
+    """The number of subscriptions and queue groups whose delivery is stuck. It is 0 in a healthy server.
+
+    Stuck means that messages could be sent, but sending is not scheduled.
+    """
+
+
+@dataclass(slots=True)
+class Engine:
+    """Creates and removes the dispatchers of all online subscriptions, and routes events to them."""
+
+    context: Context
+    core: Core
+    dispatchers: dict[int, Dispatcher] = field(default_factory=dict)
+    """The dispatchers by subscription ID or queue group ID."""
+    _by_subscription: dict[int, tuple[Subscription, Dispatcher]] = field(default_factory=dict)
+    _groups: dict[GroupKey, QueueGroupDispatcher] = field(default_factory=dict)
+    _by_channel: dict[int, dict[int, Dispatcher]] = field(default_factory=dict)
+    _offline_counts: dict[int, dict[int, int]] = field(default_factory=dict)
+    """The redelivery counts of offline durables and durable queue groups, by ID and sequence (B271)."""
+    _reporting: list[Dispatcher] = field(default_factory=list)
+    """The subscriptions and queue groups whose deliveries and acks are next in line to be replicated.
+
+    `take_progress` removes them from the end of the list.
+    """
+    _losing_members: dict[int, Dispatcher] = field(default_factory=dict)
+    """The queue groups from which a member is being removed.
+
+    Their deliveries and acks are always replicated in the next log entry, so that they precede the removal.
+    """
+
+    # ---- subscription life cycle
+
+    def start(self, record: Subscription, channel: LiveChannel, *, is_resumed: bool) -> None:
+        """Start delivering to a subscription whose request was accepted and answered.
+
+        A resumed durable receives its pending messages first (B284, B316). Nothing happens if the leadership ended
+        while the subscription's log entry was in flight (B396).
+        """
+        if self.context.scheduler.is_stopped:
+            return
+        dispatcher, is_new = self._add(record, channel)
+        subscriber = self.context.probes.subscribers[record.subscription_id]
+        subscriber.active_ns, subscriber.sent_ns = self.context.monotonic_ns(), LONG_AGO_NS
+        if is_new and (is_resumed or record.queue_group):
+            dispatcher.resend_pending()
+
+    def recover(self, find: Callable[[str], LiveChannel | None]) -> Iterator[None]:
+        """Rebuild the delivery state of all online subscriptions when this node becomes leader, yielding after each.
+
+        Delivery starts later, with `resume_all`, and unacknowledged messages go first (B363). `find` returns the
+        channel with a given name, or None if another Raft cluster serves it (O476).
+        """
+        state = self.context.store.state
+        for record in tuple(state.subscriptions.values()):
+            exists = record.subscription_id in state.subscriptions  # its channel may have been deleted between steps
+            if not (record.is_online and exists):
+                continue
+            channel = find(state.channels_by_id[record.channel_id].name)
+            if channel is None:
+                continue
+            dispatcher, is_new = self._add(record, channel)
+            if is_new:
+                dispatcher.recover()
+            yield
+
+    def attach_channel(
+        self, channel: Channel, live: LiveChannel, is_ending: Callable[[Subscription], bool]
+    ) -> Iterator[None]:
+        """Start delivering a channel that was moved here from another Raft cluster, one subscription per step.
+
+        Pending messages are treated as if they had just been sent. Subscriptions for which `is_ending` is true are
+        skipped, because their client was closed during the move.
+        """
+        state = self.context.store.state
+        for record in [state.subscriptions[number] for number in channel.subscription_ids]:
+            exists = record.is_online and record.subscription_id in state.subscriptions
+            if exists and not is_ending(record) and not self.context.scheduler.is_stopped:
+                dispatcher, is_new = self._add(record, live)
+                if is_new:
+                    dispatcher.adopt_pending()
+            yield
+
+    def detach_channel(self, channel: Channel) -> list[AnyProgress]:
+        """Stop delivering a channel that is being moved to another Raft cluster.
+
+        Return the operations that replicate its remaining deliveries and acks. The subscriptions stay online, and the
+        other cluster continues them.
+        """
+        dispatchers = tuple(self._by_channel.get(channel.channel_id, {}).values())
+        progress = [operation for dispatcher in dispatchers if (operation := dispatcher.progress()) is not None]
+        for number in channel.subscription_ids:
+            known = self._by_subscription.pop(number, None)
+            if known is not None:
+                del self.core.ack_subjects[known[0].ack_inbox.encode()]
+                self.context.probes.remove(number)
+        self.core.forget_lines()
+        for dispatcher in dispatchers:
+            self._drop(dispatcher, keep_counts=False)
+        return progress
+
+    def resume_all(self) -> None:
+        """Start delivery, or resume it after the NATS connection has become writable again."""
+        self.context.scheduler.resume()
+
+    def cost_of_ending(self, subscription_id: int) -> int:
+        """Estimate the extra time that applying this subscription's removal takes, as a multiple of one request.
+
+        The extra work is the reassignment of a queue member's pending messages. Call this before `stop`.
+        """
+        record, dispatcher = self._by_subscription.get(subscription_id, (None, None))
+        return (
+            dispatcher.cost_of_leaving(record.slot)
+            if record is not None and type(dispatcher) is QueueGroupDispatcher
+            else 0
+        )
+
+    def overloaded_by(self, subscription_ids: Iterable[int]) -> list[QueueGroupDispatcher]:
+        """Return the queue groups for which removing all these subscriptions in one log entry would be too much work.
+
+        Removing a queue member reassigns its unacknowledged messages to the other members. If the queue groups that
+        lose several members would reassign more than REASSIGNED_MAX messages in total, they are returned, so that the
+        caller can reassign in advance. Call this before `stop`.
+        """
+        leaving: dict[QueueGroupDispatcher, list[int]] = {}
+        for record, dispatcher in filter(None, map(self._by_subscription.get, subscription_ids)):
+            if type(dispatcher) is QueueGroupDispatcher:
+                leaving.setdefault(dispatcher, []).append(record.slot)
+        left = {dispatcher: dispatcher.orphaned_count(slots) for dispatcher, slots in leaving.items() if len(slots) > 1}
+        return [dispatcher for dispatcher in left if left[dispatcher]] if sum(left.values()) > REASSIGNED_MAX else []
+
+    def reassign_early(
+        self, dispatchers: list[QueueGroupDispatcher], closing: Collection[str]
+    ) -> Iterator[GroupProgress]:
+        """Reassign departing queue members' unacknowledged messages in steps, before the members are removed (B445).
+
+        This keeps the log entry that removes them cheap to apply. `closing` contains the clients whose close is not
+        proposed yet. After each step, this yields an empty operation for the caller to propose. Continue only when that
+        operation is applied, because the step's reassignments are then applied too.
+        """
+        for dispatcher in dispatchers:
+            steps = dispatcher.reassign_early(closing)
+            while self.dispatchers.get(dispatcher.key) is dispatcher and not self.context.scheduler.is_stopped:
+                if next(steps, True):
+                    break
+                self._losing_members[dispatcher.key] = dispatcher
+                self.context.port.batches.want_progress(at_once=True)
+                yield dispatcher.acknowledgement([])
+
+    def stop(self, subscription_id: int) -> AnyProgress | None:
+        """Stop delivering to a subscription (B239), and return any final deliveries and acks that must be replicated.
+
+        They are returned only for a durable outside a queue group. Those of a queue group go into the same log entry as
+        the member's removal, ahead of it.
+        """
+        known = self._by_subscription.pop(subscription_id, None)
+        if known is None:
+            return None
+        record, dispatcher = known
+        del self.core.ack_subjects[record.ack_inbox.encode()]
+        self.core.forget_lines()
+        subscriber = self.context.probes.remove(subscription_id)
+        if dispatcher.triage is not None:
+            dispatcher.triage.left(subscriber)
+        if type(dispatcher) is QueueGroupDispatcher:  # `isinstance` is slow with an ABC, and closes come in bulk
+            dispatcher.remove(record.slot)
+            self._losing_members[dispatcher.key] = dispatcher
+            self.context.port.batches.want_progress(at_once=True)
+            self.context.scheduler.wake(dispatcher)  # only failing members may have capacity now (B306)
+            return None
+        progress = dispatcher.progress() if record.durable_name else None  # only a durable's progress outlives it
+        self._drop(dispatcher, keep_counts=bool(record.durable_name))
+        return progress
+
+    def ended(self, subscription: Subscription | Subscribe, *, is_removed: bool) -> None:
+        """Update the delivery state after a subscription's close or unsubscribe has been applied to the store.
+
+        For a queue member, this starts reassigning its unacknowledged messages. For any other subscription,
+        `is_removed` means that it was deleted permanently, so its saved redelivery counts are discarded (B271).
+        """
+        if self.context.scheduler.is_stopped:
+            return
+        if not subscription.queue_group:
+            if is_removed:
+                self.forget(subscription.subscription_id)
+            return
+        self.members_ended([group_key(subscription)])
+
+    def members_ended(self, groups: Iterable[GroupKey]) -> None:
+        """Reassign the unacknowledged messages of members that were just removed from these queue groups.
+
+        If a queue group has no members left, its delivery state is discarded instead.
+        """
+        for key in groups:
+            dispatcher = self._groups.get(key)
+            if dispatcher is None or self.context.scheduler.is_stopped:
+                continue
+            if dispatcher.is_over:
+                self._drop(dispatcher, keep_counts=dispatcher.key in self.context.store.state.groups)
+            else:
+                dispatcher.members_ended()
+                self.context.scheduler.wake(dispatcher)
+
+    def forget(self, key: int) -> None:
+        """Discard the saved redelivery counts of a subscription or queue group that was removed permanently."""
+        self._offline_counts.pop(key, None)
+
+    def stop_all(self) -> None:
+        """Stop all deliveries and timers because this node's leadership is ending (B395, B396).
+
+        Deliveries and acks that are not replicated yet remain available from `take_progress`.
+        """
+        self.context.probes.stop()
+        self.context.scheduler.stop()
+
+    def adopt_limits(self) -> Iterator[None]:
+        """Apply reloaded channel limits to all dispatchers, in steps."""
+        for dispatcher in tuple(self.dispatchers.values()):
+            if self._is_current(dispatcher) and not self.context.scheduler.is_stopped:
+                for _ in dispatcher.adopt_limits(self.context.limits_of(dispatcher.channel.name)):
+                    yield
+                    if not self._is_current(dispatcher):
+                        break
+            yield
+
+    def is_holding(self, subscriber: Subscriber) -> bool:
+        """Return whether an online subscriber has been sent messages that it has not acknowledged."""
+        return self._by_subscription[subscriber.record.subscription_id][1].held(subscriber.record.slot) > 0
+
+    def in_flight(self, subscriber: Subscriber, now_ns: int) -> int:
+        """Return the number of messages that an online subscriber may still be processing."""
+        return self._by_subscription[subscriber.record.subscription_id][1].in_flight(subscriber, now_ns)
+
+    def reconsider(self, subscriber: Subscriber) -> None:
+        """Re-evaluate delivery to a subscriber whose client has answered a liveness probe or become unreachable."""
+        self._by_subscription[subscriber.record.subscription_id][1].reconsider(subscriber)
+
+    def discard_state(self) -> Iterator[None]:
+        """Free the state of an ended leadership, one dispatcher per step, so that the event loop does not stall."""
+        for dispatcher in self.dispatchers.values():
+            dispatcher.close()
+            yield
+        yield from self.context.probes.discard_state()
+        for kept in (
+            self._by_subscription,
+            self._groups,
+            self._by_channel,
+            self.context.scheduler.changed,
+            self.dispatchers,
+        ):
+            yield from clear_in_steps(kept)
+        self._offline_counts.clear()
+        self._reporting.clear()
+        self._losing_members.clear()
+
+    # ---- events and reports
+
+    def deliver_channel(self, channel_id: int) -> Iterator[None]:
+        """Deliver a channel's newly applied messages to its subscribers, before the PubAcks are sent (B212).
+
+        The generator yields between steps so that other work can run. If a subscription or queue group has more than
+        STEP_MAX_BYTES to receive, the scheduler sends the rest later.
+        """
+        for dispatcher in tuple(self._by_channel.get(channel_id, {}).values()):
+            budget = STEP_MAX_BYTES
+            while self._is_current(dispatcher):
+                size = dispatcher.deliver()
+                budget -= size
+                yield
+                if not size or budget <= 0 or dispatcher.next_seq > dispatcher.channel.deliverable_seq:
+                    break
+
+    def take_acks(self, touched: list[AckWindow]) -> None:
+        """React to newly received acks: schedule their replication, and further deliveries (B232, B249).
+
+        `touched` has one record of unacknowledged messages for each subscription that received acks. It is cleared.
+        """
+        scheduler, subscribers = self.context.scheduler, self.context.probes.subscribers
+        now_ns = self.context.monotonic_ns()
+        for window in touched:
+            window.is_touched = False
+            window.trim()
+            if window.subscription_id in self._by_subscription:
+                _, dispatcher = self._by_subscription[window.subscription_id]
+                dispatcher.acked(subscribers[window.subscription_id], now_ns)
+                scheduler.note_change(dispatcher)
+                if dispatcher.next_seq <= dispatcher.channel.deliverable_seq:
+                    scheduler.wake_acked(dispatcher)
+        touched.clear()
+
+    def take_progress(self, max_count: int) -> list[AnyProgress]:
+        """Return operations that record new deliveries and acks, to be replicated in the next Raft log entry.
+
+        They cover the `max_count` subscriptions and queue groups that have waited longest. Queue groups that are losing
+        a member are always included, in addition to that count.
+        """
+        scheduler = self.context.scheduler
+        if not self._reporting:
+            self._reporting = list(scheduler.changed.values())[::-1]
+            scheduler.changed = {}
+        taken = self._reporting[-max_count:] + list(self._losing_members.values())
+        del self._reporting[-max_count:]
+        self._losing_members.clear()
+        if self._reporting:
+            self.context.port.batches.want_progress(at_once=True)
+        operations = [dispatcher.progress() for dispatcher in reversed(taken) if self._is_current(dispatcher)]
+        return [operation for operation in operations if operation is not None]
+
+    @property
+    def has_progress(self) -> bool:
+        """Whether any subscription or queue group has deliveries or acks that are not in a Raft log entry yet."""
+        return bool(self._reporting or self._losing_members or self.context.scheduler.changed)
+
+    def progress_applied(self, operations: Iterable[AnyProgress]) -> None:
+        """Notify subscriptions and queue groups that their deliveries and acks have been replicated and applied.
+
+        They may send only a limited number of messages beyond the replicated position, so this lets them continue.
+        """
+        for operation in operations:
+            key = operation.group_id if isinstance(operation, GroupProgress) else operation.subscription_id
+            dispatcher = self.dispatchers.get(key)
+            if dispatcher is not None:
+                dispatcher.progress_applied()
+
+    @property
+    def subscription_count(self) -> int:
+        """The number of online subscriptions, including queue members."""
+        return len(self._by_subscription)
+
+    def statistics(self) -> DeliveryStatistics:
+        """Return exact delivery statistics. This visits every dispatcher, so only tests use it."""
+        pending = stalled = waiting = 0
+        for dispatcher in self.dispatchers.values():
+            held, full = dispatcher.statistics()
+            pending += held
+            stalled += full
+            waiting += dispatcher.is_stuck()
+        return DeliveryStatistics(
+            subscriptions=len(self._by_subscription),
+            pending=pending,
+            delivered=self.context.delivered,
+            redelivered=self.context.redelivered,
+            stalled=stalled,
+            waiting=waiting,
+        )
+
+    # ---- dispatchers
+
+    def _add(self, record: Subscription, channel: LiveChannel) -> tuple[PlainDispatcher | QueueGroupDispatcher, bool]:
+        """Set up delivery and ack handling for a subscription, and schedule its first delivery.
+
+        Return its dispatcher and whether that was just created. A queue member shares its queue group's dispatcher.
+        """
+        dispatcher: PlainDispatcher | QueueGroupDispatcher
+        window: AckWindow
+        is_new = not record.queue_group or group_key(record) not in self._groups
+        subscriber = self.context.probes.add(record, self.context.store.state.clients[record.client_id])
+        if record.queue_group:
+            dispatcher = self._add_group(record, channel) if is_new else self._groups[group_key(record)]
+            window = dispatcher.join(subscriber)
+        else:
+            dispatcher = self._add_plain(subscriber, channel)
+            window = dispatcher.window
+        self._by_subscription[record.subscription_id] = (record, dispatcher)
+        self.core.ack_subjects[record.ack_inbox.encode()] = window
+        self.core.forget_lines()
+        self.context.scheduler.wake(dispatcher)
+        return dispatcher, is_new
+
+    def _add_plain(self, subscriber: Subscriber, channel: LiveChannel) -> PlainDispatcher:
+        """Create the object that delivers to a subscription outside any queue group, from its replicated record."""
+        record = subscriber.record
+        window = AckWindow(channel, record.subscription_id, record.max_in_flight, record.floor + 1)
+        dispatcher = PlainDispatcher(
+            subscriber, self.context.store.state.channels_by_id[record.channel_id], window, self.context
+        )
+        window.counts = self._offline_counts.pop(record.subscription_id, {})
+        self._register(dispatcher)
+        return dispatcher
+
+    def _add_group(self, member: Subscription, channel: LiveChannel) -> QueueGroupDispatcher:
+        """Create the dispatcher of a queue group from its replicated record."""
+        state = self.context.store.state
+        dispatcher = QueueGroupDispatcher(
+            state.groups[member.group_id], state.channels_by_id[member.channel_id], channel, self.context
+        )
+        dispatcher.window.counts = self._offline_counts.pop(member.group_id, {})
+        self._groups[group_key(member)] = dispatcher
+        self._register(dispatcher)
+        return dispatcher
+
+    def _is_current(self, dispatcher: Dispatcher) -> bool:
+        """Return whether `dispatcher` is still in use, rather than removed or replaced by a newer one with its key."""
+        return self.dispatchers.get(dispatcher.key) is dispatcher
+
+    def _register(self, dispatcher: Dispatcher) -> None:
+        self.dispatchers[dispatcher.key] = dispatcher
+        self._by_channel.setdefault(dispatcher.channel.channel_id, {})[dispatcher.key] = dispatcher
+
+    def _drop(self, dispatcher: Dispatcher, *, keep_counts: bool) -> None:
+        """Remove a dispatcher that has no subscriptions left. With `keep_counts`, save its redelivery counts."""
+        dispatcher.close()
+        self.context.scheduler.forget(dispatcher)
+        del self.dispatchers[dispatcher.key]
+        others = self._by_channel[dispatcher.channel.channel_id]
+        del others[dispatcher.key]
+        if not others:
+            del self._by_channel[dispatcher.channel.channel_id]
+        if type(dispatcher) is QueueGroupDispatcher:
+            del self._groups[dispatcher.channel.channel_id, dispatcher.record.durable_name, dispatcher.record.name]
+        if keep_counts and dispatcher.counts:
+            self._offline_counts[dispatcher.key] = dispatcher.counts

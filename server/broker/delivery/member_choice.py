@@ -1,0 +1,194 @@
+"""Chooses the queue member that receives a message (B305 to B309). Pure.
+
+The member with the fewest pending messages is chosen, among those that are below MaxInflight and whose client answers
+heartbeats. Ties go to the first member in the queue group's order, and a member that is chosen while it is first moves
+to the end. Equally loaded members therefore receive messages round robin.
+
+Members with free capacity are kept in a heap, so a choice does not examine the other members (B441).
+"""
+
+from collections import OrderedDict
+from collections.abc import Iterable, MutableMapping
+from dataclasses import dataclass, field
+from heapq import heapify, heappop, heappush
+from typing import Final, Generic, TypeVar
+
+from store.entries.holders import SLOT_MAX
+
+FAILING_LEVEL: Final = 2**32
+"""The artificial pending count of queue members that miss heartbeats, which makes them the last choice. It exceeds any
+real count, as MaxInflight is an int32."""
+
+NO_KEY: Final = -1
+
+
+@dataclass(slots=True, eq=False)
+class Candidate:
+    """A queue member that may be chosen to receive a message.
+
+    The caller sets the fields without defaults. The others are internal to `MemberChoice`, which does the choosing.
+    """
+
+    slot: int
+    max_in_flight: int
+    rank: int = field(default=0, init=False)
+    """The member's position in the queue group's round-robin order. Lower ranks come first."""
+    capacity: int = field(default=0, init=False)
+    is_failing: bool = field(default=False, init=False)
+    key: int = field(default=NO_KEY, init=False)
+    """The queue member's current sort key in the heap: its pending count, round-robin rank and slot (member number),
+    packed into one integer. It is NO_KEY while the member is at MaxInflight."""
+
+
+C = TypeVar("C", bound=Candidate)
+
+
+class MemberChoice(Generic[C]):
+    """Tracks the available members of one queue group, and chooses among them by load."""
+
+    __slots__ = ("_capacity", "_changed", "_heap", "_held", "_rank", "members")
+
+    def __init__(self, held: MutableMapping[int, int], changed: set[int]) -> None:
+        """Create a chooser of queue members that shares its message counts with the caller.
+
+        `held` maps each member's slot (its number) to its count of unacknowledged messages, 0 by default. Other code
+        that changes a count must add the slot to `changed`, so that the member's load is reevaluated.
+        """
+        self.members: OrderedDict[int, C] = OrderedDict()
+        """The queue members by slot (member number), in round-robin order."""
+        self._held = held
+        self._changed = changed
+        self._heap: list[int] = []
+        self._rank = 0
+        self._capacity = [0, 0]
+        """How many more messages the queue members can accept before they reach MaxInflight.
+
+        There are two totals: one for the healthy members, and one for those that miss heartbeats.
+        """
+
+    def add(self, member: C) -> None:
+        """Add a queue member at the end of the round-robin order."""
+        self.members[member.slot] = member
+        self._rank = member.rank = self._rank + 1
+        self._update(member)
+
+    def set_failing(self, member: C, *, is_failing: bool) -> None:
+        """Record whether the member's client misses heartbeats. Such members are chosen last."""
+        if member.is_failing != is_failing:
+            self._capacity[member.is_failing] -= member.capacity
+            member.capacity, member.is_failing = 0, is_failing
+            self._update(member)
+
+    def remove(self, slot: int) -> None:
+        """Stop choosing the queue member with the number `slot` as a recipient of messages."""
+        member = self.members.pop(slot)
+        self._capacity[member.is_failing] -= member.capacity
+        member.capacity = 0
+
+    def capacity(self) -> int:
+        """Return how many new messages the queue members can accept now: 0 if all are at MaxInflight (B307)."""
+        self._refresh()
+        return self._capacity[False] or self._capacity[True]
+
+    def distribute(self, count: int) -> list[C]:
+        """Choose the queue member that receives each of `count` new messages, and update the members' pending counts.
+
+        `count` must not exceed `capacity()`, the number of messages that the members can accept now.
+        """
+        self._refresh()
+        chosen: list[C] = []
+        while wanted := count - len(chosen):
+            ready, lead = self._take_equals(wanted)
+            # Several rounds can be assigned at once if a round preserves the order, by moving all members or none.
+            if len(ready) == len(self.members) or ready[0].slot != next(iter(self.members)):
+                rounds = max(min(wanted // len(ready), lead, *[one.capacity for one in ready]), 1)
+            else:
+                rounds = 1
+                for one in ready:
+                    self._rotate(one)
+            for one in ready:
+                self._held[one.slot] += rounds
+                self._update(one)
+            chosen += ready * rounds
+        return chosen
+
+    def redistribute(self, slots: Iterable[int]) -> list[C]:
+        """Choose a queue member for each message to redeliver, and update the members' pending counts.
+
+        `slots` gives the number of the member that currently holds each message.
+
+        Members are chosen as for new messages. If all members are full or miss heartbeats, the first is chosen (B309).
+        """
+        self._refresh()
+        members, held = self.members, self._held
+        chosen: list[C] = []
+        for slot in slots:
+            one = self._best() if self._capacity[False] else None
+            if one is None:
+                one = members[next(iter(members))]
+            self._rotate(one)
+            held[slot] -= 1
+            held[one.slot] += 1
+            self._update(one)
+            if slot != one.slot and slot in members:
+                self._update(members[slot])
+            chosen.append(one)
+        return chosen
+
+    def _take_equals(self, limit: int) -> tuple[list[C], int]:
+        """Pop up to `limit` queue members that tie for the fewest pending messages off the heap.
+
+        Return them, and how many more pending messages the next best member has.
+        """
+        ready: list[C] = []
+        level = 0
+        while (one := self._best()) is not None:
+            if ready and one.is_failing:  # only the first failing member gets a message (B306)
+                break
+            if ready and (self._held[one.slot] > level or len(ready) == limit):
+                return ready, self._held[one.slot] - level
+            heappop(self._heap)
+            one.key = NO_KEY
+            level = self._held[one.slot]
+            ready.append(one)
+        return ready, limit
+
+    def _best(self) -> C | None:
+        """Return the least loaded queue member that can accept a message, or None. Stale heap entries are discarded."""
+        heap = self._heap
+        while heap:
+            member = self.members.get(heap[0] & SLOT_MAX)
+            if member is not None and member.key == heap[0]:
+                return member
+            heappop(heap)
+        return None
+
+    def _rotate(self, member: C) -> None:
+        if next(iter(self.members)) == member.slot:
+            self.members.move_to_end(member.slot)
+            self._rank = member.rank = self._rank + 1
+
+    def _update(self, member: C) -> None:
+        """Recompute how many more messages a queue member can accept, and its position in the heap."""
+        held = self._held[member.slot]
+        capacity = member.max_in_flight - held
+        if capacity <= 0:
+            self._capacity[member.is_failing] -= member.capacity
+            member.capacity, member.key = 0, NO_KEY
+            return
+        self._capacity[member.is_failing] += capacity - member.capacity
+        member.capacity = capacity
+        member.key = (FAILING_LEVEL if member.is_failing else held) << 80 | member.rank << 16 | member.slot
+        heappush(self._heap, member.key)
+
+    def _refresh(self) -> None:
+        """Update the members whose pending counts have changed, and rebuild the heap if most entries are stale."""
+        members = self.members
+        if self._changed:
+            for slot in self._changed:
+                if slot in members:
+                    self._update(members[slot])
+            self._changed.clear()
+        if len(self._heap) > 4 * len(members):
+            self._heap = [one.key for one in members.values() if one.capacity]
+            heapify(self._heap)

@@ -1,0 +1,332 @@
+"""Probes clients to find out whether their subscribers are reachable (B450 to B452).
+
+A probe is an extra heartbeat that never closes a client. One is sent when a subscriber has pending messages and has
+shown no sign of life for QUIET_NS after a delivery, or when its dispatcher requests one. Probes are repeated until one
+is answered. Clients answer in order, so an answer that skips a probe shows that the connection was interrupted, whereas
+a client that was only busy answers all of them.
+"""
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Final, Protocol
+
+from server.broker.delivery.alarms import Alarm, Alarms
+from server.broker.delivery.port import Port
+from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Subscriber
+from server.broker.ingest.core import REQUEST_WORK
+from server.runtime.time_slices import clear_in_steps, run_slice
+from store.machine.state import Client, Subscription
+
+QUIET_NS: Final = 500_000_000
+"""The time after a delivery, in nanoseconds, within which a subscriber must send an ack to avoid a liveness probe. It
+is also the interval between repeated probes."""
+
+TICK_NS: Final = 100_000_000
+"""The interval between checks for subscribers that need a probe, in nanoseconds. No check runs while idle."""
+
+REPEATS_PER_TICK: Final = 200
+"""The maximum number of unanswered liveness probes that are repeated per TICK_NS, which bounds the cost of unreachable
+clients. With more than 1000 such clients, each is probed less often."""
+
+ANSWER_COST: Final = 2
+"""The cost of handling one reply to a liveness probe, in units of the work budget that limits each socket read.
+
+It is lower than the cost of a client request. Otherwise 10,000 replies would delay the publishes that follow them by
+seconds.
+"""
+
+CHECKS_PER_STEP: Final = 128
+"""The maximum number of a client's subscriptions that are checked for messages in flight at a time, before a message
+suspected of crashing the client is sent to it alone. It bounds the time that `Probes.reserve` takes."""
+
+PROBE, RECEIPT = b"p", b"d"
+"""The letters that begin the last token of a reply subject. They show whether a reply concerns a liveness probe or is a
+"no responders" status for a delivered message."""
+
+
+class Dispatchers(Protocol):
+    """The interface through which liveness probing queries and notifies dispatchers. `Engine` implements it."""
+
+    def is_holding(self, subscriber: Subscriber) -> bool:
+        """Return whether the subscriber has pending messages."""
+        ...
+
+    def in_flight(self, subscriber: Subscriber, now_ns: int) -> int:
+        """Return the number of messages that the subscriber may still be processing."""
+        ...
+
+    def reconsider(self, subscriber: Subscriber) -> None:
+        """Make the dispatcher re-evaluate whether to deliver messages to `subscriber`.
+
+        It is called when, for example, the client has answered a liveness probe or become unreachable.
+        """
+        ...
+
+
+@dataclass(slots=True)
+class Probes:
+    """Tracks whether online subscribers are reachable, by sending liveness probes (extra heartbeats) to clients."""
+
+    port: Port
+    alarms: Alarms
+    monotonic_ns: Callable[[], int]
+    inbox_prefix: str
+    timeout_ns: int
+    is_failing: Callable[[str], bool]
+    """Returns whether the client with the given ID missed its last heartbeat."""
+    on_answer: Callable[[str], None]
+    """Called with the client ID when a client answers a liveness probe."""
+    dispatchers: Dispatchers = field(init=False)
+    reconnected_ns: int = LONG_AGO_NS
+    """The time at which this server last reconnected to NATS. Earlier deliveries may have been lost."""
+    subscribers: dict[int, Subscriber] = field(default_factory=dict)
+    """All online subscribers by subscription ID."""
+    _contacts: dict[str, Contact] = field(default_factory=dict)
+    _contact_count: int = 0
+    _quiet: deque[tuple[int, list[Subscriber]]] = field(default_factory=deque)
+    """The subscribers that get a liveness probe unless they ack in time, grouped by the TICK_NS interval in which they
+    were sent a message. Each item holds the end time of the interval and its subscribers."""
+    _unanswered: OrderedDict[int, tuple[Contact, int]] = field(default_factory=OrderedDict)
+    """The clients with unanswered liveness probes, each with the time of its next probe, earliest first. The key is
+    `Contact.number`."""
+    _notices: deque[Subscriber] = field(default_factory=deque)
+    _alarm: Alarm = field(init=False)
+    _is_stopped: bool = False
+
+    def __post_init__(self) -> None:
+        self._alarm = Alarm(self.alarms, self._tick)
+
+    # ---- subscriptions
+
+    def add(self, record: Subscription, client: Client) -> Subscriber:
+        """Start tracking a subscription's reachability, and return its `Subscriber` record."""
+        contact = self._contacts.get(client.client_id)
+        if contact is None:
+            self._contact_count += 1
+            contact = self._contacts[client.client_id] = Contact(
+                self._contact_count, client.client_id, client.heartbeat_inbox, self.is_failing(client.client_id)
+            )
+        ack_wait_ns = record.ack_wait_s * 1_000_000_000
+        subscriber = Subscriber(record, contact, ack_wait_ns, self.monotonic_ns(), outages=contact.outages)
+        self.subscribers[record.subscription_id] = contact.subscribers[record.subscription_id] = subscriber
+        if not contact.is_reachable:
+            self._notify({record.subscription_id: subscriber})
+        return subscriber
+
+    def remove(self, subscription_id: int) -> Subscriber:
+        """Stop tracking a subscription, and return its `Subscriber` record."""
+        subscriber = self.subscribers.pop(subscription_id)
+        subscriber.quiet_since_ns = None
+        contact = subscriber.contact
+        del contact.subscribers[subscription_id]
+        contact.waiting.pop(subscription_id, None)
+        self.release(subscriber)
+        if not contact.subscribers:
+            del self._contacts[contact.client_id]
+            self._unanswered.pop(contact.number, None)
+        return subscriber
+
+    def frame_head(self, record: Subscription, *, has_receipt: bool) -> bytes:
+        """Return the start of the PUB frame for deliveries to a subscription.
+
+        With `has_receipt`, the frame has a reply subject, so that NATS reports deliveries that have no responders.
+        """
+        reply = self._reply(RECEIPT, record.subscription_id) + b" " if has_receipt else b""
+        return b"PUB %b %b" % (record.inbox.encode(), reply)
+
+    def stop(self) -> None:
+        """Stop sending probes and notifying dispatchers."""
+        self._is_stopped = True
+        self._alarm.end()
+        self._notices.clear()
+
+    def discard_state(self) -> Iterator[None]:
+        """Free all subscriber records and break their reference cycles, in steps."""
+        for subscription_id in tuple(self.subscribers):
+            if subscription_id in self.subscribers:
+                self.remove(subscription_id)
+            yield
+        self._quiet.clear()
+        yield from clear_in_steps(self._unanswered)
+
+    # ---- calls from dispatchers
+
+    def note_sent(self, subscriber: Subscriber, next_seq: int, now_ns: int) -> None:
+        """Record a delivery, so that the client gets a liveness probe unless an ack follows.
+
+        `next_seq` is the lowest sequence that the subscription or queue group had never been sent before this delivery.
+        """
+        subscriber.sent_ns = now_ns
+        if subscriber.quiet_since_ns is None:
+            subscriber.quiet_since_ns, subscriber.quiet_from_seq, subscriber.unbounced = now_ns, next_seq, 0
+            if not self._quiet or self._quiet[-1][0] <= now_ns:
+                self._quiet.append((now_ns + TICK_NS, []))
+                self._alarm.set(now_ns + TICK_NS + QUIET_NS)
+            self._quiet[-1][1].append(subscriber)
+
+    def request_probe(self, subscriber: Subscriber) -> None:
+        """Send the client a liveness probe unless one is outstanding. The dispatcher is notified of the outcome."""
+        contact = subscriber.contact
+        contact.waiting[subscriber.record.subscription_id] = subscriber
+        if not contact.first_unanswered and not self._is_stopped:
+            contact.first_unanswered, contact.probed_ns = contact.probes + 1, self.monotonic_ns()
+            self._send(contact)
+
+    def reserve(self, subscriber: Subscriber, now_ns: int) -> bool:
+        """Pause deliveries to the client's other subscriptions, to isolate a message suspected of crashing clients.
+
+        If the client crashes after `subscriber` receives that message, the message is to blame. Return whether the
+        other subscriptions are known to have no messages in flight.
+        """
+        contact = subscriber.contact
+        if contact.reserved_by is None:
+            contact.reserved_by = subscriber
+            if len(contact.subscribers) > 1:
+                contact.unchecked = list(contact.subscribers.values())
+                self._notify(contact.subscribers)
+        for _ in range(min(len(contact.unchecked), CHECKS_PER_STEP)):
+            other = contact.unchecked[-1]
+            if other is not subscriber and self.subscribers.get(other.record.subscription_id) is other:
+                self.dispatchers.reconsider(other)  # its notification may still be queued
+                if self.dispatchers.in_flight(other, now_ns):
+                    return False
+            contact.unchecked.pop()
+        return not contact.unchecked
+
+    def release(self, subscriber: Subscriber) -> None:
+        """Resume deliveries to the client's other subscriptions, if they were paused on behalf of `subscriber`.
+
+        `reserve` pauses them to isolate a message that is suspected of crashing the client.
+        """
+        contact = subscriber.contact
+        if contact.reserved_by is subscriber:
+            contact.reserved_by, contact.unchecked = None, []
+            self._notify(contact.subscribers)
+
+    # ---- answers
+
+    def handle(self, token: bytes, *, is_no_responders: bool) -> None:
+        """Process a reply to a liveness probe, or a NATS "no responders" status, given its subject's last token.
+
+        Ignore other tokens.
+        """
+        self.port.batches.core.work_left += REQUEST_WORK - ANSWER_COST
+        first, _, second = token[1:].partition(b"-")
+        if not first.isdigit() or len(token) > 64:
+            return
+        if token.startswith(RECEIPT):
+            if is_no_responders and (subscriber := self.subscribers.get(int(first))) is not None:
+                subscriber.bounced_ns = self.monotonic_ns()
+                subscriber.unbounced -= 1
+                self.request_probe(subscriber)
+        elif token.startswith(PROBE) and second.isdigit() and int(first) in self._unanswered:
+            contact, _ = self._unanswered[int(first)]
+            if int(second) < contact.first_unanswered:
+                return
+            if not is_no_responders:
+                self._answered(contact, has_skipped=int(second) > contact.first_unanswered)
+            elif not contact.is_absent:
+                contact.is_absent = True
+                contact.outages += 1
+                self._notify(contact.subscribers)
+
+    def _answered(self, contact: Contact, *, has_skipped: bool) -> None:
+        has_changed = has_skipped or not contact.is_reachable
+        contact.last_seen_ns = self.monotonic_ns()
+        if has_skipped:
+            contact.returned_ns = contact.last_seen_ns
+            contact.outages += not contact.is_absent
+        contact.is_silent = contact.is_absent = False
+        contact.first_unanswered = 0
+        del self._unanswered[contact.number]
+        self.on_answer(contact.client_id)
+        waiting, contact.waiting = contact.waiting, {}
+        self._notify(contact.subscribers if has_changed else waiting)
+
+    def heartbeat_ended(self, client_id: str, *, is_answered: bool) -> None:
+        """Update the client's reachability according to whether it answered a regular heartbeat.
+
+        If a liveness probe (an extra, numbered heartbeat) is outstanding, an answer only triggers another probe,
+        because only a skipped probe reveals that deliveries were lost.
+        """
+        contact = self._contacts.get(client_id)
+        if contact is None or self._is_stopped:
+            return
+        if is_answered and contact.first_unanswered:
+            self._send(contact)
+        elif contact.is_silent is is_answered:
+            contact.is_silent = not is_answered
+            self._notify(contact.subscribers)
+
+    def _notify(self, subscribers: dict[int, Subscriber]) -> None:
+        if self._is_stopped:
+            return
+        if not self._notices and subscribers:
+            self.port.batches.loop.call_soon(self._deliver_notices)
+        self._notices += subscribers.values()
+
+    def _deliver_notices(self) -> None:
+        if not run_slice(self._notice_steps(), self.monotonic_ns) and self._notices:
+            self.port.batches.loop.call_soon(self._deliver_notices)
+
+    def _notice_steps(self) -> Iterator[None]:
+        while self._notices and not self._is_stopped:
+            subscriber = self._notices.popleft()
+            contact = subscriber.contact
+            if self.subscribers.get(subscriber.record.subscription_id) is subscriber:
+                self.dispatchers.reconsider(subscriber)
+                if not contact.is_reachable and self.dispatchers.is_holding(subscriber):
+                    self.request_probe(subscriber)  # redelivery resumes with the first answer
+                elif subscriber.quiet_since_ns is not None and subscriber.quiet_since_ns <= contact.last_seen_ns:
+                    subscriber.quiet_since_ns = None
+            yield
+
+    # ---- timer
+
+    def _tick(self) -> None:
+        if not run_slice(self._tick_steps(), self.monotonic_ns):
+            self._alarm.set(self.monotonic_ns() + 1)
+        if self._quiet:
+            self._alarm.set(self._quiet[0][0] + QUIET_NS)
+        if self._unanswered:
+            _, again_ns = next(iter(self._unanswered.values()))
+            self._alarm.set(max(again_ns, self.monotonic_ns() + TICK_NS))
+
+    def _tick_steps(self) -> Iterator[None]:
+        now_ns = self.monotonic_ns()
+        quiet_ns = now_ns - QUIET_NS
+        while self._quiet and self._quiet[0][0] <= quiet_ns:
+            subscribers = self._quiet[0][1]
+            while subscribers:
+                one = subscribers.pop()
+                if one.quiet_since_ns is not None and one.quiet_since_ns <= quiet_ns:
+                    if self.dispatchers.is_holding(one):
+                        self.request_probe(one)
+                    else:
+                        one.quiet_since_ns = None
+                yield
+            self._quiet.popleft()
+        for _ in range(min(len(self._unanswered), REPEATS_PER_TICK)):
+            contact, again_ns = next(iter(self._unanswered.values()))
+            if again_ns > now_ns:
+                return
+            self._send(contact)
+            if contact.is_reachable and now_ns >= contact.probed_ns + self.timeout_ns:
+                contact.is_silent = True
+                self._notify(contact.subscribers)
+            yield
+
+    def _send(self, contact: Contact) -> None:
+        port, now_ns = self.port, self.monotonic_ns()
+        if port.lease.confirm() and port.connection.is_connected:
+            contact.probes += 1
+            port.outbox.send(contact.heartbeat_inbox, b"", self._reply(PROBE, contact.number) + b"-%d" % contact.probes)
+        else:
+            contact.probed_ns = now_ns  # the client cannot answer meanwhile
+        self._unanswered[contact.number] = (contact, now_ns + QUIET_NS)
+        self._unanswered.move_to_end(contact.number)
+        self._alarm.set(now_ns + QUIET_NS)
+
+    def _reply(self, kind: bytes, number: int) -> bytes:
+        return b"%b.%b%d" % (self.inbox_prefix.encode(), kind, number)

@@ -1,0 +1,153 @@
+"""Tracks the redelivery deadlines of a queue group's pending messages. Pure.
+
+The whole queue group has one schedule, so due messages are found and read in sequence order, however many members share
+them (B441). An entry lists messages with the slots (queue member numbers) that held them when it was created. Acks and
+departures do not modify entries. Instead, a message is skipped if it is acknowledged, or if its slot was vacated after
+the entry was created, which a counter called the *epoch* detects. Each pending message thus has one valid deadline.
+"""
+
+from array import array
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
+from typing import Final
+
+from server.broker.delivery.alarms import NEVER_NS
+from server.broker.delivery.pruned_heap import PrunedHeap
+from server.broker.delivery.schedule import RANGE_MAX, SLACK_NS
+from store.entries.holders import Holders
+
+Entry = tuple[int, int, int, int, Sequence[int], Sequence[int]]
+"""A heap entry for messages that share a redelivery deadline: the deadline, the first sequence, a tie-breaking serial
+number, the schedule's epoch (version) at creation, the ascending sequences, and the slots (numbers) of the queue
+members that hold them."""
+
+Deadline = tuple[int, int, int]
+"""A message's sequence, the slot (queue member number) that holds it, and its redelivery time (monotonic clock,
+nanoseconds)."""
+
+FIRST_EPOCH: Final = 0
+"""The initial value of the epoch, a counter that the redelivery schedule increments to invalidate older deadlines.
+
+Messages that were already unacknowledged when the schedule was created get this epoch.
+"""
+
+
+class QueueGroupSchedule:
+    """A heap of the redelivery deadlines of one queue group."""
+
+    __slots__ = (
+        "_cancelled",
+        "_cancelled_until_ns",
+        "_entries",
+        "_epoch",
+        "_holders",
+        "_latest_ns",
+        "_number",
+        "_valid_from",
+    )
+
+    def __init__(self, holders: Holders) -> None:
+        self._holders = holders
+        self._entries: PrunedHeap[Entry] = PrunedHeap(partial(_is_pending, holders))
+        self._number = 0
+        self._epoch = FIRST_EPOCH
+        self._valid_from: dict[int, int] = {}
+        """For each slot (queue member number) whose member has left, the epoch (schedule version) from which its
+        deadlines are valid. Deadlines that were added earlier are ignored."""
+        self._cancelled: dict[int, int] = {}
+        """For each message whose redelivery deadline was cancelled, the epoch (a counter) of the cancellation.
+
+        Deadlines with a lower epoch stay in the heap but are ignored. The items are needed until `_cancelled_until_ns`,
+        when all such deadlines have passed.
+        """
+        self._cancelled_until_ns = self._latest_ns = -NEVER_NS
+
+    def add(self, due_ns: int, seqs: Sequence[int], slots: Sequence[int], epoch: int | None = None) -> None:
+        """Schedule the ascending `seqs` for redelivery at `due_ns`. `slots` gives the queue member holding each."""
+        self._number += 1
+        self._latest_ns = max(self._latest_ns, due_ns)
+        self._entries.push((due_ns, seqs[0], self._number, self._epoch if epoch is None else epoch, seqs, slots))
+
+    def add_each(self, deadlines: Iterable[Deadline], epoch: int | None = None) -> None:
+        """Schedule messages that may have different deadlines. They must be in ascending sequence order."""
+        by_deadline: defaultdict[int, list[Deadline]] = defaultdict(list)
+        for deadline in deadlines:
+            by_deadline[deadline[2]].append(deadline)
+        for due_ns, together in by_deadline.items():
+            seqs, slots, _ = zip(*together, strict=True)
+            self.add(due_ns, array("Q", seqs), array("H", slots), epoch)
+
+    def suspend(self, slot: int) -> None:
+        """Stop redelivering the messages of a queue member that is leaving, until `reset` discards its deadlines.
+
+        `slot` is the member's number in the queue group.
+        """
+        self._valid_from[slot] = NEVER_NS
+
+    def reset(self, slots: Iterable[int]) -> None:
+        """Drop the redelivery deadlines of departed queue members, so that their numbers (`slots`) can be reused."""
+        self._epoch += 1
+        self._valid_from.update(dict.fromkeys(slots, self._epoch))
+
+    def cancel(self, seqs: Iterable[int]) -> None:
+        """Cancel the scheduled redeliveries of the messages `seqs`. Deadlines that are added later are not affected."""
+        self._epoch += 1
+        self._cancelled.update(dict.fromkeys(seqs, self._epoch))
+        self._cancelled_until_ns = self._latest_ns
+
+    def cap(self, due_ns: int) -> Iterator[None]:
+        """Bring every redelivery deadline that is later than `due_ns` forward to `due_ns`.
+
+        This generator yields after each batch, so that the caller can let other work run.
+        """
+        entries, self._entries = self._entries, PrunedHeap(partial(_is_pending, self._holders))
+        while entries:
+            for _ in range(min(len(entries), RANGE_MAX)):
+                was_due_ns, _, _, epoch, seqs, slots = entries.pop()
+                self.add(min(was_due_ns, due_ns), seqs, slots, epoch)
+            yield
+
+    def take_due(self, now_ns: int) -> list[Deadline]:
+        """Remove up to RANGE_MAX messages due for redelivery (B261), and return the unacknowledged ones in order."""
+        at, valid_from = self._holders.at, self._valid_from.get
+        due: list[Deadline] = []
+        left, cancelled = RANGE_MAX, self._cancelled
+        while left and (entry := self._entries.peek()) is not None and entry[0] <= now_ns + SLACK_NS:
+            due_ns, _, _, epoch, seqs, slots = self._entries.pop()
+            if len(seqs) > left:
+                self.add(due_ns, seqs[left:], slots[left:], epoch)
+                seqs = seqs[:left]
+            left -= len(seqs)
+            due += [
+                (seq, slot, due_ns)
+                for seq, slot in zip(seqs, slots, strict=False)
+                if at(seq) == slot
+                and valid_from(slot, FIRST_EPOCH) <= epoch
+                and not (cancelled and cancelled.get(seq, FIRST_EPOCH) > epoch)
+            ]
+        due.sort()
+        if cancelled and ((earliest_ns := self.next_due_ns) is None or earliest_ns > self._cancelled_until_ns):
+            self._cancelled = {}
+        return due
+
+    def forget_below(self, floor: int) -> None:
+        """Drop up to RANGE_MAX of the earliest deadlines whose messages are all acknowledged, to avoid wakeups.
+
+        `floor` is the sequence below which every message is acknowledged.
+        """
+        for _ in range(RANGE_MAX):
+            entry = self._entries.peek()
+            if entry is None or entry[4][-1] >= floor:
+                return
+            self._entries.pop()
+
+    @property
+    def next_due_ns(self) -> int | None:
+        """The earliest deadline, or None if the schedule is empty."""
+        entry = self._entries.peek()
+        return None if entry is None else entry[0]
+
+
+def _is_pending(holders: Holders, entry: Entry) -> bool:
+    return holders.is_any_held(entry[1], entry[4][-1])

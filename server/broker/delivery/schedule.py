@@ -1,0 +1,197 @@
+"""Tracks the redelivery deadlines of a plain subscription's pending messages. Pure.
+
+An unacknowledged message is due one ack wait after it was sent, and then one ack wait after each previous deadline
+(B260). Deadlines that were missed do not cause a burst of redeliveries (B264). Messages that are due within the next 15
+ms are sent together (B261), ordered by deadline and then by sequence (B262).
+
+An entry covers a range of sequences that were sent together. Acks do not modify entries (B251), because the
+subscription's `AckWindow` records which sequences of a range are still unacknowledged.
+"""
+
+from bisect import bisect_left, insort
+from collections.abc import Callable, Iterator, Sequence
+from heapq import heapify, heappop, heappush
+from typing import Final, NamedTuple
+
+SLACK_NS: Final = 15_000_000
+"""Messages that are due within this many nanoseconds are redelivered together, slightly early (B261)."""
+
+MERGE_NS: Final = 5_000_000
+"""Messages sent within this many nanoseconds of each other share one redelivery deadline, the later one.
+
+This limits a subscription's redelivery schedule to 200 entries per second of ack wait.
+"""
+
+RANGE_MAX: Final = 256
+"""The maximum number of messages redelivered to one subscription before other work may run. They take about 2 ms."""
+
+PRUNE_MIN_ENTRIES: Final = 4096
+"""The schedule size at which fully acknowledged entries are searched for and removed. Without that, one unacknowledged
+message would keep all later entries in memory."""
+
+
+class Due(NamedTuple):
+    """A schedule entry: the sequences `first..last` are due at `due_ns` (monotonic clock, nanoseconds)."""
+
+    due_ns: int
+    first: int
+    last: int
+
+
+BACKOFF_MIN_NS: Final = 2 * SLACK_NS
+"""The minimum redelivery backoff delay, in nanoseconds.
+
+Redeliveries may be sent up to SLACK_NS early, so with a shorter delay than that a message would be due again at once.
+"""
+
+
+def backoff_ns(backoff: Sequence[int], count: int) -> int:
+    """Return the backoff after a message's `count`-th redelivery, or 0 if the ack wait applies instead (B275)."""
+    return max(backoff[min(count, len(backoff)) - 1], BACKOFF_MIN_NS) if backoff and count else 0
+
+
+def next_periodic_deadline(due_ns: int, ack_wait_ns: int, now_ns: int) -> int:
+    """Return the next deadline of a message that was due at `due_ns` and is redelivered now.
+
+    That is one ack wait after `due_ns` (B260), or one ack wait from now if it would be due again at once (B264).
+    """
+    due_ns += ack_wait_ns
+    return due_ns if due_ns > now_ns + SLACK_NS else now_ns + ack_wait_ns
+
+
+class Schedule:
+    """The redelivery deadlines of one plain subscription.
+
+    Invariant: `_entries` is sorted. All messages of a subscription have the same ack wait, so new entries are appended.
+    Entries with any other delay, such as a backoff, are in the heap `_others`, because at the end of `_entries` they
+    would prevent the deadlines of consecutive messages from being merged into one range.
+    """
+
+    __slots__ = ("_entries", "_merge_end_ns", "_others", "_prune_at", "ack_wait_ns")
+
+    def __init__(self, ack_wait_ns: int) -> None:
+        self.ack_wait_ns = ack_wait_ns
+        self._entries: list[Due] = []
+        self._others: list[Due] = []
+        self._prune_at = PRUNE_MIN_ENTRIES
+        # Deadlines before this time are merged into the newest entry. It is fixed when that entry is created,
+        # because steady traffic would otherwise postpone the entry forever.
+        self._merge_end_ns = 0
+
+    def __len__(self) -> int:
+        return len(self._entries) + len(self._others)
+
+    def sent(self, first: int, last: int, now_ns: int) -> None:
+        """Schedule the sequences `first..last`, which were sent at `now_ns`, for redelivery after one ack wait."""
+        self._extend(now_ns + self.ack_wait_ns, first, last)
+
+    def recovered(self, first: int, last: int, due_ns: int) -> None:
+        """Schedule the messages `first..last`, which an earlier leader sent, for redelivery at `due_ns`.
+
+        Ranges must be added in ascending order.
+        """
+        self._extend(due_ns, first, last)
+
+    def _extend(self, due_ns: int, first: int, last: int) -> None:
+        if self._entries:
+            newest = self._entries[-1]
+            if newest.due_ns <= due_ns < self._merge_end_ns and newest.last + 1 == first:
+                self._entries[-1] = Due(due_ns, newest.first, last)
+                return
+        self._merge_end_ns = due_ns + MERGE_NS
+        self.add(due_ns, first, last)
+
+    def add(self, due_ns: int, first: int, last: int) -> None:
+        """Schedule the sequences `first..last` for redelivery at `due_ns`, as a new entry in the sorted list."""
+        if not self._entries or self._entries[-1] <= (due_ns, first, last):
+            self._entries.append(Due(due_ns, first, last))
+        else:
+            insort(self._entries, Due(due_ns, first, last))
+
+    def wait(self, first: int, last: int, due_ns: int) -> None:
+        """Schedule the sequences `first..last` for a deadline that is not one ack wait away, such as a backoff."""
+        heappush(self._others, Due(due_ns, first, last))
+
+    def recall(self, sent_since_ns: int, due_ns: int) -> None:
+        """Bring forward the redelivery of messages that may have been lost in transit.
+
+        Messages sent since `sent_since_ns` become due at `due_ns` at the latest. Those in a backoff delay are
+        unchanged.
+        """
+        start = bisect_left(self._entries, (max(sent_since_ns + self.ack_wait_ns, due_ns),))
+        self._entries[start:] = [Due(due_ns, first, last) for _, first, last in self._entries[start:]]
+        self._entries.sort()
+        self._merge_end_ns = 0
+
+    def cap(self, due_ns: int) -> Iterator[None]:
+        """Shorten redelivery backoff delays, so that no message in a backoff is due later than `due_ns`.
+
+        This generator yields after each batch, so that the caller can let other work run.
+        """
+        waiting, self._others = self._others, []
+        while waiting:
+            for _ in range(min(len(waiting), RANGE_MAX)):
+                entry = heappop(waiting)
+                self.wait(entry.first, entry.last, min(entry.due_ns, due_ns))
+            yield
+
+    def pop_due(self, now_ns: int) -> Due | None:
+        """Remove and return the next range of messages that is due for redelivery at `now_ns`, or None.
+
+        The range has at most RANGE_MAX sequences. Any remainder stays in the schedule.
+        """
+        earliest = self._earliest()
+        if not earliest or earliest[0].due_ns > now_ns + SLACK_NS:
+            return None
+        entry = heappop(self._others) if earliest is self._others else earliest.pop(0)
+        end = entry.first + RANGE_MAX
+        if entry.last < end:
+            return entry
+        self.requeue_remainder(entry, end)
+        return Due(entry.due_ns, entry.first, end - 1)
+
+    def _earliest(self) -> list[Due]:
+        """Return whichever of the two collections of deadlines holds the next redelivery (B262).
+
+        `_entries` has the ordinary ack wait deadlines, and `_others` the rest. The lower sequence wins a tie.
+        """
+        entries, others = self._entries, self._others
+        return others if others and not (entries and entries[0] < others[0]) else entries
+
+    def requeue_remainder(self, entry: Due, first: int) -> None:
+        """Reschedule the unsent rest of a message range due for redelivery, from `first` on, with the same deadline."""
+        self.add(entry.due_ns, first, entry.last)
+
+    def forget_below(self, floor: int) -> None:
+        """Drop the earliest deadlines while all their messages are acknowledged, to avoid needless wakeups.
+
+        `floor` is the sequence below which every message is acknowledged.
+        """
+        count = 0
+        for entry in self._entries:
+            if entry.last >= floor:
+                break
+            count += 1
+        if count:
+            del self._entries[:count]
+        for _ in range(min(len(self._others), RANGE_MAX)):
+            if self._others[0].last >= floor:
+                break
+            heappop(self._others)
+
+    def prune(self, is_pending: Callable[[int, int], bool]) -> None:
+        """Free memory by dropping the redelivery deadlines of message ranges that are fully acknowledged.
+
+        To amortise the cost, this does nothing until the schedule has doubled in size since it was last pruned.
+        """
+        if len(self) >= self._prune_at:
+            self._entries = [entry for entry in self._entries if is_pending(entry.first, entry.last)]
+            self._others = [entry for entry in self._others if is_pending(entry.first, entry.last)]
+            heapify(self._others)
+            self._prune_at = max(2 * len(self), PRUNE_MIN_ENTRIES)
+
+    @property
+    def next_due_ns(self) -> int | None:
+        """The earliest deadline, or None if the schedule is empty."""
+        earliest = self._earliest()
+        return earliest[0].due_ns if earliest else None

@@ -1,0 +1,182 @@
+"""Runs all delivery work in time slices, so that no amount of it can stall the event loop (B440).
+
+Applied entries, acks, requests and timers only queue work here. The work is done in steps of bounded size, from three
+queues. Every queue gets one time slice per loop iteration, so a redelivery storm delays neither PubAcks nor the
+subscribers that keep up.
+"""
+
+import asyncio
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from itertools import chain
+from typing import Final, Generic, Protocol, TypeVar
+
+from server.broker.delivery.alarms import Alarms
+from server.broker.delivery.port import Port
+from server.runtime.time_slices import run_slice
+
+BACKLOG_MIN_NS: Final = 1_000_000
+"""The minimum time per event loop iteration that is given to the backlog queue (dispatchers that are catching up or
+redelivering), in nanoseconds. The slice is otherwise as long as the rest of the loop iteration took. A commit needs
+several loop iterations, so short slices keep the latency of other clients low, while under load the backlog still gets
+its share."""
+
+
+class Schedulable(Protocol):
+    """The scheduler's interface to a dispatcher, the object that sends messages to one subscription or queue group.
+
+    Each call does a bounded amount of work, and queues the dispatcher again if more remains.
+    """
+
+    key: int
+
+    def deliver(self) -> int:
+        """Send the subscription or queue group its next undelivered messages, and return their size in bytes."""
+        ...
+
+    def serve(self) -> None:
+        """Redeliver the messages whose ack wait has expired, then send new messages to the subscriber."""
+        ...
+
+
+S = TypeVar("S", bound=Schedulable)
+
+
+@dataclass(slots=True)
+class Scheduler(Generic[S]):
+    """Queues the leader's work of delivering messages to subscribers, and runs it in short slices on the event loop."""
+
+    port: Port
+    loop: asyncio.AbstractEventLoop
+    monotonic_ns: Callable[[], int]
+    alarms: Alarms = field(init=False)
+    changed: dict[int, S] = field(default_factory=dict)
+    """The dispatchers with deliveries or acks not yet recorded in the Raft log, by subscription or queue group ID."""
+    is_stopped: bool = False
+    _is_started: bool = False
+    _jobs: deque[Iterator[None]] = field(default_factory=deque)
+    """The queue of delivery work caused by applied Raft entries, in log order. It runs even if sending is blocked."""
+    _acked: OrderedDict[int, S] = field(default_factory=OrderedDict)
+    """The priority queue: subscriptions that can be sent more messages because acks brought them below MaxInflight.
+
+    It holds their dispatchers, except those that already wait in `_backlog`.
+    """
+    _backlog: OrderedDict[int, S] = field(default_factory=OrderedDict)
+    """The backlog queue: the dispatchers of subscriptions that are catching up or have redeliveries due.
+
+    It holds every dispatcher with work that is not in `_acked`, and is served round robin.
+    """
+    _is_scheduled: bool = False
+    _backlog_paused_ns: int = 0
+    """The monotonic time at which the scheduler last did catch-up or redelivery work, in nanoseconds.
+
+    The time since then sets the length of the next time slice for that work.
+    """
+
+    def __post_init__(self) -> None:
+        self.alarms = Alarms(self.loop, self.monotonic_ns)
+
+    # ---- queueing work
+
+    def submit(self, steps: Iterator[None]) -> None:
+        """Queue a job, given as an iterator of steps, to run after all previously submitted jobs."""
+        self._jobs.append(steps)
+        self._run_soon()
+
+    def wake(self, dispatcher: S) -> None:
+        """Schedule the dispatcher to redeliver and send its subscription's messages, as soon as sending is possible.
+
+        It joins the backlog queue, which is served round robin.
+        """
+        if not self.is_stopped:
+            self._backlog[dispatcher.key] = dispatcher
+            self._acked.pop(dispatcher.key, None)
+            self._run_soon()
+
+    def wake_acked(self, dispatcher: S) -> None:
+        """Queue a subscription's dispatcher to send more messages, because acks brought it below MaxInflight.
+
+        It goes into the priority queue, unless it already waits in the queue for catching up and redelivery.
+        """
+        if not self.is_stopped and dispatcher.key not in self._backlog:
+            self._acked[dispatcher.key] = dispatcher
+            self._run_soon()
+
+    def note_change(self, dispatcher: S) -> None:
+        """Note that the dispatcher has new deliveries or acks, which must be recorded in the Raft log."""
+        self.changed[dispatcher.key] = dispatcher
+
+    def forget(self, dispatcher: S) -> None:
+        """Remove a dispatcher from all queues, because its subscription or queue group no longer receives messages."""
+        for waiting in (self.changed, self._acked, self._backlog):
+            waiting.pop(dispatcher.key, None)
+
+    def is_waiting(self, dispatcher: S) -> bool:
+        """Return whether the dispatcher, which sends one subscription's or queue group's messages, is queued to run."""
+        return dispatcher.key in self._backlog or dispatcher.key in self._acked
+
+    # ---- running it
+
+    def can_send(self) -> bool:
+        """Return whether messages may be sent to subscribers now. If not, deliveries stay queued until `resume`."""
+        return self._is_started and not self.is_stopped and self.port.is_open()
+
+    def resume(self) -> None:
+        """Start delivering messages to subscribers, or resume after the NATS connection has become writable again."""
+        self._is_started = True
+        if self._acked or self._backlog:
+            self._run_soon()
+
+    def stop(self) -> None:
+        """Stop sending messages permanently. Jobs that were submitted still run."""
+        self.is_stopped = True
+        self.alarms.stop()
+        self._acked.clear()
+        self._backlog.clear()
+
+    def run(self) -> None:
+        """Run one time slice of each queue of delivery work, then write the resulting messages to NATS."""
+        port = self.port
+        port.lease.confirm()
+        try:
+            if self._jobs:
+                run_slice(chain.from_iterable(self._unfinished_jobs()), self.monotonic_ns)
+            if self._acked:
+                run_slice(self._acked_steps(), self.monotonic_ns)
+            if self._backlog:
+                run_slice(self._backlog_steps(), self.monotonic_ns)
+        finally:  # an error in one dispatcher must not stop the others
+            if port.outbox.parts and port.lease.confirm():
+                port.outbox.flush()
+            if self.changed and not self.is_stopped:
+                port.batches.want_progress()
+            if self._jobs or ((self._acked or self._backlog) and self.can_send()):
+                self._run_soon()
+
+    def _unfinished_jobs(self) -> Iterator[Iterator[None]]:
+        while self._jobs:
+            yield self._jobs[0]
+            self._jobs.popleft()
+
+    def _acked_steps(self) -> Iterator[None]:
+        while self._acked and self.can_send():
+            self._acked.popitem(last=False)[1].deliver()
+            yield
+
+    def _backlog_steps(self) -> Iterator[None]:
+        now_ns = self.monotonic_ns()
+        end_ns = now_ns + max(now_ns - self._backlog_paused_ns, BACKLOG_MIN_NS)
+        while self._backlog and self.can_send() and now_ns < end_ns:
+            self._backlog.popitem(last=False)[1].serve()
+            self._backlog_paused_ns = now_ns = self.monotonic_ns()
+            yield
+
+    def _run_soon(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self.loop.call_soon(self._run_scheduled)
+
+    def _run_scheduled(self) -> None:
+        self._is_scheduled = False
+        self.run()

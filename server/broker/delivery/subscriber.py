@@ -1,0 +1,108 @@
+"""The leader's records of whether online subscriptions and their clients are reachable. Pure.
+
+A *sign of life* is an ack, a subscribe request, or the answer to a liveness probe (an extra heartbeat). All times are
+in nanoseconds on the monotonic clock.
+"""
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from store.machine.state import Subscription
+
+LONG_AGO_NS: Final = -(2**62)
+
+
+@dataclass(slots=True, eq=False)
+class Contact:
+    """Tracks whether one client that has online subscriptions is reachable, and the liveness probes sent to it."""
+
+    number: int
+    """A serial number that identifies the client in the reply subjects of liveness probes.
+
+    Unlike a client ID, it is never reused while this node is the leader.
+    """
+    client_id: str
+    heartbeat_inbox: str
+    is_silent: bool
+    """True if the client's last probe or heartbeat timed out. It may be busy, or cut off without NATS noticing."""
+    is_absent: bool = False
+    """True if NATS reported no responders on the client's heartbeat inbox. It may be dead, or reconnecting."""
+    last_seen_ns: int = LONG_AGO_NS
+    """The time at which the client last answered a liveness probe."""
+    returned_ns: int = LONG_AGO_NS
+    """The time at which the client last answered after an outage. Earlier deliveries may have been lost."""
+    outages: int = 0
+    """The number of times that a liveness probe failed to reach the client after it had been reachable."""
+    probes: int = 0
+    """The serial number of the latest liveness probe sent to the client."""
+    first_unanswered: int = 0
+    """The serial number of the oldest liveness probe sent since the client's last answer, or 0 if there is none."""
+    probed_ns: int = 0
+    """The time from which the wait for an answer to the client's oldest unanswered liveness probe is measured."""
+    subscribers: "dict[int, Subscriber]" = field(default_factory=dict)
+    waiting: "dict[int, Subscriber]" = field(default_factory=dict)
+    """The subscribers to notify when the client answers a liveness probe, by subscription ID."""
+
+    reserved_by: "Subscriber | None" = None
+    """The subscriber that has exclusive use of this client, to test whether a suspect message crashes it (see
+    `triage`).
+
+    The client's other subscribers receive nothing meanwhile, because a crash would affect them too (B455).
+    """
+    unchecked: "list[Subscriber]" = field(default_factory=list)
+    """The client's subscribers that may still have unacknowledged messages.
+
+    A message suspected of crashing clients is only redelivered to this client once they are idle, so that a crash can
+    be attributed to that message.
+    """
+
+    @property
+    def is_reachable(self) -> bool:
+        """False while the client's probes or heartbeats time out, or NATS reports no responders for it."""
+        return not (self.is_silent or self.is_absent)
+
+
+@dataclass(slots=True, eq=False)
+class Subscriber:
+    """The delivery and reachability state of one online subscription, either plain or a queue member."""
+
+    record: Subscription
+    contact: Contact
+    ack_wait_ns: int
+    sent_ns: int
+    """The time at which a message was last sent to the subscriber."""
+    active_ns: int = LONG_AGO_NS
+    """The time at which the subscriber last acknowledged a message, or subscribed."""
+    bounced_ns: int = LONG_AGO_NS
+    """The time at which NATS last reported no responders for a delivery to the subscriber."""
+    outages: int = 0
+    """The number of times that the client was unreachable and this subscriber's possibly lost messages were then
+    redelivered. A redelivery is outstanding while this is below `Contact.outages`."""
+    quiet_since_ns: int | None = None
+    """The time of the first delivery since the subscriber last acked or answered a liveness probe, or None if there was
+    none."""
+    quiet_from_seq: int = 0
+    """The sequence of the first new message sent since the subscriber last acked or answered a liveness probe.
+
+    Deliveries from this sequence on may have been lost if the client turns out to be unreachable.
+    """
+    unbounced: int = 0
+    """For a queue member, the number of deliveries since its last sign of life that NATS did not report as
+    undeliverable.
+
+    If there are none, the member has missed all of those messages.
+    """
+    trial: int = 0
+    """The sequence of the message that is being delivered to this subscriber in isolation, to test whether it crashes
+    the client, or 0 if there is none (B455)."""
+    frame_head: bytes = b""
+
+    @property
+    def must_yield(self) -> bool:
+        """Whether deliveries are paused to test if a message sent to another subscription crashes the same client."""
+        return self.contact.reserved_by is not None and self.contact.reserved_by is not self
+
+    @property
+    def last_seen_ns(self) -> int:
+        """The time of the subscriber's latest ack, subscribe request, or reply to a liveness probe."""
+        return max(self.active_ns, self.contact.last_seen_ns)

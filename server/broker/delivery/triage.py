@@ -1,0 +1,381 @@
+"""Decides whether a due message on a channel with `max_deliveries` is resent, delayed or given up (B453 to B456).
+
+A delivery is a failed *attempt* only if its subscriber shows a sign of life after the deadline. If the subscriber is
+lost instead, the delivery was *interrupted*, and any of the messages in flight may be to blame. Repeated interruptions
+make a message a *suspect*. While suspects are waiting, the dispatcher sends nothing else. Each suspect is sent to a
+client that has nothing in flight, and losing the client during such a *trial* also counts as an attempt.
+
+Invariant: a pending message either has a deadline in its dispatcher's schedule, or is *parked* in one of the queues
+here. The queues may also contain stale entries, which are skipped.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from heapq import heappop, heappush
+from typing import Final, Protocol
+
+from server.broker.delivery.alarms import NEVER_NS
+from server.broker.delivery.attempts import IN_FLIGHT, SUSPECT_AT, Attempts, History
+from server.broker.delivery.probes import QUIET_NS, Probes
+from server.broker.delivery.queue_group_schedule import Deadline
+from server.broker.delivery.schedule import MERGE_NS, RANGE_MAX, SLACK_NS
+from server.broker.delivery.subscriber import LONG_AGO_NS, Subscriber
+from server.config.channel_limits import EffectiveLimits
+
+WIDEN_INTERVAL_NS: Final = 1_000_000_000
+"""The interval, in nanoseconds, at which a subscriber's allowance of suspected poison messages doubles. Messages
+suspected of crashing subscribers are first sent one at a time, and then in growing numbers while no crash occurs."""
+
+DRAIN_POLL_NS: Final = 50_000_000
+"""The interval, in nanoseconds, between checks of whether a client's other subscriptions have become idle, so that a
+message suspected of crashing subscribers can be sent to it in isolation."""
+
+WIDTH_MAX: Final = 2**31
+"""A value above every possible MaxInflight. It removes the limit on how many messages that are suspected of crashing
+subscribers may be in flight at once."""
+
+
+class TriageTarget(Protocol):
+    """The part of the dispatcher interface that `Triage` needs to enforce `max_deliveries`."""
+
+    limits: EffectiveLimits
+    subscribers: dict[int, Subscriber]
+    """The subscribers by slot, which is a queue member's number. A plain subscription has only slot 0."""
+    last_inherited_seq: int
+    inherited_interruptions: int
+
+    def in_flight(self, subscriber: Subscriber, now_ns: int) -> int:
+        """Return the number of messages that the subscriber may still be processing."""
+        ...
+
+    def is_available(self, subscriber: Subscriber) -> bool:
+        """Return whether messages may be sent to the subscriber."""
+        ...
+
+    def has_available(self) -> bool:
+        """Return whether messages may be sent to at least one subscriber."""
+        ...
+
+    def refresh(self, subscriber: Subscriber) -> None:
+        """Update the dispatcher's record of which subscribers can receive messages, after this one may have changed."""
+        ...
+
+    def postpone(self, seqs: list[int], due_ns: int) -> None:
+        """Schedule pending messages for redelivery at `due_ns`. `seqs` must ascend and have no deadline yet."""
+        ...
+
+    def send_to(self, subscriber: Subscriber, seqs: list[int], now_ns: int) -> None:
+        """Redeliver `seqs` to one subscriber and schedule them. They must ascend and have no deadline yet."""
+        ...
+
+
+class Triage:
+    """Enforces `max_deliveries` for one dispatcher, and isolates messages that may be crashing subscribers.
+
+    Each call does a bounded amount of work.
+    """
+
+    def __init__(
+        self,
+        dispatcher: TriageTarget,
+        attempts: Attempts,
+        probes: Probes,
+        give_up: Callable[[list[int], int], list[int]],
+    ) -> None:
+        """Create the `max_deliveries` enforcement for `dispatcher`.
+
+        `give_up(seqs, now_ns)` is called with the messages that have reached the limit. It drops or dead-letters them,
+        and returns any that must be redelivered instead.
+        """
+        self._give_up = give_up
+        self.attempts = attempts
+        self._dispatcher = dispatcher
+        self._probes = probes
+        self._unconfirmed: dict[Subscriber, list[int]] = {}
+        """The sequences of overdue messages, by subscriber, that wait for a liveness probe to show whether the
+        subscriber ignored them or was lost."""
+        self._confirmed: deque[tuple[int, list[int]]] = deque()
+        """Overdue messages whose redelivery was delayed to check whether their subscriber is alive. The check has
+        finished, so they can be rescheduled. Each item is a deadline and its sequences."""
+        self._suspects: list[int] = []
+        """A heap of the sequences of messages that are suspected of crashing subscribers. They wait for an idle
+        subscriber."""
+        self._deferred: list[int] = []
+        """A heap of the sequences of due messages that are held back while no subscriber is available, or while
+        messages suspected of crashing subscribers wait to be sent."""
+        self._candidates: dict[Subscriber, None] = {}
+        """An ordered set of the subscribers to check next, because they may be ready for, or may have finished, the
+        isolated delivery of a message suspected of crashing subscribers."""
+        self._trials: dict[int, Subscriber] = {}
+        """The subscriber to which each message suspected of crashing subscribers was sent in isolation, by sequence."""
+        self._recheck_ns = NEVER_NS
+        """The time at which busy subscribers are checked again for whether they can receive a message that is suspected
+        of crashing subscribers."""
+        self._width = 1
+        """How many messages that are suspected of crashing subscribers one subscriber may have in flight. Only when
+        this is 1 can a crash be blamed on one message and counted towards its `max_deliveries`."""
+        self._widen_ns = NEVER_NS
+
+    @property
+    def blocks_new(self) -> bool:
+        """Whether new messages must wait until delayed redeliveries, such as of suspected poison messages, are sent."""
+        return bool(self.attempts.idle_suspects or self._deferred)
+
+    # ---- due messages
+
+    def classify(self, due: list[Deadline], now_ns: int) -> list[Deadline]:
+        """Count the failed deliveries of overdue messages, and return the messages to redeliver now.
+
+        The other messages are held back for later, dropped or dead-lettered.
+        """
+        dispatcher, histories = self._dispatcher, self.attempts.histories
+        due = [one for one in due if self._settle(*one)]
+        max_deliveries = dispatcher.limits.max_deliveries
+        if exhausted := {seq: None for seq, _, _ in due if histories[seq].attempts >= max_deliveries}:
+            for seq in exhausted:
+                self.clear_suspicion(seq)
+            kept = set(self._give_up(list(exhausted), now_ns))
+            due = [one for one in due if one[0] in kept or one[0] not in exhausted]
+        if not self.attempts.idle_suspects and dispatcher.has_available():
+            return due
+        for seq, _, _ in due:
+            history = histories[seq]
+            history.is_parked = True
+            if history.is_suspect and not self._suspects:
+                self._recheck_all()
+            heappush(self._suspects if history.is_suspect else self._deferred, seq)
+        return []
+
+    def _settle(self, seq: int, slot: int, due_ns: int) -> bool:
+        """Determine why a message missed its ack deadline, and update its failure counts for `max_deliveries`.
+
+        Either the subscriber ignored it, it never arrived, or the subscriber was lost. Return False if the cause is not
+        known yet. Redelivery then waits until a heartbeat request has shown whether the subscriber is alive.
+        """
+        dispatcher, attempts = self._dispatcher, self.attempts
+        subscriber = dispatcher.subscribers.get(slot)
+        is_inherited = seq <= dispatcher.last_inherited_seq and seq not in attempts.histories
+        history = attempts.history_of(seq, due_ns - (0 if subscriber is None else subscriber.ack_wait_ns))
+        if is_inherited:
+            self._end(seq, slot, history, interruptions=dispatcher.inherited_interruptions)
+        elif history.idle_at != IN_FLIGHT or subscriber is None:
+            attempts.settle(seq, slot)
+        elif not subscriber.contact.is_reachable:
+            self._interrupt(seq, slot, history, subscriber)
+        elif not self._has_arrived(history, subscriber):
+            attempts.settle(seq, slot)
+        elif subscriber.last_seen_ns < due_ns - SLACK_NS:
+            history.is_parked = True
+            self._unconfirmed.setdefault(subscriber, []).append(seq)
+            self._probes.request_probe(subscriber)
+            return False
+        else:
+            if history.is_suspect:  # with a subscriber that never acks, each trial would take a whole ack wait
+                self._width = WIDTH_MAX
+            attempts.settle(seq, slot, attempts=1, interruptions=-SUSPECT_AT)
+        self._end_trial(seq)
+        if subscriber is not None:
+            self.consider(subscriber)
+        return True
+
+    def _end_trial(self, seq: int) -> None:
+        if (subscriber := self._trials.pop(seq, None)) is not None:
+            subscriber.trial = 0
+            self._candidates[subscriber] = None
+
+    def forget(self, seq: int) -> None:
+        """Discard the failure counts of a message that was acknowledged or dropped.
+
+        If it was being sent on its own to test whether it crashes its subscriber, that test ends.
+        """
+        self.attempts.forget(seq)
+        self._end_trial(seq)
+
+    def _has_arrived(self, history: History, subscriber: Subscriber) -> bool:
+        """Return whether the message's latest delivery can be assumed to have reached the subscriber.
+
+        It cannot if a connection outage or a NATS "no responders" status followed it. The check allows for the send
+        time of a first delivery being accurate only to MERGE_NS.
+        """
+        restored_ns = max(subscriber.contact.returned_ns, self._probes.reconnected_ns)
+        return history.sent_ns >= restored_ns and history.sent_ns - MERGE_NS > subscriber.bounced_ns
+
+    def _interrupt(self, seq: int, slot: int, history: History, subscriber: Subscriber) -> None:
+        is_attempt = subscriber.trial == seq and self._has_arrived(history, subscriber)
+        self._end(seq, slot, history, attempts=is_attempt, interruptions=1)
+
+    def _end(self, seq: int, slot: int, history: History, *, attempts: int = 0, interruptions: int) -> None:
+        self.attempts.settle(seq, slot, attempts=attempts, interruptions=interruptions)
+        if history.is_suspect:
+            self._width, self._widen_ns = 1, NEVER_NS
+
+    # ---- calls from the dispatcher
+
+    def left(self, subscriber: Subscriber) -> None:
+        """Handle the end of a subscription, which may mean that a message has crashed the subscriber.
+
+        If a message was being tested on it in isolation, the loss is counted against that message now. It is counted
+        against the other messages when they are reassigned, or when the subscription resumes.
+        """
+        self._unconfirmed.pop(subscriber, None)
+        self._candidates.pop(subscriber, None)
+        if self.attempts.is_in_flight(seq := subscriber.trial):
+            self._interrupt(seq, subscriber.record.slot, self.attempts.histories[seq], subscriber)
+        self._trials.pop(seq, None)
+
+    def reassigned(self, seqs: Iterable[int], slots: Iterable[int]) -> None:
+        """Record that unacknowledged messages of departed queue members were reassigned to the remaining members.
+
+        `slots` holds the new member's number for each of `seqs`. Each message that was in flight is counted as having
+        lost its subscriber, because it may have crashed it.
+        """
+        for seq, slot in zip(seqs, slots, strict=True):
+            history = self.attempts.history_of(seq, LONG_AGO_NS)
+            self._end(seq, slot, history, interruptions=history.idle_at == IN_FLIGHT)
+
+    def undelivered(self, seq: int, slot: int) -> None:
+        """Record that a message's last delivery reached no subscriber, so that it is not counted as a failure."""
+        self.attempts.history_of(seq, LONG_AGO_NS)
+        self.attempts.settle(seq, slot)
+        self._end_trial(seq)
+
+    def clear_suspicion(self, seq: int) -> None:
+        """Stop suspecting a message of crashing subscribers, by resetting its count of lost subscribers.
+
+        This has no effect while the message is in flight.
+        """
+        history = self.attempts.histories.get(seq)
+        if history is not None and history.idle_at != IN_FLIGHT:
+            self.attempts.settle(seq, history.idle_at, interruptions=-SUSPECT_AT)
+
+    def unpark(self, seqs: Iterable[int]) -> list[int]:
+        """Clear the flag that delays the redelivery of each of `seqs`, and return the sequences that had it set.
+
+        The caller must send the returned messages or schedule their redelivery.
+        """
+        found = []
+        for seq in seqs:
+            history = self.attempts.histories.get(seq)
+            if history is not None and history.is_parked:
+                history.is_parked = False
+                found.append(seq)
+        return found
+
+    def reconsider(self, subscriber: Subscriber, now_ns: int) -> None:
+        """Requeue the messages that awaited a liveness probe, now that the client has answered or is unreachable."""
+        if subscriber in self._unconfirmed:
+            due_ns = subscriber.last_seen_ns if subscriber.contact.is_reachable else now_ns
+            self._confirmed.append((due_ns, self._unconfirmed.pop(subscriber)))
+        self.consider(subscriber)
+
+    def consider(self, subscriber: Subscriber) -> bool:
+        """Queue the subscriber as a possible recipient of a message suspected of crashing subscribers, if needed.
+
+        Return whether `step` has work to do.
+        """
+        if self._suspects or subscriber.contact.reserved_by is subscriber:
+            self._candidates[subscriber] = None
+        return bool(self._candidates or self._deferred)
+
+    def acked(self, subscriber: Subscriber, now_ns: int) -> bool:
+        """Handle acks from a subscriber, which may now be able to receive a message suspected of causing crashes.
+
+        Return whether `step` should be called to send delayed messages.
+        """
+        if now_ns >= self._widen_ns and self._suspects:
+            self._width, self._widen_ns = min(2 * self._width, WIDTH_MAX), now_ns + WIDEN_INTERVAL_NS
+        return self.consider(subscriber)
+
+    # ---- parked messages
+
+    def step(self, now_ns: int) -> None:
+        """Process a bounded number of the overdue messages whose redelivery was delayed.
+
+        Messages suspected of crashing subscribers are sent to a subscriber that is ready for them. The others return to
+        the dispatcher's redelivery schedule once the reason for the delay has passed.
+        """
+        dispatcher = self._dispatcher
+        if self._confirmed:
+            due_ns, seqs = self._confirmed[0]
+            dispatcher.postpone(sorted(self.unpark(seqs[:RANGE_MAX])), due_ns)
+            del seqs[:RANGE_MAX]
+            if not seqs:
+                self._confirmed.popleft()
+        if now_ns + SLACK_NS >= self._recheck_ns:
+            self._recheck_all()
+        for _ in range(min(len(self._candidates), RANGE_MAX)):
+            subscriber, _ = self._candidates.popitem()
+            if self._try_suspects(subscriber, now_ns):
+                break
+        if self._can_release():
+            dispatcher.postpone(self._take(self._deferred, RANGE_MAX), now_ns)
+
+    def next_step_ns(self, now_ns: int) -> int:
+        """Return when delayed redeliveries next need processing by `step`, unless an event occurs earlier."""
+        if self._confirmed or self._candidates or self._can_release():
+            return now_ns
+        return self._recheck_ns
+
+    def _can_release(self) -> bool:
+        return bool(self._deferred) and not self.attempts.idle_suspects and self._dispatcher.has_available()
+
+    def _recheck_all(self) -> None:
+        self._candidates = dict.fromkeys(reversed(self._dispatcher.subscribers.values()))
+        self._recheck_ns = NEVER_NS
+
+    def _try_suspects(self, subscriber: Subscriber, now_ns: int) -> bool:
+        """Send the oldest messages suspected of crashing subscribers to this subscriber, if it is ready for them.
+
+        Return whether it was ready, in which case `step` must try no other subscriber in this call.
+        """
+        dispatcher = self._dispatcher
+        if self.attempts.is_in_flight(subscriber.trial):
+            return False
+        self._trials.pop(subscriber.trial, None)
+        subscriber.trial = 0
+        dispatcher.refresh(subscriber)
+        width = self._width if dispatcher.limits.max_deliveries else WIDTH_MAX
+        capacity = 0
+        if self._suspects and dispatcher.is_available(subscriber):
+            capacity = min(width, subscriber.record.max_in_flight) - dispatcher.in_flight(subscriber, now_ns)
+            if capacity <= 0:
+                self._recheck_ns = min(self._recheck_ns, subscriber.sent_ns + subscriber.ack_wait_ns)
+        if capacity <= 0 or width > 1:
+            self._probes.release(subscriber)
+        if capacity <= 0 or (width == 1 and not self._is_ready_for_trial(subscriber, now_ns)):
+            return False
+        seqs = self._take(self._suspects, min(capacity, RANGE_MAX))
+        if seqs:
+            self._widen_ns = min(self._widen_ns, now_ns + WIDEN_INTERVAL_NS)
+            if width == 1:
+                subscriber.trial, self._trials[seqs[0]] = seqs[0], subscriber
+            dispatcher.send_to(subscriber, seqs, now_ns)
+            dispatcher.refresh(subscriber)
+        self.consider(subscriber)
+        return True
+
+    def _is_ready_for_trial(self, subscriber: Subscriber, now_ns: int) -> bool:
+        """Return whether the subscriber can be sent a message on its own, to test whether that message crashes it.
+
+        Its client must have nothing in flight on any subscription, and must have responded recently. If it is not
+        ready, another check is scheduled.
+        """
+        if not self._probes.reserve(subscriber, now_ns):
+            self._recheck_ns = min(self._recheck_ns, now_ns + DRAIN_POLL_NS)
+            return False
+        if subscriber.last_seen_ns < now_ns - QUIET_NS:
+            self._probes.request_probe(subscriber)
+            return False
+        return True
+
+    def _take(self, heap: list[int], count: int) -> list[int]:
+        """Pop up to `count` of the lowest sequences from a heap of messages whose redelivery was delayed.
+
+        Entries whose message is no longer waiting are skipped. At most RANGE_MAX entries are examined.
+        """
+        taken: list[int] = []
+        for _ in range(min(len(heap), RANGE_MAX)):
+            taken += self.unpark([heappop(heap)])
+            if len(taken) == count:
+                break
+        return taken

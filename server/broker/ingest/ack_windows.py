@@ -1,0 +1,216 @@
+"""The leader's in-memory record of which messages are sent and acked, ahead of the replicated state. Pure.
+
+The hot path (`server.broker.ingest.core`) updates these objects for every message, so their fields hold sentinels
+instead of None.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable
+from typing import Final
+
+from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
+from store.entries.holders import Holders
+
+
+def forget_nothing(_seq: int) -> None:
+    """Do nothing. This is the default callback for an acked sequence, used when no redelivery history is kept."""
+
+
+class AckWindow:
+    """Tracks which messages a subscription outside a queue group was sent and has acked, in the leader's memory.
+
+    Every sequence below `floor` is acked or never belonged to the subscription, and `next_seq` is the next one to send.
+    For a sequence at or above the floor, `is_acked[seq - base]` is 1 if it was acked out of order; `ahead` counts these
+    sequences. `counts` maps pending sequences to their redelivery counts. `acked_ahead` and `skipped` hold the
+    out-of-order acks and the skipped ranges that have yet to be written to the Raft log.
+
+    Invariant: base <= floor <= next_seq and len(is_acked) == next_seq - base.
+    """
+
+    def __init__(self, channel: LiveChannel, subscription_id: int, max_in_flight: int, next_seq: int) -> None:
+        self.channel: LiveChannel = channel
+        self.subscription_id: int = subscription_id
+        self.max_in_flight: int = max_in_flight
+        self.floor: int = next_seq
+        self.next_seq: int = next_seq
+        self.base: int = next_seq
+        self.is_acked: bytearray = bytearray()
+        self.ahead: int = 0
+        self.counts: dict[int, int] = {}
+        self.forget: Callable[[int], None] = forget_nothing
+        """Callback that drops the redelivery history of an acked sequence. To keep acks cheap, it is called only while
+        some pending message has a redelivery count in `counts`."""
+        self.acked_ahead: list[int] = []
+        self.skipped: list[tuple[int, int]] = []
+        self.is_touched: bool = False
+
+    def pending_count(self) -> int:
+        """Return the number of messages that are sent and not acked."""
+        return self.next_seq - self.floor - self.ahead
+
+    def is_pending(self, seq: int) -> bool:
+        """Return whether `seq` was sent and is not acked."""
+        return self.floor <= seq < self.next_seq and not self.is_acked[seq - self.base]
+
+    def sent_to(self, next_seq: int) -> None:
+        """Record that all sequences below `next_seq` have been sent."""
+        self.is_acked.extend(bytes(next_seq - self.next_seq))
+        self.next_seq = next_seq
+
+    def skip_to(self, next_seq: int) -> None:
+        """Skip to `next_seq`, treating messages that a limit removed before they were sent as acked (B235)."""
+        skipped = next_seq - self.next_seq
+        if self.floor == self.next_seq:
+            self.floor = self.next_seq = self.base = next_seq
+            self.is_acked = bytearray()
+            return
+        self.is_acked.extend(b"\x01" * skipped)
+        self.ahead += skipped
+        self.skipped.append((self.next_seq, next_seq - 1))
+        self.next_seq = next_seq
+
+    def recover_acked(self, first: int, last: int) -> None:
+        """Mark `first..last` as acked out of order, when rebuilding this record from the store on a new leader.
+
+        The range must already count as sent, and an earlier message must still be unacknowledged.
+        """
+        self.is_acked[first - self.base : last + 1 - self.base] = b"\x01" * (last + 1 - first)
+        self.ahead += last + 1 - first
+
+    def ack(self, seq: int) -> bool:
+        """Record the ack of `seq`. Return False if `seq` was not pending (B246)."""
+        if seq < self.floor or seq >= self.next_seq or self.is_acked[seq - self.base]:
+            return False
+        if self.counts:
+            self.counts.pop(seq, None)
+            self.forget(seq)
+        if seq == self.floor:
+            self.floor = seq + 1
+            if self.ahead:
+                self.skip_acked()
+        else:
+            self.is_acked[seq - self.base] = 1
+            self.ahead += 1
+            self.acked_ahead.append(seq)
+        return True
+
+    def skip_acked(self) -> None:
+        """Advance `floor`, the lowest unacknowledged sequence, past those that were already acked out of order."""
+        index = self.floor - self.base
+        end = self.is_acked.find(0, index)
+        if end < 0:
+            end = len(self.is_acked)
+        self.ahead -= end - index
+        self.floor = self.base + end
+
+    def trim(self) -> None:
+        """Free memory by dropping the per-message ack flags below the lowest unacknowledged sequence.
+
+        To amortize the cost, this happens only once they number more than 4096 and more than half of all flags.
+        """
+        dead = self.floor - self.base
+        if dead > 4096 and dead * 2 > len(self.is_acked):
+            del self.is_acked[:dead]
+            self.base = self.floor
+
+    def is_any_pending(self, first: int, last: int) -> bool:
+        """Return whether any sequence in `first..last` is sent and not acked."""
+        start = max(first, self.floor) - self.base
+        return self.is_acked.find(0, start, max(min(last + 1, self.next_seq) - self.base, 0)) >= 0
+
+    def pending(self, first: int, last: int) -> list[int]:
+        """Return the sequences in `first..last` that are sent and not acked, in ascending order."""
+        start = max(first, self.floor) - self.base
+        end = min(last + 1, self.next_seq) - self.base
+        find = self.is_acked.find
+        found: list[int] = []
+        while start < end:
+            start = find(0, start, end)
+            if start < 0:
+                break
+            found.append(self.base + start)
+            start += 1
+        return found
+
+
+class MemberWindow(AckWindow):
+    """The per-member ack tracker of an online queue member, which forwards acks to the queue group's shared record.
+
+    That record is a `GroupWindow`. The inherited per-message flags (`is_acked`) are unused and stay empty.
+    """
+
+    def __init__(
+        self,
+        channel: LiveChannel,
+        subscription_id: int,
+        max_in_flight: int,
+        group: "GroupWindow",
+        slot: int,
+    ) -> None:
+        super().__init__(channel, subscription_id, max_in_flight, 0)
+        self.group: GroupWindow = group
+        self.slot: int = slot
+
+    def pending_count(self) -> int:
+        """Return the number of messages that are pending on this queue member."""
+        return self.group.held[self.slot]
+
+    def ack(self, seq: int) -> bool:
+        """Record the ack of `seq`, even if the message has since been redelivered to another queue member (B248)."""
+        group = self.group
+        slot = group.holders.take(seq)
+        if not slot:
+            return False
+        group.held[slot] -= 1
+        group.changed.add(slot)
+        if group.counts:
+            group.counts.pop(seq, None)
+            group.forget(seq)
+        if seq <= group.reported_last:
+            group.acked.append(seq)
+        return True
+
+
+class GroupWindow:
+    """Tracks which queue member each unacknowledged message was sent to. Exists only in the leader's memory.
+
+    A slot is the number that identifies a queue member in `holders`. `held` counts the pending messages of each slot,
+    including slots whose member has left. `changed` contains the slots whose count has changed since the dispatcher
+    last updated its choice of member. `reported_last` and `reported_floor` are the last sent sequence and the ack floor
+    as last proposed to the Raft log; `acked` and `moved` hold the sequences up to `reported_last` that have since been
+    acked or reassigned.
+    """
+
+    def __init__(self, channel: LiveChannel, holders: Holders) -> None:
+        self.channel: LiveChannel = channel
+        self.holders: Holders = holders
+        self.held: defaultdict[int, int] = defaultdict(int)
+        self.changed: set[int] = set()
+        self.counts: dict[int, int] = {}
+        self.forget: Callable[[int], None] = forget_nothing
+        """Callback that drops the redelivery history of a sequence that is no longer pending."""
+        self.reported_last: int = holders.last
+        self.reported_floor: int = holders.floor
+        self.acked: list[int] = []
+        self.moved: set[int] = set()
+
+    def gone(self, seq: int) -> bool:
+        """Treat `seq` as acked because a limit removed it (B267) or its redelivery was abandoned.
+
+        Returns whether the message was pending.
+        """
+        if slot := self.holders.take(seq):
+            self.count(slot, -1)
+            self.counts.pop(seq, None)
+            self.forget(seq)
+            if seq <= self.reported_last:
+                self.acked.append(seq)
+        return bool(slot)
+
+    def count(self, slot: int, difference: int) -> None:
+        """Add `difference` to the number of pending messages of the queue member with the number `slot`."""
+        self.held[slot] += difference
+        self.changed.add(slot)
+
+
+NO_WINDOW: Final = AckWindow(NO_CHANNEL, 0, 0, 1)

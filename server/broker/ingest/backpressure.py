@@ -1,0 +1,54 @@
+"""Decides when to pause reading from NATS, and when to refuse publishes. Pure.
+
+The backlog, which is the client input that has not yet gone into a log entry, is bounded. At the bound the server
+pauses reading, so the NATS server buffers further input and slows the publishers down. However, NATS disconnects a
+client that does not read for too long, and the buffered input is then lost without a reply. After PAUSE_MAX_NS the
+server therefore resumes reading and refuses publishes while the backlog is full. It pauses again only after a quarter
+of the maximum backlog has drained. As a result, a store that is merely slower than the publishers slows them down,
+while a stalled store causes publishes to be refused.
+"""
+
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+WAITING_MAX_BYTES: Final = 64 * 1024 * 1024
+"""Maximum backlog (client input that is not yet in a log entry), in bytes. It equals the amount that a NATS server
+buffers per client by default. The backlog can exceed it by one socket read."""
+
+PAUSE_MAX_NS: Final = 1_000_000_000
+"""Maximum duration of a pause in reading, in nanoseconds. It is longer than an ordinary disk stall, and a tenth of what
+a NATS server tolerates by default."""
+
+
+class Intake(Enum):
+    """How much client input the server currently accepts."""
+
+    ALL = "all"
+    NOTHING = "nothing is read"
+    NO_PUBLISHES = "publishes are refused"
+
+
+@dataclass(slots=True)
+class BackpressurePolicy:
+    """Decides whether to pause reading or refuse publishes when the backlog of client input is full.
+
+    It tracks when the backlog became full, and how much has drained since then.
+    """
+
+    _full_since_ns: int | None = None
+    _waiting_bytes: int = 0
+    _drained_bytes: int = 0
+
+    def intake(self, waiting_bytes: int, now_ns: int) -> Intake:
+        """Return which input to accept, given a backlog of `waiting_bytes` that are not yet in a log entry."""
+        self._drained_bytes += max(0, self._waiting_bytes - waiting_bytes)
+        self._waiting_bytes = waiting_bytes
+        if self._drained_bytes >= WAITING_MAX_BYTES // 4:
+            self._full_since_ns = None
+        if waiting_bytes < WAITING_MAX_BYTES:
+            return Intake.ALL
+        if self._full_since_ns is None:
+            self._full_since_ns = now_ns
+            self._drained_bytes = 0
+        return Intake.NOTHING if now_ns - self._full_since_ns < PAUSE_MAX_NS else Intake.NO_PUBLISHES

@@ -1,0 +1,307 @@
+"""Collects messages and operations into batches, each of which becomes one log entry.
+
+New input goes into the open batch, the one being filled. Full batches wait ahead of it in a queue. `Core`, the object
+that parses publishes, holds the messages and PubAcks of the open batch until that batch is full or is taken to be
+proposed to Raft.
+"""
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from itertools import chain
+from typing import Final
+
+from server.broker.ingest.backpressure import WAITING_MAX_BYTES
+from server.broker.ingest.core import Core
+from server.broker.ingest.live_channel import LiveChannel
+from server.protocol import responses
+from store.entries.operations import CloseClient, ConnectClient, CreateChannel, Operation, ReceiveChannel, Subscribe
+from store.machine.state import Refusal, Result
+
+PROGRESS_INTERVAL_S: Final = 0.02
+"""Maximum delay before subscriptions' deliveries and acks are proposed to the Raft log, in seconds (B253). It bounds
+the duplicate deliveries after a failover (R11)."""
+
+BATCH_MAX_BYTES: Final = 4 * 1024 * 1024
+"""Size at which a batch is full, in bytes. It bounds the latency and the memory use of one entry."""
+
+CHANNELS_MAX: Final = 1024
+"""Maximum number of channels that receive messages in one log entry. Applying an entry blocks the event loop, and each
+channel adds to that time."""
+
+REQUESTS_MAX: Final = 125
+"""Maximum number of client requests and channel creations in one log entry. They have a limit of their own because they
+take longer to apply than messages."""
+
+OPERATION_BYTES: Final = 2048
+"""Estimated size of a connect or subscribe operation, in bytes. The lengths of its inboxes and names are bounded
+(server/protocol/names.py)."""
+
+SMALL_OPERATION_BYTES: Final = 256
+"""Estimated size in a log entry of an operation other than a connect or subscribe, in bytes. The estimate is low
+because limit changes and expiry add one operation for each of many channels."""
+
+REQUESTS_MAX_BYTES: Final = 16 * 1024 * 1024
+"""Extra bytes of unproposed client input that are allowed for requests once publishes are being refused.
+
+Publishes are refused when the backlog reaches WAITING_MAX_BYTES, and connects and subscribes when it has grown by this
+much more. Other requests are bounded by the number of existing clients and subscriptions.
+"""
+
+Done = Callable[[Result], None]
+"""Callback that receives the result of an operation, exactly once. The result is a Refusal if the operation was
+rejected, or if leadership ended before it was applied."""
+
+
+Creation = CreateChannel | ReceiveChannel
+"""An operation that adds a channel. Such operations precede the channel's messages and are in channel ID order."""
+
+
+@dataclass(slots=True)
+class PendingOperation:
+    """An operation that has not been proposed yet."""
+
+    operation: Operation
+    done: Done | None
+    deadline: float
+    """Event loop time after which the operation is dropped instead of proposed."""
+
+
+@dataclass(frozen=True, slots=True)
+class EntryBatch:
+    """The messages and operations that become one Raft log entry.
+
+    The messages already have their sequence numbers, so batches must be proposed in order.
+    """
+
+    size: int
+    creations: list[Creation]
+    messages: list[tuple[LiveChannel, int, list[bytes]]]
+    """One (channel, first sequence, encoded messages) tuple per channel."""
+    operations: list[PendingOperation]
+    acks: list[bytes]
+    timestamp_ns: int
+    """Timestamp of the last message, in Unix nanoseconds."""
+
+
+@dataclass(slots=True)
+class Batches:
+    """Collects the leader's messages and operations into batches, each of which is proposed as one Raft log entry."""
+
+    core: Core
+    loop: asyncio.AbstractEventLoop
+    kick: Callable[[], None] = field(init=False)
+    """Callback that proposes the next batch to Raft, unless an earlier log entry is still in flight. It is assigned
+    later, because the component that proposes entries is constructed after this object."""
+    _creations: list[Creation] = field(default_factory=list)
+    _operations: list[PendingOperation] = field(default_factory=list)
+    _cost: int = 0
+    """Estimated time to apply the channel creations and operations collected for the next log entry, as a multiple of
+    the time for one ordinary client request."""
+    _bytes: int = 0
+    """Estimated size in bytes of the operations collected so far for the next log entry."""
+    _full: deque[EntryBatch] = field(default_factory=deque)
+    _progress_wanted: bool = False
+    _progress_timer: asyncio.TimerHandle | None = None
+    _kick_scheduled: bool = False
+    _confirmed_acks: int = 0
+    """Number of leading items in the next log entry's PubAck buffer whose publishes arrived while the leader's lease
+    was valid. No other leader can have received these publishes, so they get a reply even if leadership is lost."""
+    is_stopped: bool = False
+    is_failed: bool = False
+    """Whether a fatal error stopped the batches. If so, no callback is called any more."""
+
+    # ---- adding
+
+    def add(
+        self, operation: Operation, done: Done | None = None, *, wait_max_s: float = math.inf, cost: int = 1
+    ) -> None:
+        """Queue `operation` for the next Raft log entry, after that entry's messages and earlier operations.
+
+        `cost` is the time that it takes to apply, measured in ordinary requests.
+
+        If the batch is not proposed within `wait_max_s`, the operation is dropped and `done` receives a Refusal. `done`
+        receives a Refusal immediately if the batches are stopped, or if the operation is a connect or subscribe and the
+        backlog is full.
+        """
+        if self.is_stopped:
+            if done is not None and not self.is_failed:
+                done(Refusal(responses.NOT_LEADER))
+            return
+        if (
+            done is not None
+            and isinstance(operation, (ConnectClient, Subscribe))
+            and self.waiting_bytes >= WAITING_MAX_BYTES + REQUESTS_MAX_BYTES
+        ):
+            done(Refusal(responses.WAITED_TOO_LONG))
+            return
+        self._cost += cost
+        self._bytes += _bytes_of(operation)
+        self.core.charge_requests(cost - 1)
+        self._operations.append(PendingOperation(operation, done, self.loop.time() + wait_max_s))
+        self.kick_soon()
+
+    def add_sequentially(self, operations: Iterator[Operation], done: Done) -> None:
+        """Add each operation only after the previous one is applied, so that other work can run in between.
+
+        `done` receives the last result, or the first Refusal.
+        """
+
+        def add_next(result: Result = None) -> None:
+            operation = None if isinstance(result, Refusal) else next(operations, None)
+            if operation is None:
+                done(result)
+            else:
+                self.add(operation, add_next)
+
+        add_next()
+
+    def keep(self, operation: Operation) -> None:
+        """Cancel the timeout of an operation that is waiting to be proposed to Raft.
+
+        Otherwise it could be dropped for waiting too long, although a later operation depends on it.
+        """
+        for one in chain(self._operations, *(batch.operations for batch in self._full)):
+            if one.operation is operation:
+                one.deadline = math.inf
+
+    def create_channel(self, operation: Creation) -> None:
+        """Add a channel creation to the next log entry, ahead of the channel's messages. Does nothing once stopped."""
+        if self.is_stopped:
+            return
+        self._cost += 1
+        self._creations.append(operation)
+        self.kick_soon()
+
+    def want_progress(self, *, at_once: bool = False) -> None:
+        """Schedule the replication of subscriptions' delivery positions and acks to the Raft log.
+
+        They are proposed within PROGRESS_INTERVAL_S, or as soon as possible if `at_once`.
+        """
+        if at_once:
+            self._progress_wanted = True
+            self.kick_soon()
+        elif self._progress_timer is None and not self.is_stopped:
+            self._progress_timer = self.loop.call_later(PROGRESS_INTERVAL_S, self._progress_due)
+
+    # ---- backlog
+
+    @property
+    def waiting_bytes(self) -> int:
+        """The approximate size of the backlog: client input that is not yet in a log entry."""
+        return self._open_bytes + sum(batch.size for batch in self._full)
+
+    def waiting(self, channel: LiveChannel) -> Iterator[tuple[int, list[bytes]]]:
+        """Yield (first sequence, messages) for each unproposed batch with messages of `channel`, newest first."""
+        if channel.messages:
+            yield channel.seq + 1 - len(channel.messages), channel.messages
+        for batch in reversed(self._full):
+            for one, first_seq, messages in batch.messages:
+                if one is channel:
+                    yield first_seq, messages
+
+    @property
+    def _open_bytes(self) -> int:
+        return self.core.batch_bytes + self._bytes
+
+    # ---- used by the proposer
+
+    def close_if_full(self) -> bool:
+        """If the batch being filled is full, queue it for proposal to Raft, start a new one, and return True."""
+        is_full = (
+            self._open_bytes >= BATCH_MAX_BYTES or len(self.core.dirty) >= CHANNELS_MAX or self._cost >= REQUESTS_MAX
+        )
+        if is_full:
+            self._full.append(self._close())
+        return is_full
+
+    @property
+    def is_due(self) -> bool:
+        """Whether there is anything to propose."""
+        return bool(self._full or self.core.dirty or self._operations or self._creations or self._progress_wanted)
+
+    def take(self) -> EntryBatch:
+        """Remove and return the oldest batch for proposing to Raft: a full one, or else the one still being filled."""
+        return self._full.popleft() if self._full else self._close()
+
+    def includes_progress(self, batch: EntryBatch) -> bool:
+        """Return whether the log entry for `batch` should also carry subscriptions' delivery positions and acks.
+
+        It should if their replication is due, or if the batch needs an entry anyway and no timer for their replication
+        is running. If so, the request made with `want_progress` is cleared.
+        """
+        has_content = bool(batch.messages or batch.operations)
+        is_taken = self._progress_wanted or (self._progress_timer is None and has_content)
+        if is_taken:
+            self._progress_wanted = False
+        return is_taken
+
+    @property
+    def has_operations(self) -> bool:
+        """Whether the batch being collected for the next log entry contains any operation, apart from messages."""
+        return bool(self._operations)
+
+    def confirm_received(self) -> None:
+        """Record that all publishes received so far arrived while this leader's lease was valid.
+
+        No other leader can have received them, so they get a PubAck or an error even if leadership is lost.
+        """
+        self._confirmed_acks = len(self.core.acks)
+
+    def stop(self, *, is_suspended: bool = False, is_failed: bool = False) -> list[EntryBatch]:
+        """Stop accepting operations when leadership ends, and remove and return all batches not yet proposed.
+
+        Operations that are added later are refused, or ignored if `is_failed`. If `is_suspended`, the PubAcks of
+        publishes that arrived after the lease lapsed are dropped, because another leader may have received and accepted
+        the same publishes (B401).
+        """
+        confirmed = self._confirmed_acks
+        batches = [*self._full, self._close()]
+        if is_suspended:
+            del batches[-1].acks[confirmed:]
+        self._full.clear()
+        self.is_stopped = True
+        self.is_failed = is_failed
+        if self._progress_timer is not None:
+            self._progress_timer.cancel()
+            self._progress_timer = None
+        return batches
+
+    def _close(self) -> EntryBatch:
+        """Return the messages and operations collected so far as the batch for one log entry, and start a new batch."""
+        size = self._open_bytes
+        messages, acks = self.core.take_batch()
+        batch = EntryBatch(size, self._creations, messages, self._operations, acks, self.core.last_timestamp_ns)
+        self._creations = []
+        self._operations = []
+        self._cost = self._bytes = self._confirmed_acks = 0
+        return batch
+
+    # ---- scheduling
+
+    def _progress_due(self) -> None:
+        self._progress_timer = None
+        self._progress_wanted = True
+        self.kick()
+
+    def kick_soon(self) -> None:
+        """Arrange for a waiting batch to be proposed in the next event loop iteration."""
+        if not self._kick_scheduled:
+            self._kick_scheduled = True
+            self.loop.call_soon(self._kick_now)
+
+    def _kick_now(self) -> None:
+        self._kick_scheduled = False
+        self.kick()
+
+
+def _bytes_of(operation: Operation) -> int:
+    """Estimate the size of `operation` in an entry. Client and connection IDs have no length limit (B60)."""
+    size = OPERATION_BYTES if isinstance(operation, (ConnectClient, Subscribe)) else SMALL_OPERATION_BYTES
+    if isinstance(operation, (ConnectClient, CloseClient, Subscribe)):
+        size += len(operation.client_id)
+    if isinstance(operation, ConnectClient):
+        size += len(operation.conn_id)
+    return size

@@ -1,0 +1,56 @@
+"""Delays the result of each Raft entry until the store has committed it, if the Raft log is not on disk (O522).
+
+Results are reported in log order, each exactly once. The proposer fills its next batch while it waits for a result, so
+a slow database receives larger entries.
+"""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from raft.node.proposals import Applied, Done, Outcome, Unknown
+
+
+class CommitGate:
+    """Wraps Raft's `propose` so that results are reported only once they are durable. Runs on the event loop."""
+
+    def __init__(
+        self,
+        propose: Callable[[Sequence[bytes], Done, object], int],
+        durable_index: Callable[[], int],
+        on_fatal: Callable[[BaseException], None],
+    ) -> None:
+        """Wrap the Raft node's `propose`. `durable_index` returns the last log index that the store has committed.
+
+        `on_fatal` is called to stop the node if a result callback raises an exception.
+        """
+        self._propose = propose
+        self._durable_index = durable_index
+        self._on_fatal = on_fatal
+        self._held: deque[tuple[int, Outcome, Done]] = deque()
+
+    def propose(self, parts: Sequence[bytes], done: Done, encoded_from: object = None) -> int:
+        """Propose an entry like `RaftNode.propose`, but call `done` only once the entry is durable."""
+
+        def applied(outcome: Outcome) -> None:
+            if isinstance(outcome, Applied):
+                self._held.append((index, outcome, done))
+            else:
+                self.abandon()
+                done(outcome)
+
+        index = self._propose(parts, applied, encoded_from)
+        return index
+
+    def report_durable(self) -> None:
+        """Report the results of all entries that have become durable."""
+        try:
+            while self._held and self._held[0][0] <= self._durable_index():
+                _, outcome, done = self._held.popleft()
+                done(outcome)
+        except Exception as error:  # noqa: BLE001  a failing callback is fatal, as it is in Raft
+            self._on_fatal(error)
+
+    def abandon(self) -> None:
+        """Report the outcome of all waiting entries as unknown, because the leadership has ended."""
+        while self._held:
+            self._held.popleft()[2](Unknown())

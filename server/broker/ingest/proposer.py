@@ -1,0 +1,289 @@
+"""Proposes batches as log entries, and distributes the results of applied entries.
+
+At most one entry is in flight. Meanwhile the next batch fills, and full batches wait in order. When an entry is
+applied, the next one is proposed before the results are distributed, so that disk I/O overlaps with delivery.
+
+An entry contains, in this order: new channels, blocks of messages, the subscriptions' delivery and ack positions, and
+the other operations in order of arrival. Publishes and acks therefore take effect before a close that followed them
+(B126).
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Final, cast
+
+from raft.constants import ENTRY_MAX_BYTES
+from raft.errors import NotLeaderError
+from raft.node.proposals import Applied, Outcome
+from server.broker.ingest.batches import BATCH_MAX_BYTES, Batches, Creation, Done, EntryBatch, PendingOperation
+from server.broker.ingest.blocks import split_blocks
+from server.broker.ingest.live_channel import LiveChannel
+from server.errors import InvariantError
+from server.protocol import responses
+from store.entries import block as blocks
+from store.entries import entry
+from store.entries.operations import Append, GroupProgress, Operation, Progress
+from store.machine import refusals
+from store.machine.state import Block, Refusal, Result
+
+logger = logging.getLogger(__name__)
+
+LARGE_ENTRY_CHANNELS: Final = 250
+"""Number of channels at which an entry takes so long to apply that the next proposal waits for the next loop iteration,
+to let other callbacks run."""
+
+PROGRESS_MAX: Final = 250
+"""Maximum number of subscriptions and queue groups whose delivery and ack positions are saved in one log entry."""
+
+MESSAGE_MAX_BYTES: Final = 48 * 1024 * 1024
+"""Maximum size of a message in bytes, even if NATS allows more. The message must fit into one entry together with the
+rest of its batch."""
+
+assert BATCH_MAX_BYTES + MESSAGE_MAX_BYTES + 8 * 1024 * 1024 < ENTRY_MAX_BYTES
+
+
+@dataclass(slots=True)
+class AppliedBatch:
+    """A summary of an applied log entry, from which the leader acknowledges publishes and delivers new messages."""
+
+    creations: list[Creation]
+    """The entry's operations that create channels, including those that were refused."""
+    channels: list[LiveChannel]
+    """The channels that have new messages."""
+    acks: list[bytes]
+    """Byte strings that concatenate to the NATS messages that acknowledge the batch's publishes (PubAcks)."""
+    progress: list[Progress | GroupProgress]
+
+
+@dataclass(slots=True)
+class _Sealed:
+    """A batch whose operations are in their final order, with the callbacks that wait for their results."""
+
+    operations: list[Operation]
+    appends: list[tuple[int, LiveChannel, int, list[bytes]]]
+    """The blocks of messages to append, each as (index in `operations`, channel, first sequence, messages)."""
+    waiters: list[tuple[int, Done]]
+    batch: AppliedBatch
+    timestamp_ns: int
+
+
+@dataclass(slots=True)
+class Proposer:
+    """Turns the batches of one leadership into log entries, one entry at a time."""
+
+    batches: Batches
+    propose: Callable[[Sequence[bytes], Callable[[Outcome], None], object], int]
+    """Proposes an entry. The arguments are its encoded parts, the outcome callback, and its operations, which the store
+    receives so that it need not decode them."""
+    must_wait: Callable[[], bool]
+    """Returns whether proposals must wait because storing or delivering earlier messages lags behind. If so, proposing
+    is restarted later by a call to `kick`."""
+    take_progress: Callable[[int], list[Progress | GroupProgress]]
+    """Returns operations that save the changed delivery and ack positions of at most the given number of subscriptions
+    and queue groups. If more remain, `want_progress` is called later to schedule another entry."""
+    wall_ns: Callable[[], int]
+    on_created: Callable[[list[Creation], list[Result]], None]
+    """Called with channel creations and their results, after they are applied or refused."""
+    on_applied: Callable[[AppliedBatch], None]
+    on_refused: Callable[[list[bytes], str], None]
+    """Called to send an error to the publishers of refused messages, with their prepared PubAck frames and the error
+    text. It is called after the other operations of the same batches have been refused."""
+    on_lost: Callable[[], None]
+    """Called when Raft rejects or loses an entry, which ends the leadership. The callback must call `stop`."""
+    on_fatal: Callable[[BaseException], None]
+    on_backlog_changed: Callable[[], None]
+    """Called when the amount of client input that waits to be proposed may have changed by a whole batch, so that
+    backpressure can be updated."""
+    confirm: Callable[[], bool]
+    """Returns whether the leader's lease is still valid (B401). If it has lapsed, the call also pauses proposing."""
+    _in_flight: bool = False
+    _is_suspended: bool = False
+    _idle: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def __post_init__(self) -> None:
+        self.batches.kick = self.kick
+
+    def kick(self) -> None:
+        """Propose the next batch, if there is one and no entry is in flight."""
+        if self.batches.is_stopped or self._is_suspended:
+            return
+        was_full = self.batches.close_if_full()
+        if not self._in_flight:
+            self._propose_next()
+        elif not was_full:
+            return  # the common case under load: the backlog has not changed by a batch
+        self.on_backlog_changed()
+
+    def _propose_next(self) -> None:
+        """Propose the oldest waiting batch that is not empty, unless the store or delivery must catch up first."""
+        while self.batches.is_due:
+            if self.must_wait():
+                return
+            self._idle.clear()
+            sealed = self._seal(self.batches.take())
+            if sealed.operations:
+                self._propose(sealed)
+                return
+        self._idle.set()
+
+    def _propose(self, sealed: _Sealed) -> None:
+        parts = self._encode(sealed)
+        self._in_flight = True
+        try:
+            self.propose(parts, lambda outcome: self._finished(sealed, outcome), sealed.operations)
+        except NotLeaderError:
+            self._in_flight = False
+            self.on_lost()
+            self._refuse(
+                sealed.batch.creations, [done for _, done in sealed.waiters], sealed.batch.acks, responses.NOT_LEADER
+            )
+
+    async def drain(self) -> None:
+        """Wait until all queued operations, and any that their callbacks add, are committed and applied.
+
+        Returns at once if the proposer has stopped.
+        """
+        self.batches.want_progress(at_once=True)
+        while not self.batches.is_stopped:
+            self._idle.clear()
+            self.kick()
+            await self._idle.wait()
+            if not (self.batches.has_operations or self._in_flight):
+                return
+
+    def suspend(self) -> None:
+        """Stop proposing log entries until the leader's lapsed lease is renewed (B401).
+
+        If the leadership ends instead, the waiting operations are certainly not in the log and can be refused safely
+        (B400).
+        """
+        self._is_suspended = True
+
+    def resume(self) -> None:
+        """Allow proposals again after the leader's lease was renewed. The next `kick` call proposes the next batch."""
+        self._is_suspended = False
+
+    def stop(self) -> None:
+        """Stop proposing because the leadership has ended, and refuse everything that was not proposed (B400)."""
+        if self.batches.is_failed:
+            return
+        batches = self.batches.stop(is_suspended=self._is_suspended)
+        self._idle.set()
+        creations = [one for batch in batches for one in batch.creations]
+        waiting = [one.done for batch in batches for one in batch.operations if one.done is not None]
+        acks = [fragment for batch in batches for fragment in batch.acks]
+        self._refuse(creations, waiting, acks, responses.NOT_LEADER)
+
+    # ---- sealing
+
+    def _seal(self, batch: EntryBatch) -> _Sealed:
+        """Put the operations of `batch` in their final order, adding the latest delivery and ack positions."""
+        operations: list[Operation] = [*batch.creations]
+        waiters: list[tuple[int, Done]] = []
+        appends: list[tuple[int, LiveChannel, int, list[bytes]]] = []
+        for channel, first_seq, messages in batch.messages:
+            seq = first_seq
+            for run in split_blocks(messages):
+                appends.append((len(operations), channel, seq, run))
+                operations.append(Append(0, 0, 0, 0, 0))  # a placeholder until `_encode` has the block's size
+                seq += len(run)
+        progress: list[Progress | GroupProgress] = []
+        if self.batches.includes_progress(batch):
+            progress = self.take_progress(PROGRESS_MAX)
+            operations += progress
+            if progress:
+                self.batches.want_progress()
+        for operation, done in self._drop_expired(batch.operations):
+            if done is not None:
+                waiters.append((len(operations), done))
+            operations.append(operation)
+            if isinstance(operation, (Progress, GroupProgress)):
+                progress.append(operation)
+        channels = [channel for channel, _, _ in batch.messages]
+        applied = AppliedBatch(creations=batch.creations, channels=channels, acks=batch.acks, progress=progress)
+        return _Sealed(operations, appends, waiters, applied, batch.timestamp_ns)
+
+    def _drop_expired(self, operations: list[PendingOperation]) -> list[tuple[Operation, Done | None]]:
+        """Refuse the operations whose deadline has passed (B81), and return the others with their callbacks."""
+        now = self.batches.loop.time()
+        for one in operations:
+            if one.deadline < now and one.done is not None:
+                one.done(Refusal(responses.WAITED_TOO_LONG))
+        return [(one.operation, one.done) for one in operations if one.deadline >= now]
+
+    def _encode(self, sealed: _Sealed) -> list[bytes]:
+        """Serialize the batch as a log entry, and return its parts.
+
+        An Append operation includes the encoded size of its block of messages, so it is only filled in here.
+        """
+        encoded: list[bytes] = []
+        for index, channel, first_seq, messages in sealed.appends:
+            parts = blocks.encode_parts(messages)
+            encoded += parts
+            size = len(parts[0]) + len(parts[1])
+            sealed.operations[index] = Append(channel.channel_id, first_seq, len(messages), size, sealed.timestamp_ns)
+        return entry.encode(sealed.operations, encoded, self.wall_ns())
+
+    # ---- results
+
+    def _finished(self, sealed: _Sealed, outcome: Outcome) -> None:
+        """Handle an entry that was applied or whose outcome is unknown. Raft calls this in log order while applying."""
+        self._in_flight = False
+        if not isinstance(outcome, Applied):
+            self.on_lost()
+            waiting = [done for _, done in sealed.waiters]
+            self._refuse(sealed.batch.creations, waiting, sealed.batch.acks, responses.OUTCOME_UNKNOWN)
+            return
+        self.confirm()
+        results = cast("list[Result]", outcome.result)
+        violation = _invariant_violation(sealed, results)
+        if violation is not None:
+            self._fail(InvariantError(violation))
+            return
+        for index, _, _, messages in sealed.appends:
+            cast("Block", results[index]).messages = messages
+        if len(sealed.batch.channels) < LARGE_ENTRY_CHANNELS:
+            self.kick()
+            self.confirm()  # check again, because proposing may have outlasted the lease
+        else:
+            self.batches.kick_soon()
+        self.on_created(sealed.batch.creations, results[: len(sealed.batch.creations)])
+        for index, done in sealed.waiters:
+            result = results[index]
+            done(result)
+        self.on_applied(sealed.batch)
+
+    def _fail(self, error: InvariantError) -> None:
+        """Stop the node without further replies, because an entry had a result that only a bug can explain."""
+        self.batches.stop(is_failed=True)
+        self._idle.set()
+        self.on_fatal(error)
+
+    def _refuse(self, creations: list[Creation], waiting: list[Done], acks: list[bytes], text: str) -> None:
+        """Fail the given channel creations, operations and publishes with the error `text` (B400, B402)."""
+        refusal = Refusal(text)
+        self.on_created(creations, [refusal] * len(creations))
+        for done in waiting:
+            done(refusal)
+        self.on_refused(acks, text)
+
+
+def _invariant_violation(sealed: _Sealed, results: list[Result]) -> str | None:
+    """Describe the first message block or ack position that the state machine refused in an entry, or return None.
+
+    Only a bug in this server can cause such a refusal, and it would lose messages or acks. The exception is the
+    position of a subscription that has since been removed, whose refusal is harmless.
+    """
+    for index, channel, _, _ in sealed.appends:
+        if not isinstance(results[index], Block):
+            return f"a block was refused: channel={channel.name} result={results[index]}"
+    for operation, result in zip(sealed.operations, results, strict=True):
+        if not isinstance(result, Refusal) or result == refusals.INVALID_SUBSCRIPTION:
+            continue
+        if isinstance(operation, Progress):
+            return f"progress was refused: subscription={operation.subscription_id} result={result.text}"
+        if isinstance(operation, GroupProgress):
+            return f"progress was refused: group={operation.group_id} result={result.text}"
+    return None

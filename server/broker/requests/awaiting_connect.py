@@ -1,0 +1,143 @@
+"""With partitioning, buffers requests that arrive before their client's connect is applied (B143, O473).
+
+Every server replies to a connect, and the client proceeds after the first reply. At that point this server may not have
+read or applied the connect yet. The client's requests then wait for at most one second and are retried in order. They
+do not delay other clients.
+
+A close request waits even if its client has timed out before. An immediate "unknown client" error could reach the
+client before the successful reply from another server.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+CONNECT_WAIT_NS: Final = 1_000_000_000
+"""Maximum time that a request waits for its client's connect, in nanoseconds (B143, B425)."""
+
+REFUSED_MAX: Final = 256
+"""Maximum number of clients that are remembered after a request of theirs timed out waiting for their connect. Further
+requests of these clients fail immediately instead of waiting again (B143)."""
+
+REFUSED_KEY_MAX: Final = 256
+"""Maximum length of a client ID or connection ID that is added to the list of clients whose requests timed out waiting
+for their connect. It bounds the memory that the list uses."""
+
+HELD_MAX_BYTES: Final = 16 * 1024 * 1024
+"""Maximum total size of the buffered requests, in bytes. A request that does not fit is refused immediately."""
+
+REQUEST_BYTES: Final = 1024
+"""Overhead that is counted for each buffered request in addition to its payload, in bytes."""
+
+Key = str | bytes
+"""The identifier by which a request refers to its client: a client ID (str) or a connection ID (bytes)."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Held:
+    key: Key
+    size: int
+    due_ns: int
+    retry: Callable[[], None]
+    refuse: Callable[[], None]
+
+
+@dataclass(slots=True)
+class EarlyRequests:
+    """Buffers requests that arrive before their client's connect has been applied, in order of arrival."""
+
+    loop: asyncio.AbstractEventLoop
+    monotonic_ns: Callable[[], int]
+    finish_iteration: Callable[[], None]
+    """A callback that sends the queued replies and Raft proposals. It is needed after buffered requests are retried or
+    rejected, because this output is otherwise flushed only after a socket read."""
+    confirm: Callable[[], bool]
+    """A callback that returns whether this node's leader lease is valid, so that it may reply to clients (B401). If it
+    returns False, `resume` is called when the lease is renewed."""
+    _held: OrderedDict[int, _Held] = field(default_factory=OrderedDict)
+    """The requests by arrival number. A plain dict becomes slow when entries are removed from its front."""
+    _numbers: dict[Key, list[int]] = field(default_factory=dict)
+    _refused: dict[Key, None] = field(default_factory=dict)
+    _bytes: int = 0
+    _count: int = 0
+    _timer: asyncio.TimerHandle | None = None
+
+    def hold(
+        self,
+        key: Key,
+        payload_bytes: int,
+        *,
+        retry: Callable[[], None],
+        refuse: Callable[[], None],
+        is_close: bool = False,
+    ) -> None:
+        """Buffer a request. Call `retry` when its client is registered, or `refuse` when the wait times out.
+
+        `refuse` is called immediately if the buffer is full, or if the client has timed out before and the request is
+        not a close.
+        """
+        size = payload_bytes + REQUEST_BYTES
+        if (key in self._refused and not is_close) or self._bytes + size > HELD_MAX_BYTES:
+            refuse()
+            return
+        self._count += 1
+        self._held[self._count] = _Held(key, size, self.monotonic_ns() + CONNECT_WAIT_NS, retry, refuse)
+        self._numbers.setdefault(key, []).append(self._count)
+        self._bytes += size
+        self._arm()
+
+    def registered(self, client_id: str, conn_id: bytes) -> None:
+        """Retry the buffered requests of a newly registered client, before any later request of that client."""
+        numbers: list[int] = []
+        for key in (client_id, conn_id):
+            self._refused.pop(key, None)
+            numbers += self._numbers.pop(key, ())
+        for number in sorted(numbers):
+            self._take(number).retry()
+        if numbers:
+            self.loop.call_soon(self.finish_iteration)
+
+    def resume(self) -> None:
+        """Restart the timer that rejects buffered requests after a timeout, once the leader's lease is renewed."""
+        self._arm()
+
+    def stop(self) -> None:
+        """Discard the buffered requests without replying, because this node is no longer the leader."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._held.clear()
+        self._numbers.clear()
+
+    def _take(self, number: int) -> _Held:
+        held = self._held.pop(number)
+        self._bytes -= held.size
+        return held
+
+    def _arm(self) -> None:
+        if self._timer is None and self._held:
+            due_ns = next(iter(self._held.values())).due_ns
+            self._timer = self.loop.call_later(max(due_ns - self.monotonic_ns(), 0) / 1e9, self._expire)
+
+    def _expire(self) -> None:
+        self._timer = None
+        if not self.confirm():
+            return
+        now_ns = self.monotonic_ns()
+        late: list[_Held] = []
+        while self._held:
+            oldest = next(iter(self._held.values()))
+            if oldest.due_ns > now_ns:
+                break
+            late += map(self._take, self._numbers.pop(oldest.key))  # the client's later requests fail with it
+            if len(oldest.key) <= REFUSED_KEY_MAX:
+                self._refused[oldest.key] = None
+            if len(self._refused) > REFUSED_MAX:
+                del self._refused[next(iter(self._refused))]
+        self._arm()
+        for held in late:
+            held.refuse()
+        if late:
+            self.finish_iteration()

@@ -1,0 +1,236 @@
+"""The leader's registry of channels, which creates and deletes them and enforces the rules for new ones."""
+
+import logging
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+
+from server.broker.ingest.batches import Batches, Creation
+from server.broker.ingest.core import Core
+from server.broker.ingest.live_channel import LiveChannel
+from server.broker.requests.refusal_log import RefusedRequests
+from server.broker.retention import removal_steps
+from server.config.channel_limits import EffectiveLimits, LimitRules
+from server.errors import RequestError
+from server.protocol import responses
+from server.runtime.logs.output import RepeatedLine
+from server.runtime.time_slices import clear_in_steps
+from store.entries.operations import CreateChannel, DeleteChannel, LeaderLimits, Limits, ReceiveChannel, SetLimits
+from store.machine.state import Channel, Refusal, Result, State
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class Channels:
+    """The leader's channels by name, including those whose creation is not applied yet.
+
+    Invariant: `by_name` and `by_folded_name` hold the same channels, and no two names differ only in case (B63).
+    """
+
+    state: State
+    core: Core
+    batches: Batches
+    rules: LimitRules
+    max_channels: int
+    message_overhead: int
+    """Bytes that count towards max_bytes for each message, in addition to its encoded size (O511)."""
+    on_removed: Callable[[int], None]
+    """Called with the ID of each subscription and queue group that was deleted together with its channel."""
+    refused: RefusedRequests
+    group: str = ""
+    """Name of this node's cluster group, one of several Raft clusters that divide the channels among themselves.
+
+    It is empty if the channels are not divided in this way.
+    """
+    by_name: dict[str, LiveChannel] = field(default_factory=dict)
+    by_folded_name: dict[str, str] = field(default_factory=dict)
+    deleting: set[str] = field(default_factory=set)
+    """Names of the channels that are unavailable because they are being deleted or moved."""
+    _limits: dict[str, EffectiveLimits] = field(default_factory=dict)
+    """The effective limits of each channel in `by_name`."""
+    _receiving: dict[str, Callable[[Result], None]] = field(default_factory=dict)
+    """For each channel that is moving here from another Raft cluster, the callback for the creation of its copy."""
+    _next_id: int = 0
+
+    def recover(self) -> Iterator[None]:
+        """Load the channels from the store when this node becomes the leader, yielding after each channel."""
+        self._next_id = self.state.next_channel_id
+        for channel in tuple(self.state.channels.values()):
+            self._remember(LiveChannel(channel.name, channel.channel_id, channel.last_seq))
+            if channel.name in self.state.arriving or self.state.homes.get(channel.name, self.group) != self.group:
+                self.deleting.add(channel.name)  # another cluster group serves this channel
+            yield
+
+    def clear_in_steps(self) -> Iterator[None]:
+        """Empty the channel registry after this node has lost leadership, in steps that do not block the event loop.
+
+        Results of operations that were already proposed may still arrive.
+        """
+        for known in (self.by_name, self.by_folded_name, self._limits):
+            yield from clear_in_steps(known)
+
+    def corrections(self, found: list[tuple[Channel, Limits]]) -> Iterator[None]:
+        """Find the channels whose replicated limits differ from this node's configuration and so need updating.
+
+        Appends (channel, configured limits) pairs to `found`, and yields after each channel.
+        """
+        for channel in tuple(self.state.channels.values()):
+            limits = self.stored_limits(channel.name)
+            if channel.limits != limits:
+                found.append((channel, limits))
+            yield
+
+    def get(self, name: str) -> LiveChannel | None:
+        """Return the channel, or None if it does not exist or is being deleted or moved."""
+        return None if name in self.deleting else self.by_name.get(name)
+
+    def limits_of(self, name: str) -> EffectiveLimits:
+        """Return the effective limits of a known channel, even while it is being created or deleted (B333)."""
+        return self._limits[name]
+
+    def stored_limits(self, name: str) -> Limits:
+        """Return a channel's configured limits in the form that is replicated through the Raft log.
+
+        The state machine enforces them, and the next leader compares them with its own configuration.
+        """
+        limits = self._limits[name]
+        return Limits(
+            max_msgs=limits.max_msgs,
+            max_bytes=limits.max_bytes,
+            message_overhead=self.message_overhead,
+            by_leader=LeaderLimits(limits.max_subs, limits.max_age_ns, limits.max_inactivity_ns),
+        )
+
+    def adopt_limits(self) -> Iterator[None]:
+        """Replicate the new limits of each channel that a configuration reload has affected (O507, O508).
+
+        Yields after each channel, so that the event loop can run.
+        """
+        for name, channel in tuple(self.by_name.items()):
+            if self.by_name.get(name) is channel:
+                before = self.stored_limits(name)  # the limits after all proposed entries are applied
+                self._limits[name] = self.rules.limits_of(name)
+                limits = self.stored_limits(name)
+                if limits != before:
+                    self.batches.add_sequentially(self._limit_operations(channel, limits), lambda _: None)
+            yield
+
+    def _limit_operations(self, channel: LiveChannel, limits: Limits) -> Iterator[SetLimits]:
+        """Yield operations that change `channel` to `limits` gradually, so that none removes too many messages at once.
+
+        Nothing more is yielded if the configured limits change again meanwhile.
+        """
+        record = self.state.channels_by_id.get(channel.channel_id)
+        for step in [limits] if record is None else removal_steps.steps(record, limits):
+            if self.by_name.get(channel.name) is channel and self.stored_limits(channel.name) == limits:
+                yield SetLimits(channel.channel_id, step)
+
+    def find_or_create(self, name: str) -> LiveChannel:
+        """Return the channel for a publish or subscribe, and create it if it does not exist (B64, B93).
+
+        Raises:
+            RequestError: the channel is being deleted (B339), its name differs from another only in case (B63), or
+                there are too many channels (B331).
+
+        """
+        channel = self.by_name.get(name)
+        if channel is not None:
+            if name in self.deleting:
+                raise RequestError(responses.CHANNEL_IS_BEING_DELETED, field="channel", value=name)
+            return channel
+        channel = self._create(name, 0)
+        self.batches.create_channel(CreateChannel(channel.channel_id, name, self.stored_limits(name)))
+        return channel
+
+    def _create(self, name: str, last_seq: int) -> LiveChannel:
+        existing = self.by_folded_name.get(name.lower())
+        if existing is not None:
+            raise self._refused(name, responses.case_conflict(name, existing))
+        if self.max_channels and len(self.by_name) >= self.max_channels:
+            raise self._refused(name, responses.TOO_MANY_CHANNELS)
+        channel = LiveChannel(name, self._next_id, last_seq)
+        self._next_id += 1
+        self._remember(channel)
+        return channel
+
+    def receive(self, name: str, first_seq: int, origin: str, done: Callable[[Result], None]) -> None:
+        """Create the copy of a channel that is moving here from the cluster group `origin`.
+
+        Clients cannot use the channel until `open` is called. Raises RequestError if it cannot be created.
+        """
+        channel = self._create(name, first_seq - 1)
+        self.deleting.add(name)
+
+        self._receiving[name] = done
+        limits = self.stored_limits(name)
+        self.batches.create_channel(ReceiveChannel(channel.channel_id, name, limits, first_seq, origin))
+
+    def open(self, name: str) -> LiveChannel:
+        """Allow clients to use a channel whose move here from another Raft cluster is complete, and return it."""
+        self.deleting.discard(name)
+        channel = self.by_name[name]
+        channel.renumber()
+        return channel
+
+    def close(self, name: str) -> None:
+        """Refuse requests for the channel until its deletion is applied or refused (B339)."""
+        self.deleting.add(name)
+        self.core.forget_lines()
+
+    def delete(self, name: str, done: Callable[[Result], None], *, cost: int = 1) -> None:
+        """Propose deleting a channel whose subscriptions are all offline (B336), and call `done` with the result.
+
+        `cost` is the estimated time to apply the deletion, as a multiple of one ordinary request.
+        """
+        channel = self.by_name[name]
+        logger.debug('Channel "%s" is being deleted', name)
+        self.close(name)
+        record = self.state.channels_by_id[channel.channel_id]
+        keys = [*record.subscription_ids, *record.group_ids]
+
+        def applied(result: Result) -> None:
+            self._deleted(channel, keys, result)
+            done(result)
+
+        self.batches.add(DeleteChannel(channel.channel_id), applied, cost=cost)
+
+    def _remember(self, channel: LiveChannel) -> None:
+        self.by_name[channel.name] = channel
+        self.by_folded_name[channel.name.lower()] = channel.name
+        self._limits[channel.name] = self.rules.limits_of(channel.name)
+
+    def _forget(self, name: str) -> None:
+        for known, key in ((self.by_name, name), (self.by_folded_name, name.lower()), (self._limits, name)):
+            known.pop(key, None)
+
+    def created(self, creations: list[Creation], results: list[Result]) -> None:
+        """Handle the results of channel creations: log the new channels and unregister the refused ones."""
+        names: list[str] = []
+        for operation, result in zip(creations, results, strict=True):
+            if isinstance(result, Refusal):
+                self.refused.channel(operation.name, result.text)
+                self.deleting.discard(operation.name)
+                self._forget(operation.name)
+            if isinstance(operation, ReceiveChannel):
+                self._receiving.pop(operation.name)(result)
+            elif not isinstance(result, Refusal):
+                names.append(operation.name)
+        if names:
+            logger.info(RepeatedLine('Channel "%s" has been created', names))
+
+    def _refused(self, name: str, text: str) -> RequestError:
+        self.refused.channel(name, text)
+        return RequestError(text, field="channel", value=name)
+
+    def _deleted(self, channel: LiveChannel, keys: list[int], result: Result) -> None:
+        """Handle the result of a deletion. `keys` holds the IDs of the channel's subscriptions and queue groups."""
+        name = channel.name
+        self.deleting.discard(name)
+        if isinstance(result, Refusal):
+            if result.text not in responses.LOST:
+                logger.error('Error deleting channel "%s": %s', name, result.text)
+            return
+        self._forget(name)
+        for key in keys:
+            self.on_removed(key)
+        logger.info('Channel "%s" has been deleted', name)

@@ -1,0 +1,307 @@
+"""Handles the connect, close and ping requests of clients (B40 to B77, B105, B345)."""
+
+import logging
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final, Protocol
+
+from google.protobuf.message import DecodeError
+
+from server.broker.heartbeats.sender import HeartbeatSender
+from server.broker.ingest.batches import Batches
+from server.broker.ingest.core import Core
+from server.broker.requests.awaiting_connect import EarlyRequests
+from server.broker.requests.disconnects import Disconnects
+from server.broker.requests.refusal_log import RefusedRequests
+from server.broker.requests.unapplied import Unapplied
+from server.nats.message import Message
+from server.nats.outbox import Outbox
+from server.nats.requests import Requests
+from server.protocol import names, responses
+from server.protocol.stan_pb2 import (
+    CloseRequest,
+    CloseResponse,
+    ConnectRequest,
+    ConnectResponse,
+    Ping,
+    PingResponse,
+)
+from server.protocol.subjects import Subjects
+from store.entries.operations import ConnectClient
+from store.machine import refusals
+from store.machine.state import Client, Refusal, Result, State
+
+logger = logging.getLogger(__name__)
+
+DUPLICATE_PROBE_S: Final = 0.5
+"""Time in which a registered client must reply when another client connects with its ID, in seconds (B50)."""
+
+SERVER_PROTOCOL: Final = 1
+"""The protocol version that every ConnectResponse reports (B21)."""
+
+
+class MissedConnectSource(Protocol):
+    """The record of client connect requests that this leader may have missed and should replay.
+
+    With channel partitioning, another Raft cluster may have answered them. Each is a (payload, reply subject) pair.
+    """
+
+    def take_one(self, client_id: str) -> tuple[bytes, bytes] | None:
+        """Remove and return the recorded connect request of `client_id` that this leader may have missed, if any."""
+        ...
+
+    def take_first(self) -> tuple[bytes, bytes] | None:
+        """Remove and return the oldest recorded connect request that this leader may have missed, if there is one."""
+        ...
+
+    def answered(self, client_id: str, reply: bytes) -> None:
+        """Discard the recorded copy of a client's connect request, which needs no replay: this leader has replied."""
+        ...
+
+
+@dataclass(slots=True)
+class Clients:
+    """Handles the connect, close and ping requests of clients on the leader.
+
+    It tracks only the connects in progress. Registered clients are part of the replicated state.
+    """
+
+    state: State
+    core: Core
+    batches: Batches
+    outbox: Outbox
+    requests: Requests
+    prober: HeartbeatSender
+    departures: Disconnects
+    subjects: Subjects
+    refused: RefusedRequests
+    unapplied: Unapplied
+    early: EarlyRequests | None = None
+    """With channel partitioning, the buffer for requests that arrive before their client is registered here (B143)."""
+    missed: MissedConnectSource | None = None
+    """Recorded connect requests that this leader may have missed, so that it can still register those clients.
+
+    With channel partitioning, another Raft cluster that shares the cluster ID may have answered them.
+    """
+    connecting: set[str] = field(default_factory=set)
+    _probing: dict[str, bytes] = field(default_factory=dict)
+    """The reply subjects of connect requests whose client ID is already in use, by client ID.
+
+    Each request waits while the server checks whether the client that has the ID is still alive.
+    """
+
+    def connect(self, message: Message) -> None:
+        """Register a client, or reply with the first failed check (B40).
+
+        If the client ID is in use, its current owner is first sent a heartbeat to see whether it is alive (B50).
+        """
+        reply = message.reply
+        try:
+            request = ConnectRequest.FromString(message.payload)
+        except DecodeError:
+            self._refuse_connect(reply, responses.INVALID_CONNECT, ConnectRequest())
+            return
+        client_id = request.clientID
+        if not request.heartbeatInbox or not names.is_inbox(request.heartbeatInbox):
+            self._refuse_connect(reply, responses.INVALID_CONNECT, request)
+        elif not names.is_client_id(client_id):
+            self._refuse_connect(reply, responses.INVALID_CLIENT_ID, request)
+        elif client_id in self.connecting:
+            self._refuse_connect(reply, responses.DUPLICATE_CLIENT_ID, request)
+        else:
+            self.connecting.add(client_id)
+            client = self.unapplied.client(client_id)
+            if client is None:
+                self._register(request, reply)
+            else:
+                self._probing[client_id] = reply
+                self.unapplied.contested.add(client_id)
+                self.requests.send(
+                    client.heartbeat_inbox,
+                    b"",
+                    DUPLICATE_PROBE_S,
+                    lambda answer: self._probed(client, request, reply, is_answered=answer is not None),
+                )
+
+    def connect_missed(self) -> Iterator[None]:
+        """Register the clients whose connect requests this leader may have missed (O475), yielding after each.
+
+        With channel partitioning, another Raft cluster may have answered those requests.
+        """
+        while self.missed is not None and (found := self.missed.take_first()):
+            payload, reply = found
+            self._replay_connect(Message(0, b"", reply, b"", payload))
+            yield
+
+    def connect_if_missed(self, client_id: str) -> None:
+        """Register the client before its subscribe request is handled, if this leader missed its connect request.
+
+        With channel partitioning, another Raft cluster may have answered the connect. The client may even have closed
+        and reconnected without this leader noticing.
+        """
+        found = None if self.missed is None else self.missed.take_one(client_id)
+        if found is not None:
+            self._replay_connect(Message(0, b"", found[1], b"", found[0]))
+
+    def _replay_connect(self, message: Message) -> None:
+        """Register a client from a recorded connect request that this leader may have missed.
+
+        Nothing happens if that connection is already registered, or if the client's connect is in progress.
+        """
+        try:
+            request = ConnectRequest.FromString(message.payload)
+        except DecodeError:
+            return
+        client = self.unapplied.client(request.clientID)
+        is_known = client is not None and (client.conn_id, client.heartbeat_inbox) == (
+            request.connID,
+            request.heartbeatInbox,
+        )
+        if not is_known and request.clientID not in self.connecting:
+            self.connect(message)
+
+    def close(self, message: Message) -> None:
+        """Handle a close request (B105), which identifies the client only by its client ID (B55)."""
+        reply = message.reply
+        try:
+            client_id = CloseRequest.FromString(message.payload).clientID
+        except DecodeError:
+            self._refuse_close(message, responses.INVALID_CLOSE)
+            return
+        if self.unapplied.client(client_id) is None:
+            if self.early is None:
+                self._refuse_close(message, responses.UNKNOWN_CLIENT_ID)
+                return
+
+            def refuse() -> None:
+                self._refuse_close(message, responses.UNKNOWN_CLIENT_ID)
+
+            # This close applies only to a connect that was read before it. A later connect starts a new connection.
+            is_connecting = client_id in self.connecting
+            self.early.hold(
+                client_id,
+                len(message.payload),
+                retry=(lambda: self.close(message)) if is_connecting else refuse,
+                refuse=refuse,
+                is_close=True,
+            )
+            return
+        self.departures.begin(
+            client_id, lambda result: self._answer_close(reply, result.text if isinstance(result, Refusal) else "")
+        )
+
+    def ping(self, message: Message) -> None:
+        """Reply to a client's ping immediately, without a Raft log entry (B70 to B76).
+
+        With channel partitioning, a ping can arrive before this node has registered the client. A ping from an unknown
+        connection is then buffered until the client's connect request has been handled.
+        """
+        try:
+            conn_id = Ping.FromString(message.payload).connID
+        except DecodeError:
+            return
+        if not conn_id:
+            return
+        client = self.unapplied.client_of_connection(conn_id)
+        if client is None:
+
+            def refuse() -> None:
+                error = PingResponse(error=responses.CLIENT_REPLACED)
+                self.outbox.send(message.reply, error.SerializeToString())
+
+            if self.early is None:
+                refuse()
+            else:
+                self.early.hold(conn_id, len(message.payload), retry=lambda: self.ping(message), refuse=refuse)
+            return
+        self.outbox.send(message.reply, b"")
+        self.prober.expedite(client.client_id)
+
+    def refuse_probing(self) -> None:
+        """Refuse all connect requests that wait for a duplicate client ID check, as this node stops leading (B400)."""
+        for reply in self._probing.values():
+            self._refuse_connect(reply, responses.NOT_LEADER, ConnectRequest())
+        self._probing.clear()
+
+    def _probed(self, old: Client, request: ConnectRequest, reply: bytes, *, is_answered: bool) -> None:
+        """Refuse the connect if the current owner of the client ID replied, and otherwise replace that client (B50)."""
+        del self._probing[old.client_id]
+        self.unapplied.contested.discard(old.client_id)
+        if is_answered:
+            self.connecting.discard(request.clientID)
+            self._refuse_connect(reply, responses.DUPLICATE_CLIENT_ID, request)
+            if self.early is not None:
+                self.early.registered(old.client_id, old.conn_id)
+            return
+        if self.unapplied.client(old.client_id) is old:
+            self.departures.begin(old.client_id, lambda _result: None)
+        self._register(request, reply, "Replaced old client")
+
+    def _register(self, request: ConnectRequest, reply: bytes, log_text: str = "Connected") -> None:
+        """Propose the registration of a client. `log_text` describes the event in the debug log."""
+        operation = ConnectClient(
+            client_id=request.clientID,
+            conn_id=request.connID,
+            heartbeat_inbox=request.heartbeatInbox,
+            protocol=request.protocol,
+            ping_interval_s=request.pingInterval,
+            ping_max_out=request.pingMaxOut,
+        )
+        self.departures.connect_after_close(
+            request.clientID,
+            lambda: self.batches.add(operation, lambda result: self._registered(request, reply, result, log_text)),
+        )
+
+    def _registered(self, request: ConnectRequest, reply: bytes, result: Result, log_text: str) -> None:
+        """Reply to a connect request, once Raft has applied or refused the client's registration (B42, B43)."""
+        self.connecting.discard(request.clientID)
+        self.core.forget_lines()
+        if result == refusals.DUPLICATE_CLIENT_ID:
+            # A channel move has meanwhile registered the client's previous connection here, so start over.
+            self.connect(Message(0, b"", reply, b"", request.SerializeToString()))
+            return
+        if isinstance(result, Refusal):
+            self.refused.registration(request.clientID, result.text)
+            self._refuse_connect(reply, result.text, request)
+            return
+        self._note_answered(request.clientID, reply)
+        if request.clientID in self.state.clients:  # otherwise a later operation in the same entry closed it
+            self.prober.start(request.clientID)
+        logger.debug("[Client:%s] %s (Inbox=%s)", request.clientID, log_text, request.heartbeatInbox)
+        subjects = self.subjects
+        response = ConnectResponse(
+            pubPrefix=subjects.publish_prefix,
+            subRequests=subjects.subscribe,
+            unsubRequests=subjects.unsubscribe,
+            closeRequests=subjects.close,
+            subCloseRequests=subjects.close_subscription,
+            protocol=SERVER_PROTOCOL,
+        )
+        if request.protocol >= 1:
+            response.pingRequests = subjects.ping
+            response.pingInterval = request.pingInterval
+            response.pingMaxOut = request.pingMaxOut
+        self.outbox.send(reply, response.SerializeToString())
+        if self.early is not None:
+            self.early.registered(request.clientID, request.connID)
+
+    def _note_answered(self, client_id: str, reply: bytes) -> None:
+        """Note that this leader has answered a connect request, so that it is not replayed as a missed one.
+
+        If it were replayed later, it could replace a newer client with the same ID that is briefly unresponsive.
+        """
+        if self.missed is not None:
+            self.missed.answered(client_id, reply)
+
+    def _refuse_connect(self, reply: bytes, text: str, request: ConnectRequest) -> None:
+        self.refused.connect(request, text)
+        if text == responses.DUPLICATE_CLIENT_ID:
+            self._note_answered(request.clientID, reply)
+        self.outbox.send(reply, ConnectResponse(error=text).SerializeToString())
+
+    def _refuse_close(self, message: Message, text: str) -> None:
+        self.refused.close(message, text)
+        self._answer_close(message.reply, text)
+
+    def _answer_close(self, reply: bytes, text: str) -> None:
+        self.outbox.send(reply, CloseResponse(error=text).SerializeToString())

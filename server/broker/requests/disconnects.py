@@ -1,0 +1,161 @@
+"""Closes clients (B345): stops their subscriptions in time slices, and then proposes the CloseClient operation.
+
+Requests treat a client as unregistered as soon as its close begins. A new connect with the same client ID is proposed
+after the close.
+
+If the client's queue members have very many pending messages, these are reassigned before the close is proposed (B445).
+This is done for one client at a time, and clients that need no reassignment are closed in the meantime.
+"""
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from server.broker.delivery.engine import Engine
+from server.broker.heartbeats.schedule import Heartbeats
+from server.broker.ingest.batches import Batches
+from server.broker.ingest.core import Core
+from server.broker.requests import subscription_log
+from server.broker.requests.subscriptions import Subscriptions
+from server.broker.requests.unapplied import AnySubscription, Unapplied
+from server.runtime.time_slices import run_slice
+from store.entries.operations import CloseClient
+from store.machine.state import Refusal, Result, State, group_key
+
+logger = logging.getLogger(__name__)
+
+SUBSCRIPTIONS_PER_REQUEST: Final = 20
+"""The number of subscriptions whose removal takes about as long to apply as one ordinary request. It is used to
+estimate the cost of closing a client, so that a log entry stays quick to apply: a client with 2500 subscriptions fills
+an entry."""
+
+
+@dataclass(slots=True)
+class Disconnects:
+    """The queue of clients that are being closed, which are processed one at a time."""
+
+    state: State
+    core: Core
+    batches: Batches
+    heartbeats: Heartbeats
+    subscriptions: Subscriptions
+    engine: Engine
+    unapplied: Unapplied
+    monotonic_ns: Callable[[], int]
+    steps: Iterator[None] = field(default=iter(()))
+    """A generator that does the remaining work of stopping the queued clients' subscriptions and proposing their
+    closes."""
+    _waiting: dict[str, Callable[[Result], None]] = field(default_factory=dict)
+    """The result callbacks of the closes that are not proposed yet, by client ID."""
+    _deferred_connects: dict[str, Callable[[], None]] = field(default_factory=dict)
+    """The postponed connect requests, by client ID. Each callback runs once the close of the previous client with that
+    ID has been proposed to Raft."""
+    _queue: deque[str] = field(default_factory=deque)
+    """The IDs of the closing clients whose subscriptions have not been stopped yet."""
+    _postponed: list[str] | None = None
+    """The IDs of closing clients that wait for their turn to have their unacknowledged messages reassigned to other
+    queue members. Only one client's messages are reassigned at a time. None if no reassignment is in progress."""
+
+    def begin(self, client_id: str, done: Callable[[Result], None]) -> None:
+        """Unregister the client and start closing its subscriptions. `done` receives the result of the close."""
+        inbox = self.state.clients[client_id].heartbeat_inbox
+
+        def ended(result: Result) -> None:
+            if not isinstance(result, Refusal):
+                logger.debug("[Client:%s] Closed (Inbox=%s)", client_id, inbox)
+            done(result)
+
+        self.core.forget_lines()
+        self.heartbeats.stop(client_id)
+        self.unapplied.begin_client_close(client_id)
+        self._waiting[client_id] = ended
+        self._enqueue([client_id])
+
+    def _enqueue(self, client_ids: list[str]) -> None:
+        is_idle = not self._queue
+        self._queue += client_ids
+        if is_idle and client_ids:
+            self.steps = self._stop_and_propose()
+            self._run_slice()
+
+    def time_out(self, client_id: str) -> None:
+        """Close a client that has missed too many consecutive heartbeats (B341)."""
+        if self.unapplied.client(client_id) is not None:
+            logger.error("[Client:%s] Timed out on heartbeats", client_id)
+            self.begin(client_id, lambda _result: None)
+
+    def connect_after_close(self, client_id: str, connect: Callable[[], None]) -> None:
+        """Call `connect` now, or, if a client with this ID is being closed, once that close is proposed."""
+        if client_id in self._waiting:
+            self._deferred_connects[client_id] = connect
+        else:
+            connect()
+
+    def abort(self) -> None:
+        """Fail the client close requests that have not been proposed to Raft, because leadership was lost (B400)."""
+        self.steps = iter(())
+        self._queue.clear()
+        self._postponed = None
+        for client_id in tuple(self._waiting):
+            self._propose(client_id, [], cost=1)
+
+    def _run_slice(self) -> None:
+        if not run_slice(self.steps, self.monotonic_ns):
+            self.batches.loop.call_soon(self._run_slice)
+
+    def _stop_and_propose(self) -> Iterator[None]:
+        while self._queue:
+            client_id = self._queue[0]
+            client = self.state.clients[client_id]
+            overloaded = self.engine.overloaded_by(client.subscription_ids)
+            if overloaded and self._postponed is not None:
+                self._postponed.append(self._queue.popleft())
+                if self._queue:
+                    yield
+                continue
+            cost = 1 + len(client.subscription_ids) // SUBSCRIPTIONS_PER_REQUEST
+            ending: list[AnySubscription] = []
+            try:
+                ending, extra_cost = yield from self.subscriptions.stop_all_of(client)
+                cost += extra_cost
+            except Exception:  # a bug must not block the close of this client or of the following ones
+                logger.exception("failed to stop the subscriptions of a closing client: client=%s", client_id)
+            self._queue.popleft()
+            if overloaded:
+                self._postponed = []
+                reports = self.engine.reassign_early(overloaded, self._waiting)
+                self.batches.add_sequentially(reports, partial(self._reassigned, client_id, ending, cost))
+                continue
+            self._propose(client_id, ending, cost=cost)
+            if cost > 1 and self.engine.context.port.lease.confirm():
+                # This normally happens after a socket read, but clients that time out are closed without one.
+                self.batches.close_if_full()
+
+    def _reassigned(self, client_id: str, ending: list[AnySubscription], cost: int, _result: Result) -> None:
+        """Continue closing a client once the unacknowledged messages of its queue subscriptions have been reassigned.
+
+        The close is proposed to Raft even if the reassignment failed, because applying it reassigns any remaining
+        messages.
+        """
+        postponed, self._postponed = self._postponed, None
+        if postponed is not None:  # otherwise the leadership has ended and the close was refused
+            self._propose(client_id, ending, cost=cost)
+            self._enqueue(postponed)
+
+    def _propose(self, client_id: str, ending: list[AnySubscription], *, cost: int) -> None:
+        done = self._waiting.pop(client_id)
+
+        def applied(result: Result) -> None:
+            self.unapplied.finish_client_close(client_id)
+            self.engine.members_ended(dict.fromkeys(group_key(one) for one in ending if one.queue_group))
+            if not isinstance(result, Refusal):
+                subscription_log.ended(self.state, ending, is_unsubscribe=False)
+            done(result)
+
+        self.batches.add(CloseClient(client_id), applied, cost=cost)
+        connect = self._deferred_connects.pop(client_id, None)
+        if connect is not None:
+            connect()

@@ -1,0 +1,223 @@
+"""Filters client requests under partitioning, where servers divide the channels among them (B140, B141, B143).
+
+The server subscribes to publishes once for each entry in its channel list. If two entries match a channel, each publish
+arrives twice, and only the copy from the subscription of the channel's own entry is accepted.
+
+Requests for other channels get no reply, because another server replies to them. Requests from unknown clients wait for
+the client's connect.
+"""
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, Protocol
+
+from server.broker.ingest.control_lines import KIND_IGNORED, KIND_PUBLISH, Line
+from server.broker.ingest.core import Core
+from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
+from server.broker.requests.awaiting_connect import EarlyRequests
+from server.broker.requests.publish import PublishGate, UnknownClientError
+from server.config.units import quote
+from server.nats.message import Message
+from server.protocol import responses
+from server.protocol.stan_pb2 import PubMsg
+
+logger = logging.getLogger(__name__)
+
+
+PUBLISH: Final = "publish"
+SUBSCRIBE: Final = "subscribe"
+UNSUBSCRIBE: Final = "unsubscribe"
+CLOSE: Final = "close"
+ACK: Final = "ack"
+"""PUBLISH, SUBSCRIBE, UNSUBSCRIBE, CLOSE and ACK are the kinds of client request that concern one channel."""
+
+
+@dataclass(frozen=True, slots=True)
+class ChannelRequest:
+    """A client's request about one channel. `kind` is PUBLISH, SUBSCRIBE, UNSUBSCRIBE, CLOSE or ACK.
+
+    For an ack, `reply` holds the subject to which the ack was sent.
+    """
+
+    kind: str
+    reply: bytes
+    payload: bytes
+
+
+class Transit(Protocol):
+    """Handles the client requests for a channel while it is being moved from one Raft cluster to another."""
+
+    def take(self, channel_request: ChannelRequest) -> None:
+        """Take over a client request for a channel that is being moved between two Raft clusters.
+
+        The implementation makes sure that one of the two clusters replies.
+        """
+        ...
+
+
+class ChannelList(Protocol):
+    """The channels that this server is responsible for, when several servers divide the channels among them."""
+
+    @property
+    def entries(self) -> Sequence[str]:
+        """The channel names and wildcard patterns in the list. No entry is fully covered by another."""
+        ...
+
+    def entry_of(self, channel: str) -> str | None:
+        """Return the list entry that `channel` belongs to, or None if no entry matches."""
+        ...
+
+    def has(self, channel: str) -> bool:
+        """Return whether this server is responsible for `channel`. False if it was moved to another Raft cluster."""
+        ...
+
+
+@dataclass(slots=True)
+class Partition:
+    """Routes client requests on a server that owns only some of the channels.
+
+    A request is handled, ignored because another server owns its channel, buffered until its client is registered, or
+    passed to the handler of a channel move.
+    """
+
+    channels: ChannelList
+    gate: PublishGate
+    early: EarlyRequests
+    core: Core
+    transits: dict[str, Transit] = field(default_factory=dict)
+    """The handlers of requests for the channels that are being moved between Raft clusters, by channel name."""
+    connect_if_missed: Callable[[str], None] = lambda _client_id: None
+    """Called with a subscribing client's ID, to register the client if this leader missed its connect request."""
+    _sids: dict[str, int] = field(default_factory=dict)
+    """The IDs of the NATS subscriptions that receive publishes, by channel name or wildcard pattern.
+
+    There is one for each entry in this server's channel list, and one for each moved channel that no entry covers.
+    """
+    _is_forwarded: bool = False
+    """Whether another Raft cluster forwarded the current request during a channel move. It is not forwarded again."""
+
+    def open(self, subscribe: Callable[[str], int]) -> frozenset[int]:
+        """Subscribe to the publishes for this server's channels, and return the NATS subscription IDs."""
+        self._sids = {entry: subscribe(f"{self.gate.publish_prefixes[0]}.{entry}") for entry in self.channels.entries}
+        for channel in self.transits:
+            self.open_one(channel, subscribe)
+        return frozenset(self._sids.values())
+
+    def acked(self, message: Message) -> None:
+        """Pass a subscriber's ack to the handler of the move if its channel is being moved to another Raft cluster.
+
+        An empty payload is not an ack. It is the "no responders" status that NATS returns for a forwarded ack.
+        """
+        transit = self.transits.get(self.core.forwarded_acks.get(message.subject, ""))
+        if transit is not None and message.payload:
+            transit.take(ChannelRequest(ACK, message.subject, message.payload))
+
+    def open_one(self, channel: str, subscribe: Callable[[str], int]) -> None:
+        """Subscribe to the publishes for a channel being moved between Raft clusters, unless already subscribed."""
+        if not self._sid_of(channel):
+            self._sids[channel] = sid = subscribe(f"{self.gate.publish_prefixes[0]}.{channel}")
+            self.core.publish_sids |= {sid}
+
+    def close_one(self, channel: str, unsubscribe: Callable[[int], None]) -> None:
+        """Stop receiving publishes for a channel that was moved to another Raft cluster.
+
+        Any that still arrive through a wildcard subscription are ignored.
+        """
+        sid = self._sids.pop(channel, 0)
+        if sid:
+            self.core.publish_sids -= {sid}
+            unsubscribe(sid)
+
+    def publish(self, channel: str, channel_request: ChannelRequest) -> None:
+        """Handle a publish that another Raft cluster has forwarded here because the channel is moving between them."""
+        subject = f"{self.gate.publish_prefixes[0]}.{channel}".encode()
+        line = Line(KIND_PUBLISH, subject, self._sid_of(channel), channel_request.reply, 0)
+        self._as_forwarded(lambda: self.core.general_publish(line, channel_request.payload))
+
+    def request(self, handle: Callable[[Message], None], channel_request: ChannelRequest) -> None:
+        """Call `handle` for a client request that another Raft cluster has forwarded because the channel is moving."""
+        self._as_forwarded(lambda: handle(Message(0, b"", channel_request.reply, b"", channel_request.payload)))
+
+    def hold(self, client: str | bytes, size: int, *, retry: Callable[[], None], refuse: Callable[[], None]) -> None:
+        """Buffer a request from a client that is not registered yet, because its connect may still be in progress.
+
+        `retry` is called once the client is registered, and `refuse` otherwise (see `EarlyRequests.hold`). A request
+        that another Raft cluster forwarded is still treated as forwarded when it is retried.
+        """
+        on_registered = partial(self._as_forwarded, retry) if self._is_forwarded else retry
+        self.early.hold(client, size, retry=on_registered, refuse=refuse)
+
+    def _as_forwarded(self, handle: Callable[[], None]) -> None:
+        self._is_forwarded = True
+        try:
+            handle()
+        finally:
+            self._is_forwarded = False
+
+    def warn_of_others(self, channels: Iterable[str]) -> None:
+        """Log a warning if any of the stored `channels` is not in this server's channel list."""
+        others = sorted(channel for channel in channels if not self.has(channel))
+        if others:
+            logger.warning(
+                "Stored channels that are not in the channel list of this server receive no new messages: "
+                "count=%d first=%s",
+                len(others),
+                quote(others[0]),
+            )
+
+    def has(self, channel: str) -> bool:
+        """Return whether this server serves `channel`."""
+        return self.channels.has(channel)
+
+    def handles_locally(self, channel: str, channel_request: ChannelRequest) -> bool:
+        """Return whether this server owns `channel` and should process the request itself.
+
+        If the channel is being moved between Raft clusters, pass the request to the move's handler and return False.
+        """
+        transit = None if self._is_forwarded else self.transits.get(channel)
+        if transit is None:
+            return self.has(channel)
+        transit.take(channel_request)
+        return False
+
+    def _sid_of(self, channel: str) -> int:
+        """Return the ID of the NATS subscription whose publishes to `channel` are accepted, or 0 if there is none."""
+        return self._sids.get(channel) or self._sids.get(self.channels.entry_of(channel) or "", 0)
+
+    def admit(self, message: PubMsg, line: Line, payload: bytes) -> LiveChannel:
+        """Validate a publish on a server that owns only some channels, and return the channel to append it to.
+
+        The validation is that of `PublishGate.admit`. Returns NO_CHANNEL if the publish must not be appended now: it is
+        a duplicate, is for another server, was passed to the handler of a channel move, or must wait until its client
+        is registered.
+        """
+        name = line.subject[len(self.gate.publish_prefixes[0]) + 1 :].decode(errors="replace")
+        if self._sid_of(name) != line.sid or not (self.has(name) or name in self.transits):
+            line.kind = KIND_IGNORED  # also ignores later publishes with the same control line
+            self._count(payload, -1)
+            return NO_CHANNEL
+        if not self.handles_locally(name, ChannelRequest(PUBLISH, line.reply, payload)):
+            self._count(payload, -1)  # it is counted where it is finally handled
+            return NO_CHANNEL
+        try:
+            return self.gate.admit(message, line, payload, may_be_early=True)
+        except UnknownClientError:
+            self._count(payload, -1)  # it is counted when it is retried or refused
+            self.hold(
+                message.connID or message.clientID,
+                len(payload),
+                retry=lambda: self.core.general_publish(line, payload),
+                refuse=lambda: self._refuse(message, line, payload),
+            )
+            return NO_CHANNEL
+
+    def _refuse(self, message: PubMsg, line: Line, payload: bytes) -> None:
+        self._count(payload, 1)
+        self.gate.refused.publish(message)
+        self.core.reply_error(line.reply, message.guid, responses.INVALID_PUBLISH)
+
+    def _count(self, payload: bytes, number: int) -> None:
+        self.core.received_count += number
+        self.core.received_bytes += number * len(payload)

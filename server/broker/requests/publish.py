@@ -1,0 +1,106 @@
+"""Decides whether to accept a publish (B90 to B94).
+
+For speed, the parser caches the constant bytes of an accepted publish, and later publishes that have the same bytes
+skip these checks.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from server.broker.ingest.control_lines import Line
+from server.broker.ingest.core import Core
+from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.message_size import stored_bytes
+from server.broker.requests.channels import Channels
+from server.broker.requests.refusal_log import RefusedRequests
+from server.broker.requests.unapplied import Unapplied
+from server.errors import RequestError
+from server.protocol import names, responses
+from server.protocol.stan_pb2 import PubMsg
+from store.machine.state import State
+
+
+class UnknownClientError(RequestError):
+    """The publisher is not a registered client (B91)."""
+
+
+@dataclass(slots=True)
+class PublishGate:
+    """Checks that a publish is valid and its client registered (B90), and that it can be stored (B93, B97)."""
+
+    state: State
+    core: Core
+    channels: Channels
+    publish_prefixes: Sequence[str]
+    """The accepted prefixes of publish subjects: this server's own, then that of the server from which the store was
+    imported, which its clients still use."""
+    unapplied: Unapplied
+    refused: RefusedRequests
+    refusal: str = ""
+    """The error returned to every publisher while the disk or the store is nearly full. Otherwise empty."""
+    is_full: bool = False
+    """Whether publishes are refused because too many earlier ones are still waiting to be written to the Raft log."""
+
+    def admit(self, message: PubMsg, line: Line, _payload: bytes, *, may_be_early: bool = False) -> LiveChannel:
+        """Validate a publish and return the channel in which to store it. `Core`, the publish parser, calls this.
+
+        Refusals are logged. If `may_be_early` is set, the publish may have arrived before its client is registered
+        here, so an unknown client is not logged.
+
+        Raises RequestError with the error of the first failed check, or UnknownClientError if the client is not
+        registered.
+        """
+        try:
+            self._check(message, line.subject)
+        except RequestError as error:
+            if not (may_be_early and isinstance(error, UnknownClientError)):
+                self.refused.publish(message)
+            raise
+        try:
+            return self.storable(message, message.subject)
+        except RequestError as error:
+            self.refused.store(message, line.subject, error.wire_text)
+            raise
+
+    def _check(self, message: PubMsg, subject: bytes) -> None:
+        name = message.subject
+        if not message.guid:
+            raise RequestError(responses.INVALID_PUBLISH, field="guid", value="")
+        wanted = [f"{prefix}.{name}".encode() for prefix in self.publish_prefixes]
+        if not (names.is_channel(name) or name in self.state.channels) or subject not in wanted:
+            raise RequestError(responses.INVALID_PUBLISH, field="subject", value=name)
+        if not self._is_registered(message):
+            raise UnknownClientError(responses.INVALID_PUBLISH, field="clientID", value=message.clientID)
+
+    def storable(self, message: PubMsg, name: str) -> LiveChannel:
+        """Return the channel `name` if `message` can be stored in it (B93, B97). Raises RequestError otherwise.
+
+        The channel is created if necessary. The publisher is not checked.
+        """
+        if self.is_full:
+            raise RequestError(responses.ACK_TIMEOUT, field="subject", value=name)
+        if self.refusal:
+            raise RequestError(self.refusal, field="subject", value=name)
+        existing = self.channels.by_name.get(name)
+        size = stored_bytes(message, existing.seq + 1 if existing is not None else 1)
+        if size > self.core.max_payload:
+            raise RequestError(responses.MAX_PAYLOAD, field="data", value=size)
+        return self.channels.find_or_create(name)
+
+    def refuse(self, refusal: str) -> None:
+        """Refuse all publishes with the error `refusal` from now on, or accept them again if it is empty."""
+        if refusal != self.refusal:
+            self.refusal = refusal
+            self.core.forget_lines()
+
+    def set_full(self, is_full: bool) -> None:
+        """Start or stop refusing publishes because too many are waiting to be written to the Raft log."""
+        if is_full != self.is_full:
+            self.is_full = is_full
+            self.core.forget_lines()
+
+    def _is_registered(self, message: PubMsg) -> bool:
+        """Return whether the publisher is registered, by its connection ID or, if it has none, its client ID (B91)."""
+        if message.connID:
+            return self.unapplied.client_of_connection(message.connID) is not None
+        return self.unapplied.client(message.clientID) is not None

@@ -1,0 +1,183 @@
+"""Logs refused requests, using the same log lines as the original Go server (O214, O220, O221).
+
+Each kind of refusal is logged at most once per second, with a count of the suppressed lines, so that a client in a
+retry loop cannot flood the log. A suppressed refusal costs only a lookup.
+"""
+
+import logging
+from collections.abc import Callable, Container
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from server.broker.ingest.callbacks import Observer
+from server.config.units import quote
+from server.nats.message import Message
+from server.protocol import responses
+from server.protocol.stan_pb2 import CloseRequest, ConnectRequest, PubMsg, SubscriptionRequest, UnsubscribeRequest
+from server.runtime.logs.output import RateLimit
+
+logger = logging.getLogger(__name__)
+
+INTERVAL_NS: Final = 1_000_000_000
+"""Minimum interval between two log lines of the same kind, in nanoseconds."""
+
+
+class RefusedRequests(Observer):
+    """Logs the client requests that the leader refuses, with rate limiting.
+
+    Refusals caused by the loss of leadership are not logged, because the next leader may accept the request.
+    """
+
+    def __init__(self, channels: Container[str], monotonic_ns: Callable[[], int]) -> None:
+        """`channels` contains the names of the existing channels."""
+        self._channels = channels
+        self._monotonic_ns = monotonic_ns
+        self._limit = RateLimit(INTERVAL_NS)
+
+    def connect(self, request: ConnectRequest, text: str) -> None:
+        """Log a connect that was refused with the error `text`. `request` is empty if it could not be decoded."""
+        client_id = request.clientID
+        if text == responses.DUPLICATE_CLIENT_ID:
+            logger.debug("[Client:%s] Connect failed; already connected", client_id)
+            return
+        suppressed = self._admit("connect", text)
+        if suppressed is None:
+            return
+        if text == responses.INVALID_CONNECT:
+            details = f"ClientID={client_id}, Inbox={request.heartbeatInbox}"
+            self._log(f"[Client:?] Invalid conn request: {details}, err=<nil>", suppressed)
+        elif text == responses.INVALID_CLIENT_ID:
+            allowed = "only alphanumeric and `-` or `_` characters allowed"
+            self._log(f"[Client:{client_id}] Invalid ClientID, {allowed}", suppressed)
+
+    def registration(self, client_id: str, text: str) -> None:
+        """Log a client registration that failed with the error `text` after it had passed validation."""
+        suppressed = self._admit("registration", text)
+        if suppressed is not None:
+            self._log(f"[Client:{client_id}] Error registering client: {text}", suppressed)
+
+    def close(self, message: Message, text: str) -> None:
+        """Log a client's close request that was refused with the error `text`."""
+        suppressed = self._admit("close", text)
+        if suppressed is None:
+            return
+        if text == responses.INVALID_CLOSE:
+            self._log(f"Received invalid close request, subject={message.subject.decode(errors='replace')}", suppressed)
+        else:
+            client_id = CloseRequest.FromString(message.payload).clientID
+            self._log(f"Unknown client {quote(client_id)} in close request", suppressed)
+
+    def subscribe(self, message: Message, text: str) -> None:
+        """Log a subscribe request that was refused with the error `text`."""
+        suppressed = self._admit("subscribe", text)
+        if suppressed is None:
+            return
+        try:
+            request = SubscriptionRequest.FromString(message.payload)
+        except DecodeError:
+            request = SubscriptionRequest()
+        if text == responses.TOO_MANY_SUBSCRIPTIONS:
+            stored = f"[{request.clientID}:{request.inbox}] on [{request.subject}]"
+            self._log(f"Unable to store subscription {stored}: {text}", suppressed)
+        self._log(_subscribe_line(request, message.subject.decode(errors="replace"), text), suppressed)
+
+    def early_subscribe(self, request: SubscriptionRequest) -> None:
+        """Log a subscribe request that was refused because its client's connect did not arrive in time (B143)."""
+        suppressed = self._admit("early", "")
+        if suppressed is not None:
+            description = f"Rejecting subscription on {quote(request.subject)}: connection not created yet"
+            self._log(f"[Client:{request.clientID}] {description}", suppressed)
+
+    def ending(self, message: Message, action: str, text: str) -> None:
+        """Log a refused request to unsubscribe or to close a subscription.
+
+        `action` is the name that the original Go server uses for the request in its log.
+        """
+        suppressed = self._admit(action, text)
+        if suppressed is not None:
+            self._log(_end_line(message, action, text), suppressed)
+
+    def publish(self, message: PubMsg) -> None:
+        """Log a publish that is invalid or from an unknown client. The message data is never logged."""
+        suppressed = self._admit("publish", "")
+        if suppressed is not None:
+            shown = f"clientID:{quote(message.clientID)} guid:{quote(message.guid)} subject:{quote(message.subject)}"
+            self._log(f"Received invalid client publish message {shown}", suppressed)
+
+    def store(self, message: PubMsg, subject: bytes, text: str) -> None:
+        """Log a publish that arrived on the NATS subject `subject` and could not be stored, with the error `text`."""
+        suppressed = self._admit("store", text)
+        if suppressed is not None:
+            description = f'Error processing message for subject "{subject.decode(errors="replace")}"'
+            self._log(f"[Client:{message.clientID}] {description}: {text}", suppressed)
+
+    def channel(self, name: str, text: str) -> None:
+        """Log that the channel `name` could not be created, with the error `text`."""
+        suppressed = self._admit("channel", text)
+        if suppressed is not None:
+            self._log(f'Creating channel "{name}" failed: {text}', suppressed)
+
+    def acked(self, subscription_id: int, channel: str, seq: int) -> None:
+        """Log an error if a subscriber's ack names a channel that does not exist (B110).
+
+        This is called only for acks that need full protobuf decoding, not for those on the parser's fast path.
+        """
+        del subscription_id
+        if channel not in self._channels and (suppressed := self._admit("ack", "")) is not None:
+            self._log(f"Unable to process ack seq={seq}, channel {channel} not found", suppressed)
+
+    def _admit(self, request: str, text: str) -> int | None:
+        """Rate-limit the log lines about refused requests: return None if this one must not be logged.
+
+        Otherwise return how many lines of the same kind were suppressed since the last one. The kind is `request` plus
+        the error `text` up to its first quoted name.
+        """
+        if text in responses.LOST:
+            return None
+        reason, _, _ = text.partition('"')
+        return self._limit.admit(f"{request} {reason}", self._monotonic_ns())
+
+    def _log(self, line: str, suppressed: int) -> None:
+        """Log `line` as an error, truncated to 1000 characters because a name can be as long as a whole message."""
+        more = f" ({suppressed} similar ones not shown)" if suppressed else ""
+        logger.error("%.1000s%s", line, more)
+
+
+def _subscribe_line(request: SubscriptionRequest, subject: str, text: str) -> str:
+    client, details = f"[Client:{request.clientID}]", f"in subscription request from {subject}"
+    match text:
+        case responses.INVALID_SUBSCRIPTION_REQUEST:
+            line = f"Invalid Subscription request from {subject}: {text}"
+        case responses.CLIENT_ID_MISSING:
+            line = f"Missing ClientID {details}"
+        case responses.INVALID_ACK_WAIT:
+            line = f"{client} Invalid AckWait ({request.ackWaitInSecs}) {details}"
+        case responses.INVALID_MAX_IN_FLIGHT:
+            line = f"{client} Invalid MaxInflight ({request.maxInFlight}) {details}"
+        case responses.INVALID_START_POSITION:
+            line = f"{client} Invalid StartPosition ({request.startPosition}) {details}"
+        case responses.INVALID_SUBJECT:
+            line = f"{client} Invalid channel {quote(request.subject)} {details}"
+        case responses.INVALID_DURABLE_NAME:
+            name = quote(request.durableName)
+            line = f"{client} Invalid DurableName ({name}) for queue subscriber from {request.subject}"
+        case responses.DUPLICATE_DURABLE:
+            line = f"{client} Duplicate durable subscription registration"
+        case _:
+            line = f"Unable to add subscription for {request.subject}: {text}"
+    return line
+
+
+def _end_line(message: Message, action: str, text: str) -> str:
+    if text == responses.INVALID_UNSUBSCRIBE:
+        return f"Invalid {action} request from {message.subject.decode(errors='replace')}"
+    request = UnsubscribeRequest.FromString(message.payload)
+    client = f"[Client:{request.clientID}]"
+    match text:
+        case responses.UNKNOWN_CHANNEL:
+            return f"{client} {action} request missing subject {request.subject}"
+        case responses.INVALID_SUBSCRIPTION:
+            return f"{client} {action} request for missing inbox {request.inbox}"
+        case _:
+            return f"{client} {action} request for missing client"

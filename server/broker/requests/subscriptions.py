@@ -1,0 +1,364 @@
+"""Handles subscribe, unsubscribe and subscription close requests (B80 to B104)."""
+
+import logging
+from bisect import bisect_left
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from server.broker.delivery.engine import Engine
+from server.broker.ingest.batches import Batches
+from server.broker.ingest.core import Core
+from server.broker.ingest.live_channel import LiveChannel
+from server.broker.requests import subscription_log
+from server.broker.requests.channels import Channels
+from server.broker.requests.partition import CLOSE, SUBSCRIBE, UNSUBSCRIBE, ChannelRequest, Partition
+from server.broker.requests.refusal_log import RefusedRequests
+from server.broker.requests.start_position import last_sent_for
+from server.broker.requests.unapplied import AnySubscription, Unapplied
+from server.broker.retention.sweeper import Sweeper
+from server.errors import RequestError
+from server.nats.message import Message
+from server.nats.outbox import Outbox
+from server.protocol import names, responses, stan_pb2
+from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse, UnsubscribeRequest
+from server.protocol.tokens import new_token
+from store.entries.message import timestamp_ns
+from store.entries.operations import CloseSubscription, Subscribe, Unsubscribe
+from store.errors import CorruptionError
+from store.machine.state import Client, DurableKey, Refusal, Result, State
+from store.store import Store
+
+logger = logging.getLogger(__name__)
+
+WAIT_MAX_S: Final = 2.0
+"""Maximum time that a subscribe request waits to be proposed, in seconds. By then its client has timed out (B81)."""
+
+_START_POSITIONS = frozenset(stan_pb2.StartPosition.values())
+
+
+@dataclass(slots=True)
+class Subscriptions:
+    """Handles subscription requests. The store and the delivery engine hold the subscriptions themselves."""
+
+    store: Store
+    core: Core
+    channels: Channels
+    batches: Batches
+    engine: Engine
+    outbox: Outbox
+    refused: RefusedRequests
+    unapplied: Unapplied
+    sweeper: Sweeper
+    wall_ns: Callable[[], int]
+    replace_durable: bool
+    partition: Partition | None = None
+    """The request filter for partitioning, or None if this server serves all channels (B140)."""
+    ack_inbox_prefix: str = ""
+    """The prefix of the subjects to which subscribers send acks, `_INBOX.<token>` (B17). The token is a part of the
+    replicated state, so the prefix is the same under every leader."""
+
+    # ---- subscribe
+
+    def subscribe(self, message: Message) -> None:
+        """Handle a client's subscribe request: register the subscription, or reply with an error (B82, B83)."""
+        try:
+            self._subscribe(message)
+        except RequestError as error:
+            self._refuse(message, error.wire_text)
+
+    def _refuse(self, message: Message, text: str) -> None:
+        self.refused.subscribe(message, text)
+        self._answer(message.reply, text)
+
+    def _refuse_early(self, message: Message, request: SubscriptionRequest) -> None:
+        self.refused.early_subscribe(request)
+        self._answer(message.reply, responses.INVALID_SUBSCRIPTION_REQUEST)
+
+    def _subscribe(self, message: Message) -> None:
+        request = _validated(message.payload, self.store.state)
+        channel_request = ChannelRequest(SUBSCRIBE, message.reply, message.payload)
+        if self.partition is not None and not self.partition.handles_locally(request.subject, channel_request):
+            return
+        if self.partition is not None:
+            self.partition.connect_if_missed(request.clientID)
+        is_contested = self.partition is not None and request.clientID in self.unapplied.contested
+        if is_contested or self.unapplied.client(request.clientID) is None:
+            if self.partition is not None:
+                self.partition.hold(
+                    request.clientID,
+                    len(message.payload),
+                    retry=lambda: self.subscribe(message),
+                    refuse=lambda: self._refuse_early(message, request),
+                )
+                return
+            raise RequestError(responses.UNKNOWN_CLIENT_ID, field="clientID", value=request.clientID)
+        channel = self.channels.find_or_create(request.subject)
+        durable = None
+        is_resumed = False
+        if request.qGroup:
+            if ":" in request.durableName:
+                raise RequestError(responses.INVALID_DURABLE_NAME, field="durableName", value=request.durableName)
+            is_resumed = self.unapplied.is_offline((channel.channel_id, request.durableName, request.qGroup))
+        elif request.durableName:
+            durable = self._offline_durable((request.clientID, channel.channel_id, request.durableName))
+            is_resumed = durable is not None
+        if not is_resumed:
+            max_subs = self.channels.limits_of(channel.name).max_subs
+            if max_subs and not self.unapplied.can_add_subscription(channel.channel_id, max_subs):
+                raise RequestError(responses.TOO_MANY_SUBSCRIPTIONS, field="subject", value=channel.name)
+        self._register(request, message, channel, durable)
+
+    def _offline_durable(self, key: DurableKey) -> AnySubscription | None:
+        """Return the durable to resume, or None if it does not exist.
+
+        If the durable is online, the request is refused (B290), or with `replace_durable` the durable is closed first
+        (B292).
+        """
+        durable = self.unapplied.durable(key)
+        if durable is None:
+            return None
+        is_online = isinstance(durable, Subscribe) or durable.is_online
+        if is_online and not self.unapplied.is_ending(durable):
+            if not self.replace_durable:
+                raise RequestError(responses.DUPLICATE_DURABLE, field="durableName", value=key[2])
+            self._end(durable, CloseSubscription(durable.subscription_id), lambda _result: None)
+        if isinstance(durable, Subscribe):
+            self.batches.keep(durable)
+        return durable
+
+    def _register(
+        self, request: SubscriptionRequest, message: Message, channel: LiveChannel, durable: AnySubscription | None
+    ) -> None:
+        if durable is None:
+            subscription_id = self.unapplied.new_subscription_id()
+            is_joining = self.unapplied.will_exist((channel.channel_id, request.durableName, request.qGroup))
+            last_sent = 0 if is_joining else self.resolve_start(request, channel)
+        else:
+            subscription_id, last_sent = durable.subscription_id, 0
+        operation = Subscribe(
+            subscription_id=subscription_id,
+            channel_id=channel.channel_id,
+            client_id=request.clientID,
+            inbox=request.inbox,
+            ack_inbox=f"{self.ack_inbox_prefix}.{new_token()}",
+            durable_name=request.durableName,
+            queue_group=request.qGroup,
+            max_in_flight=request.maxInFlight,
+            ack_wait_s=request.ackWaitInSecs,
+            last_sent=last_sent,
+        )
+        is_resumed = durable is not None
+        self.unapplied.register(operation)
+
+        def applied(result: Result) -> None:
+            self.unapplied.registered(operation)
+            if isinstance(result, Refusal):
+                self._refuse(message, result.text)
+                return
+            # The reply precedes the first delivery, and the server is already subscribed to the ack inbox (B80).
+            self.outbox.send(message.reply, SubscriptionResponse(ackInbox=operation.ack_inbox).SerializeToString())
+            record = self.store.state.subscriptions.get(subscription_id)
+            if record is None or record.ack_inbox != operation.ack_inbox or not record.is_online:
+                return  # a later operation in the same entry ended the subscription
+            subscription_log.started(
+                self.store.state, record, channel.name, request, is_resumed=is_resumed, now_ns=self.wall_ns()
+            )
+            if not self.unapplied.is_ending(operation) and self.channels.get(channel.name) is not None:
+                self.engine.start(record, channel, is_resumed=is_resumed)
+
+        self.batches.add(operation, applied, wait_max_s=WAIT_MAX_S)
+
+    def resolve_start(self, request: SubscriptionRequest, channel: LiveChannel) -> int:
+        """Return the sequence before a new subscription's first message (B220).
+
+        Messages that are accepted but not yet applied count as part of the channel (B126).
+        """
+        record = self.store.state.channels_by_id.get(channel.channel_id)
+
+        def first_at_or_after(time_ns: int) -> int:
+            applied = 0
+            if record is not None:
+                found = self.store.first_message_at_or_after(record, time_ns)
+                if found <= record.last_seq:
+                    return found
+                applied = record.last_seq
+            # Search the unproposed batches. Messages of the entry in flight cannot be searched, so they count as
+            # being at or after `time_ns` (B128).
+            for first_seq, messages in self.batches.waiting(channel):
+                if timestamp_ns(messages[0]) < time_ns:
+                    return first_seq + bisect_left(messages, time_ns, key=timestamp_ns)
+            return channel.seq + 1 if time_ns > self.core.last_timestamp_ns else applied + 1
+
+        try:
+            return last_sent_for(
+                request,
+                first_seq=1 if record is None else record.first_seq,
+                last_seq=channel.seq,
+                now_ns=self.wall_ns(),
+                first_at_or_after=first_at_or_after,
+            )
+        except CorruptionError as error:
+            logger.error("Error looking up messages of %s: %s", channel.name, error)  # noqa: TRY400  not a bug
+            raise RequestError(
+                responses.MESSAGE_UNREADABLE, field="startTimeDelta", value=request.startTimeDelta
+            ) from error
+
+    # ---- unsubscribe and close
+
+    def unsubscribe(self, message: Message) -> None:
+        """Handle an unsubscribe request, which ends a subscription and deletes a durable (B100, B288)."""
+        self._end_request(message, UNSUBSCRIBE, lambda subscription: Unsubscribe(subscription.subscription_id))
+
+    def close(self, message: Message) -> None:
+        """Handle a subscription close request, which ends a subscription and takes a durable offline (B100, B282)."""
+        self._end_request(message, CLOSE, lambda subscription: CloseSubscription(subscription.subscription_id))
+
+    def _end_request(
+        self, message: Message, kind: str, operation: Callable[[AnySubscription], Unsubscribe | CloseSubscription]
+    ) -> None:
+        reply = message.reply
+        try:
+            subscription = self._find(message, kind)
+        except RequestError as error:
+            self.refused.ending(message, "unsub" if kind == UNSUBSCRIBE else "sub close", error.wire_text)
+            self._answer(reply, error.wire_text)
+            return
+        if subscription is None:
+            return
+        self._end(
+            subscription,
+            operation(subscription),
+            lambda result: self._answer(reply, result.text if isinstance(result, Refusal) else ""),
+        )
+
+    def _find(self, message: Message, kind: str) -> AnySubscription | None:
+        """Return the subscription that an unsubscribe or close request refers to.
+
+        Return None if, with partitioning, another server handles its channel. Raises RequestError if the request is
+        malformed, or its channel, subscription or client ID does not match (B101).
+        """
+        try:
+            request = UnsubscribeRequest.FromString(message.payload)
+        except DecodeError:
+            raise RequestError(responses.INVALID_UNSUBSCRIBE, field="payload", value=message.payload[:64]) from None
+        channel_request = ChannelRequest(kind, message.reply, message.payload)
+        if self.partition is not None and not self.partition.handles_locally(request.subject, channel_request):
+            return None
+        channel = self.channels.get(request.subject)
+        if channel is None:
+            raise RequestError(responses.UNKNOWN_CHANNEL, field="subject", value=request.subject)
+        # Match by ack inbox, or else by delivery inbox. If several subscriptions match, use the latest (B89, B100).
+        found = self._by_ack_inbox(channel.channel_id, request.inbox)
+        if found is None:
+            by_inbox = [one for one in self.unapplied.online_in(channel.channel_id) if one.inbox == request.inbox]
+            if not by_inbox:
+                raise RequestError(responses.INVALID_SUBSCRIPTION, field="inbox", value=request.inbox)
+            found = by_inbox[-1]
+        if found.client_id != request.clientID:
+            raise RequestError(responses.UNKNOWN_CLIENT_ID, field="clientID", value=request.clientID)
+        return found
+
+    def _by_ack_inbox(self, channel_id: int, ack_inbox: str) -> AnySubscription | None:
+        """Return the subscription with this ack inbox if it is online or being registered, and is not ending."""
+        found: AnySubscription | None = self.unapplied.registering(channel_id, ack_inbox)
+        if found is None:
+            window = self.core.ack_subjects.get(ack_inbox.encode())
+            if window is None or window.channel.channel_id != channel_id:
+                return None
+            found = self.store.state.subscriptions[window.subscription_id]
+        return None if self.unapplied.is_ending(found) else found
+
+    def _end(
+        self, subscription: AnySubscription, operation: Unsubscribe | CloseSubscription, done: Callable[[Result], None]
+    ) -> None:
+        """Stop delivery now, and replicate the unsubscribe or close `operation` with the latest acks (B352)."""
+        if isinstance(subscription, Subscribe):
+            self.batches.keep(subscription)
+        cost = 1 + self.stop(subscription)
+        ack_inbox = subscription.ack_inbox  # saved here, because resuming a durable replaces it
+        is_removed = isinstance(operation, Unsubscribe) or not subscription.durable_name
+        self.unapplied.end(ack_inbox, is_removed=is_removed)
+
+        def applied(result: Result) -> None:
+            self.unapplied.ended(ack_inbox)
+            self.engine.ended(subscription, is_removed=is_removed)
+            if not isinstance(result, Refusal):
+                subscription_log.ended(
+                    self.store.state, [subscription], is_unsubscribe=isinstance(operation, Unsubscribe)
+                )
+            done(result)
+
+        self.batches.add(operation, applied, cost=cost)
+
+    def stop_all_of(self, client: Client) -> Generator[None, None, tuple[list[AnySubscription], int]]:
+        """Stop delivery to all subscriptions of a closing client (B345), yielding after each.
+
+        Returns the subscriptions, and the estimated cost of reassigning their unacknowledged messages to other queue
+        members, in units of the time that one ordinary request takes to apply.
+        """
+        ending = self.unapplied.subscriptions_of(client)
+        cost = 0
+        for subscription in ending:
+            cost += self.stop(subscription)
+            yield
+        return ending, cost
+
+    def stop(self, subscription: AnySubscription) -> int:
+        """Stop delivery to `subscription`, and submit its latest deliveries and acks for replication.
+
+        Returns the estimated cost of reassigning its unacknowledged messages to other queue members, in units of the
+        time that one ordinary request takes to apply.
+        """
+        self.sweeper.note_activity(subscription.channel_id)
+        cost = self.engine.cost_of_ending(subscription.subscription_id)
+        progress = self.engine.stop(subscription.subscription_id)
+        if progress is not None:
+            self.batches.add(progress)
+        return cost
+
+    # ---- replies
+
+    def _answer(self, reply: bytes, text: str) -> None:
+        self.outbox.send(reply, SubscriptionResponse(error=text).SerializeToString())
+
+
+def _exists(request: SubscriptionRequest, state: State) -> bool:
+    """Return whether the requested durable or queue group exists.
+
+    If it does, its name is accepted even if it is too long, as an imported name may be.
+    """
+    channel = state.channels.get(request.subject)
+    if channel is None:
+        return False
+    if request.qGroup:
+        return (channel.channel_id, request.durableName, request.qGroup) in state.groups_by_key
+    return (request.clientID, channel.channel_id, request.durableName) in state.durables
+
+
+def _validated(payload: bytes, state: State) -> SubscriptionRequest:
+    """Decode and validate a subscribe request (B82), including its inbox and names (B85, B66).
+
+    The naming rules do not apply to channels, durables and queue groups that already exist in `state`.
+    """
+    try:
+        request = SubscriptionRequest.FromString(payload)
+    except DecodeError:
+        raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="payload", value=payload[:64]) from None
+    if not request.clientID:
+        raise RequestError(responses.CLIENT_ID_MISSING, field="clientID", value="")
+    if request.ackWaitInSecs < 1:
+        raise RequestError(responses.INVALID_ACK_WAIT, field="ackWaitInSecs", value=request.ackWaitInSecs)
+    if request.maxInFlight < 1:
+        raise RequestError(responses.INVALID_MAX_IN_FLIGHT, field="maxInFlight", value=request.maxInFlight)
+    if request.startPosition not in _START_POSITIONS:
+        raise RequestError(responses.INVALID_START_POSITION, field="startPosition", value=request.startPosition)
+    if not (names.is_channel(request.subject) or request.subject in state.channels):
+        raise RequestError(responses.INVALID_SUBJECT, field="subject", value=request.subject)
+    if not names.is_inbox(request.inbox):
+        raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="inbox", value=request.inbox)
+    if not ((names.fits(request.durableName) and names.fits(request.qGroup)) or _exists(request, state)):
+        raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="durableName", value=request.durableName)
+    return request

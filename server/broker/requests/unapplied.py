@@ -1,0 +1,203 @@
+"""Tracks the changes to clients and subscriptions that the leader has accepted but not yet applied. Pure.
+
+Requests are handled as if these changes were already applied (B127): a closing client no longer exists, and a
+subscription that is being registered does. An ending subscription is identified by its ack inbox, because a resumed
+durable keeps its ID but gets a new ack inbox.
+"""
+
+from dataclasses import dataclass, field
+
+from store.entries.operations import Subscribe
+from store.machine.state import Channel, Client, DurableKey, Group, GroupKey, State, Subscription, group_key
+
+AnySubscription = Subscription | Subscribe
+"""An applied subscription, or the operation that is registering one. A client can end either (B127)."""
+
+
+@dataclass(slots=True)
+class Unapplied:
+    """The leader's view of clients and subscriptions, including the changes it has accepted but not yet applied.
+
+    A component that proposes an operation records it here, and removes it when it is applied, refused or lost.
+    """
+
+    state: State
+    """The replicated state (clients, channels and subscriptions) as of the last applied log entry."""
+    _closing: set[str] = field(default_factory=set)
+    """IDs of the clients that are being closed. They already count as unregistered (B345)."""
+    contested: set[str] = field(default_factory=set)
+    """Client IDs that are in use and that a second client is trying to connect with. An ID stays here while the server
+    checks whether the first client is still alive (B50)."""
+    _registering: dict[int, dict[str, Subscribe]] = field(default_factory=dict)
+    """The unapplied Subscribe operations, by channel ID and ack inbox."""
+    _by_key: dict[DurableKey | GroupKey, list[Subscribe]] = field(default_factory=dict)
+    """The unapplied Subscribe operations of each durable and queue group, in order."""
+    _ending: dict[str, bool] = field(default_factory=dict)
+    """Ack inboxes of the subscriptions with an unapplied unsubscribe or subscription close. The value is True if the
+    subscription is removed, and False if it stays as an offline durable."""
+    _next_id: int = 0
+
+    # ---- recording changes and their outcomes
+
+    def begin_client_close(self, client_id: str) -> None:
+        """Record that the client is being closed."""
+        self._closing.add(client_id)
+
+    def finish_client_close(self, client_id: str) -> None:
+        """Record that the client's close was applied, refused or lost."""
+        self._closing.discard(client_id)
+
+    def new_subscription_id(self, count: int = 1) -> int:
+        """Reserve `count` consecutive unused subscription IDs, and return the first."""
+        subscription_id = max(self._next_id, self.state.next_subscription_id)
+        self._next_id = subscription_id + count
+        return subscription_id
+
+    def register(self, operation: Subscribe) -> None:
+        """Record an unapplied Subscribe operation, which creates a subscription or resumes a durable."""
+        self._registering.setdefault(operation.channel_id, {})[operation.ack_inbox] = operation
+        key = _key(operation)
+        if key is not None:
+            self._by_key.setdefault(key, []).append(operation)
+
+    def registered(self, operation: Subscribe) -> None:
+        """Stop tracking a proposed Subscribe operation, because it was applied, refused or lost with the leadership."""
+        registering = self._registering[operation.channel_id]
+        del registering[operation.ack_inbox]
+        if not registering:
+            del self._registering[operation.channel_id]
+        key = _key(operation)
+        if key is not None:
+            self._by_key[key].remove(operation)
+            if not self._by_key[key]:
+                del self._by_key[key]
+
+    def end(self, ack_inbox: str, *, is_removed: bool) -> None:
+        """Record that a subscription is ending. Unless `is_removed`, it stays as an offline durable."""
+        self._ending[ack_inbox] = is_removed
+
+    def ended(self, ack_inbox: str) -> None:
+        """Stop tracking a proposed unsubscribe or close, once it is applied, refused or lost in a failover."""
+        del self._ending[ack_inbox]
+
+    # ---- clients
+
+    def client(self, client_id: str) -> Client | None:
+        """Return the client with this client ID, or None if it is not registered or is being closed."""
+        return None if client_id in self._closing else self.state.clients.get(client_id)
+
+    def client_of_connection(self, conn_id: bytes) -> Client | None:
+        """Return the client with this connection ID, or None if it is not registered or is being closed."""
+        client = self.state.clients_by_conn_id.get(conn_id)
+        return None if client is None or client.client_id in self._closing else client
+
+    def subscriptions_of(self, client: Client) -> list[AnySubscription]:
+        """Return the client's subscriptions, including unapplied ones, except those that are already ending."""
+        found: list[AnySubscription] = [self.state.subscriptions[one] for one in client.subscription_ids]
+        for registering in self._registering.values():
+            found += [one for one in registering.values() if one.client_id == client.client_id]
+        return [one for one in found if one.ack_inbox not in self._ending]
+
+    # ---- subscriptions
+
+    def is_ending(self, one: AnySubscription) -> bool:
+        """Return whether the subscription is ending, individually or because its client is being closed."""
+        return one.ack_inbox in self._ending or one.client_id in self._closing
+
+    def registering(self, channel_id: int, ack_inbox: str) -> Subscribe | None:
+        """Return the unapplied Subscribe operation with this ack inbox, if there is one."""
+        return self._registering.get(channel_id, {}).get(ack_inbox)
+
+    def online_in(self, channel_id: int) -> list[AnySubscription]:
+        """Return the channel's online subscriptions in order of creation, as they will be once the log is applied.
+
+        Those whose creation is still being replicated are included, and those that are being closed are not.
+        """
+        return [one for one in self.known_in(channel_id) if not self.is_ending(one)]
+
+    def known_in(self, channel_id: int) -> list[AnySubscription]:
+        """Return the channel's online subscriptions followed by its unapplied ones, including any that are ending."""
+        known: list[AnySubscription] = []
+        channel = self.state.channels_by_id.get(channel_id)
+        if channel is not None:
+            applied = [self.state.subscriptions[one] for one in channel.subscription_ids]
+            known += [one for one in applied if one.is_online]
+        known += self._registering.get(channel_id, {}).values()
+        return known
+
+    def has_online(self, channel: Channel) -> bool:
+        """Return whether the channel has an online or unapplied subscription, which prevents deletion (B337, B338)."""
+        if channel.channel_id in self._registering:
+            return True
+        subscriptions = self.state.subscriptions
+        return any(subscriptions[subscription_id].is_online for subscription_id in channel.subscription_ids)
+
+    def durable(self, key: DurableKey) -> AnySubscription | None:
+        """Return the durable subscription with this key as it will be once all accepted requests are applied.
+
+        The result is None if the durable does not exist or is being removed. In the latter case, a new durable with the
+        same key follows the removal in the Raft log.
+        """
+        registrations = self._by_key.get(key)
+        durable: AnySubscription | None = registrations[-1] if registrations else self.state.durables.get(key)
+        return None if durable is None or self._ending.get(durable.ack_inbox) else durable
+
+    def is_offline(self, key: GroupKey) -> bool:
+        """Return whether the durable queue group exists without members.
+
+        It already counts towards max_subs, so the next member to join does not add to the count (B316, B330).
+        """
+        group = self.state.groups_by_key.get(key)
+        return (
+            group is not None
+            and bool(group.durable_name)
+            and not self._keeps_members(group)
+            and key not in self._by_key
+        )
+
+    def will_exist(self, key: GroupKey) -> bool:
+        """Return whether the queue group is certain to exist when the next request is applied.
+
+        If so, the start position of that request is ignored (B222).
+        """
+        group = self.state.groups_by_key.get(key)
+        return group is not None and (self._keeps_members(group) if group.members else key not in self._by_key)
+
+    def can_add_subscription(self, channel_id: int, max_subs: int) -> bool:
+        """Return whether the channel has fewer than `max_subs` subscriptions, so that another may be added.
+
+        Offline durables and offline durable queue groups count as subscriptions (B330).
+        """
+        ids = {one.subscription_id for one in self._registering.get(channel_id, {}).values()}
+        offline = 0
+        channel = self.state.channels_by_id.get(channel_id)
+        if channel is not None:
+            ids.update(channel.subscription_ids)
+            if channel.offline_groups:
+                groups = [self.state.groups[one] for one in channel.group_ids]
+                offline = sum(
+                    not one.members and (channel_id, one.durable_name, one.name) not in self._by_key for one in groups
+                )
+        if len(ids) + offline >= max_subs:
+            ending = [one for one in self.known_in(channel_id) if self.is_ending(one)]
+            removed = {one.subscription_id for one in ending if self._ending.get(one.ack_inbox)}
+            ids -= {one.subscription_id for one in ending}
+            offline += len({self._offline_key(one) for one in ending if one.subscription_id not in removed} - {None})
+        return len(ids) + offline < max_subs
+
+    def _offline_key(self, one: AnySubscription) -> DurableKey | GroupKey | None:
+        """Return the key of the offline durable or durable queue group that remains after `one` ends, if any (B330)."""
+        if not one.durable_name:
+            return None
+        group = self.state.groups_by_key.get(group_key(one)) if one.queue_group else None
+        return None if group is not None and self._keeps_members(group) else _key(one)
+
+    def _keeps_members(self, group: Group) -> bool:
+        return not all(map(self.is_ending, group.members.values()))
+
+
+def _key(one: AnySubscription) -> DurableKey | GroupKey | None:
+    """Return the key of the subscription's queue group or durable, or None if it has neither."""
+    if one.queue_group:
+        return group_key(one)
+    return (one.client_id, one.channel_id, one.durable_name) if one.durable_name else None

@@ -1,0 +1,1 @@
+"""Removes messages that exceed their maximum age, and deletes inactive channels."""

@@ -1,0 +1,86 @@
+"""Builds the log warnings about channel limits. Pure.
+
+One warning reports that a channel is dropping messages to stay within its limits. It is logged once per channel while
+the process runs (O215). The other reports that a new leader's limits differ from the previous leader's.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from server.config.units import format_duration, friendly_bytes
+from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
+from store.entries.operations import NO_LIMITS, Limits
+from store.machine.state import Channel
+
+
+@dataclass(slots=True)
+class LimitWarnings:
+    """Decides when to warn that a channel has reached its size limits and is dropping its oldest messages.
+
+    It tracks each channel's first sequence, to distinguish such drops from expiry.
+    """
+
+    _first_seqs: dict[int, int] = field(default_factory=dict)
+    _warned: set[int] = field(default_factory=set)
+
+    def note_first_seq(self, channel: Channel) -> None:
+        """Record that the channel's oldest messages were removed, as by expiry, so that no limit warning results."""
+        self._first_seqs[channel.channel_id] = channel.first_seq
+
+    def forget(self, channel_id: int) -> None:
+        """Discard the state of a deleted channel."""
+        self._first_seqs.pop(channel_id, None)
+        self._warned.discard(channel_id)
+
+    def appended(self, channel: Channel) -> str | None:
+        """Return a warning if the latest append was the first to make the channel drop messages, otherwise None."""
+        channel_id = channel.channel_id
+        if channel_id in self._warned or channel.first_seq == self._first_seqs.setdefault(channel_id, 1):
+            return None
+        self._warned.add(channel_id)
+        if channel.name.startswith(INTERNAL_CHANNEL_PREFIX):
+            return None  # internal channels are meant to keep only a few messages
+        limits = channel.limits
+        allowed_bytes = friendly_bytes(limits.max_bytes) if limits.max_bytes else "unlimited"
+        return (
+            f'Reached limits for store "{channel.name}"'
+            f" (msgs={channel.count}/{limits.max_msgs or 'unlimited'}"
+            f" bytes={friendly_bytes(channel.counted_bytes)}/{allowed_bytes}),"
+            " dropping old messages to make room for new ones"
+        )
+
+
+def limits_replaced(channels: Sequence[tuple[Channel, Limits]]) -> str | None:
+    """Return a warning if a new leader's limits differ from those stored for `channels`, otherwise None.
+
+    Such a difference can remove messages unintentionally. There is no warning if only the per-message overhead differs,
+    or if the channels were imported and have no stored limits yet.
+    """
+    replaced = [
+        (channel, differences)
+        for channel, limits in channels
+        if not (limits.message_overhead and channel.limits == NO_LIMITS)
+        and (differences := _differences(channel.limits, limits))
+    ]
+    if not replaced:
+        return None
+    channel, differences = replaced[0]
+    return (
+        "this node's limits differ from the previous leader's; check that its configuration is up to date:"
+        f' channels={len(replaced)}, "{channel.name}" has {", ".join(differences)}'
+    )
+
+
+def _differences(before: Limits, limits: Limits) -> list[str]:
+    """Describe each limit that differs between `before` and `limits`, skipping any that either does not record."""
+    old, new = _values(before), _values(limits)
+    return [f"{name}={new[name]} instead of {old[name]}" for name in old if new.get(name, old[name]) != old[name]]
+
+
+def _values(limits: Limits) -> dict[str, str]:
+    values = {"max_msgs": f"{limits.max_msgs}", "max_bytes": f"{limits.max_bytes}"}
+    if (by_leader := limits.by_leader) is not None:
+        values["max_subs"] = f"{by_leader.max_subs}"
+        values["max_age"] = format_duration(by_leader.max_age_ns)
+        values["max_inactivity"] = format_duration(by_leader.max_inactivity_ns)
+    return values

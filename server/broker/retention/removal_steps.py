@@ -1,0 +1,54 @@
+"""Spreads the removal of many messages over several log entries, as applying one blocks the event loop. Pure."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from store.entries.operations import Limits
+from store.machine.state import Channel
+
+STEP_BYTES: Final = 16 * 1024 * 1024
+"""Approximate bytes of messages that one Raft log entry may remove, so that it does not stall the event loop.
+
+Removing this much (about 250 stored blocks of messages) takes 5 ms (measured).
+"""
+
+STEP_MESSAGES: Final = 20_000
+"""Maximum number of messages that one Raft log entry removes, so that applying it does not stall the event loop.
+
+The byte limit alone is not enough: messages that were published one at a time are separate objects in memory, and each
+takes time to remove.
+"""
+
+
+def first_seq_steps(channel: Channel, first_seq: int) -> Iterator[int]:
+    """Yield the channel's new first sequence for each log entry of a gradual removal, ending with `first_seq`."""
+    if first_seq <= channel.last_seq:  # removing all messages needs no per-block work
+        yield from range(channel.first_seq + _messages_per_step(channel), first_seq, _messages_per_step(channel))
+    yield first_seq
+
+
+def steps(channel: Channel, limits: Limits) -> Iterator[Limits]:
+    """Yield progressively tighter channel limits, ending with `limits`, to apply a lowered limit gradually.
+
+    Each goes into its own Raft log entry, so that no entry removes enough messages to stall the event loop.
+    """
+    messages = _messages_per_step(channel)
+    count, size = channel.count - messages, channel.total_bytes + limits.message_overhead * channel.count - STEP_BYTES
+    while 0 < limits.max_msgs < count or 0 < limits.max_bytes < size:
+        yield replace(
+            limits,
+            max_msgs=limits.max_msgs and max(limits.max_msgs, count),
+            max_bytes=limits.max_bytes and max(limits.max_bytes, size),
+        )
+        count -= messages
+        size -= STEP_BYTES
+    yield limits
+
+
+def _messages_per_step(channel: Channel) -> int:
+    """Return how many of the channel's messages one Raft log entry may remove without stalling the event loop.
+
+    The number is estimated from the channel's average message size.
+    """
+    return min(STEP_BYTES * channel.count // max(channel.total_bytes, 1) + 1, STEP_MESSAGES)

@@ -1,0 +1,272 @@
+"""Proposes the removal of messages older than max_age (B328) and of channels idle for max_inactivity (B336)."""
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from itertools import chain
+from typing import Final
+
+from server.broker.ingest.batches import Batches
+from server.broker.ingest.live_channel import LiveChannel
+from server.broker.retention import removal_steps
+from server.broker.retention.dead_letter_search import DeadLetterSearch, Finding
+from server.broker.retention.deadlines import DueChannels
+from server.broker.retention.limit_warnings import LimitWarnings
+from server.config.channel_limits import EffectiveLimits
+from server.runtime.time_slices import run_slice
+from store.entries.operations import Expire
+from store.errors import CorruptionError
+from store.machine.state import Channel, Result
+from store.store import Store
+
+logger = logging.getLogger(__name__)
+
+ROUND_S: Final = 0.1
+"""Interval between sweeps, in seconds. Messages that expire within one interval are removed together, which limits the
+number of Raft log entries. A slightly late removal is allowed (B328)."""
+
+RETRY_NS: Final = 10_000_000_000
+"""Delay before a channel is checked again after a message could not be read, in nanoseconds."""
+
+
+@dataclass(slots=True)
+class Sweeper:
+    """Enforces each channel's max_age and max_inactivity on the leader.
+
+    Age is measured with the wall clock, like message timestamps. Inactivity is measured with the monotonic clock.
+    """
+
+    store: Store
+    limit_warnings: LimitWarnings
+    batches: Batches
+    loop: asyncio.AbstractEventLoop
+    wall_ns: Callable[[], int]
+    monotonic_ns: Callable[[], int]
+    limits_of: Callable[[str], EffectiveLimits]
+    """Returns the limits of the named channel, which must exist."""
+    find: Callable[[str], LiveChannel | None]
+    """Returns the leader's in-memory record of the named channel, or None if the channel is being deleted."""
+    delete: Callable[[str, Callable[[Result], None]], None]
+    """Proposes the deletion of the named channel, and calls the callback when it is applied or refused."""
+    has_subscribers: Callable[[Channel], bool]
+    """Returns whether the channel has a subscription that is online or being created."""
+    confirm: Callable[[], bool]
+    """Returns whether this node's leader lease is valid (B401). If not, sweeping pauses until the lease is renewed."""
+    _ages: DueChannels = field(default_factory=DueChannels)
+    _expiring: set[int] = field(default_factory=set)
+    _inactive: DueChannels = field(default_factory=DueChannels)
+    _active_ns: dict[int, int] = field(default_factory=dict)
+    _search: DeadLetterSearch = field(init=False)
+    _is_running: bool = False
+    _timer: asyncio.TimerHandle | None = None
+    """Timer for the next sweep. It is set while any check is scheduled."""
+
+    def __post_init__(self) -> None:
+        self._search = DeadLetterSearch(self.store)
+
+    def recover(self) -> Iterator[None]:
+        """Start a leadership: remove expired messages (B328) and restart the inactivity timers (B338).
+
+        Yields after each channel.
+        """
+        self._is_running = True
+        for channel in tuple(self.store.state.channels.values()):
+            self.limit_warnings.note_first_seq(channel)
+            self.note_messages(channel.channel_id)
+            yield
+        yield from self._sweep_ages()
+
+    @property
+    def is_running(self) -> bool:
+        """Whether background work may still propose operations. It is False once the leadership begins to end."""
+        return self._is_running
+
+    def stop(self) -> None:
+        """Cancel all scheduled checks, because the leadership is ending."""
+        self._is_running = False
+        self._cancel_timer()
+        self._ages, self._inactive = DueChannels(), DueChannels()
+        self._active_ns.clear()
+
+    def resume(self) -> None:
+        """Resume after the lease is renewed, but wait one interval so that buffered publishes are read first.
+
+        Without the wait, a channel could seem inactive only because reading was paused.
+        """
+        self._cancel_timer()
+        self._start_timer()
+
+    # ---- notifications from other components
+
+    def note_messages(self, channel_id: int) -> None:
+        """Record that the channel received messages: schedule their expiry and reset its inactivity timer (B338)."""
+        self._schedule_age(channel_id)
+        self.note_activity(channel_id)
+
+    def note_activity(self, channel_id: int) -> None:
+        """Reset the channel's inactivity timer (B338, O509).
+
+        This is also called when the channel is created, loses a subscription, or could not be deleted.
+        """
+        channel = self.store.state.channels_by_id.get(channel_id)
+        if channel is None or not self._is_running:
+            return
+        inactivity_ns = self.limits_of(channel.name).max_inactivity_ns
+        if inactivity_ns:
+            now_ns = self._active_ns[channel_id] = self.monotonic_ns()
+            if channel_id not in self._inactive:
+                self._inactive.schedule(channel_id, now_ns + inactivity_ns)
+                self._start_timer()
+
+    def adopt_limits(self) -> Iterator[None]:
+        """Recompute when each channel is checked for max_age and max_inactivity, after the limits have changed.
+
+        The generator yields after each channel. Inactivity that has already elapsed still counts (O509).
+        """
+        now_ns = self.monotonic_ns()
+        for channel in tuple(self.store.state.channels.values()):
+            if not self._is_running:
+                return
+            if channel.channel_id not in self.store.state.channels_by_id:
+                continue
+            channel_id = channel.channel_id
+            self._ages.forget(channel_id)
+            self._inactive.forget(channel_id)
+            self._schedule_age(channel_id)
+            active_ns = self._active_ns.pop(channel_id, now_ns)
+            inactivity_ns = self.limits_of(channel.name).max_inactivity_ns
+            if inactivity_ns:
+                self._active_ns[channel_id] = active_ns
+                self._inactive.schedule(channel_id, active_ns + inactivity_ns)
+            yield
+        self._start_timer()
+
+    # ---- sweeps
+
+    def _start_timer(self) -> None:
+        if self._timer is None and self._is_running and not (self._ages.is_empty and self._inactive.is_empty):
+            self._timer = self.loop.call_later(ROUND_S, self._sweep)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _sweep(self) -> None:
+        self._timer = None
+        if not self.confirm():
+            return
+        if run_slice(chain(self._sweep_ages(), self._sweep_inactive()), self.monotonic_ns):
+            self._start_timer()
+        else:
+            self._cancel_timer()  # one of the checks may have started the timer
+            self._timer = self.loop.call_later(0, self._sweep)
+
+    # ---- age
+
+    def _schedule_age(self, channel_id: int) -> None:
+        """Schedule a check for the time at which the channel's oldest message expires, unless one is pending."""
+        channel = self.store.state.channels_by_id.get(channel_id)
+        if channel is None or not self._is_running or channel_id in self._ages or channel_id in self._expiring:
+            return
+        age_ns = self.limits_of(channel.name).max_age_ns
+        if age_ns and channel.first_seq <= channel.last_seq:
+            try:
+                oldest_ns = self.store.timestamp_of(channel, channel.first_seq)
+            except CorruptionError as error:
+                self._unreadable(channel, error)
+            else:
+                self._ages.schedule(channel_id, oldest_ns + age_ns)
+            self._start_timer()
+
+    def _sweep_ages(self) -> Iterator[None]:
+        """Propose the removal of expired messages from the channels that are due, yielding after each channel."""
+        now_ns = self.wall_ns()
+        for channel_id in self._ages.take_due(now_ns):
+            channel = self.store.state.channels_by_id.get(channel_id)
+            if channel is not None:
+                self._expire(channel, now_ns)
+            yield
+
+    def _expire(self, channel: Channel, now_ns: int) -> None:
+        age_ns = self.limits_of(channel.name).max_age_ns
+        if not age_ns:
+            return  # the limit was removed after this check was scheduled
+        oldest_kept_ns = now_ns - age_ns + 1
+        try:
+            first_seq = self.store.first_message_at_or_after(channel, oldest_kept_ns)
+        except CorruptionError as error:
+            self._unreadable(channel, error)
+            return
+        if first_seq > channel.first_seq:
+            self.remove(channel, removal_steps.first_seq_steps(channel, first_seq), lambda _result: None)
+        else:
+            self._schedule_age(channel.channel_id)
+
+    def remove(self, channel: Channel, ends: Iterator[int], done: Callable[[Result], None]) -> None:
+        """Remove the channel's oldest messages in steps, so that no Raft log entry stalls the event loop.
+
+        `ends` yields the channel's new first sequence for each step, and each step is one entry. The remaining steps
+        are skipped if this node stops being the leader.
+        """
+        channel_id = channel.channel_id
+
+        def applied(result: Result) -> None:
+            self._expiring.discard(channel_id)
+            if channel_id in self.store.state.channels_by_id:
+                self.limit_warnings.note_first_seq(channel)
+            self._schedule_age(channel_id)
+            done(result)
+
+        self._expiring.add(channel_id)
+        self.batches.add_sequentially((Expire(channel_id, seq) for seq in ends if self._is_running), applied)
+
+    def _unreadable(self, channel: Channel, error: CorruptionError) -> None:
+        """Log a corrupt message and schedule a retry for its channel. Other channels are not affected."""
+        logger.error('Error looking up expired messages of "%s" (%s)', channel.name, error)
+        self._ages.schedule(channel.channel_id, self.wall_ns() + RETRY_NS)
+
+    # ---- inactivity
+
+    def _sweep_inactive(self) -> Iterator[None]:
+        """Check the channels that are due and delete the inactive ones, yielding after each channel."""
+        now_ns = self.monotonic_ns()
+        for channel_id in self._inactive.take_due(now_ns):
+            channel = self.store.state.channels_by_id.get(channel_id)
+            view = None if channel is None else self.find(channel.name)
+            if channel is not None and view is not None:  # otherwise it is deleted or being deleted
+                self._delete_inactive(channel, view, now_ns)
+            yield
+
+    def _delete_inactive(self, channel: Channel, view: LiveChannel, now_ns: int) -> None:
+        inactivity_ns = self.limits_of(channel.name).max_inactivity_ns
+        due_ns = self._active_ns[channel.channel_id] + inactivity_ns
+        if self.has_subscribers(channel) or view.seq > channel.last_seq:
+            due_ns = now_ns + inactivity_ns
+        if due_ns > now_ns:
+            self._inactive.schedule(channel.channel_id, due_ns)
+            return
+        try:
+            finding = self._search.step(channel)
+        except CorruptionError as error:
+            logger.error(  # noqa: TRY400  the error identifies the corrupt data, so no traceback is needed
+                'Inactive channel "%s" is not deleted: it cannot be searched for dead letters (%s)', channel.name, error
+            )
+            self._inactive.schedule(channel.channel_id, now_ns + max(inactivity_ns, RETRY_NS))
+            return
+        if finding is Finding.NONE:
+            self.delete(channel.name, lambda _result: self.deletion_decided(channel.channel_id))
+        else:  # an unfinished search is due again at once, so that every step repeats the checks above
+            self._inactive.schedule(channel.channel_id, now_ns + (inactivity_ns if finding is Finding.FOUND else 0))
+
+    def deletion_decided(self, channel_id: int) -> None:
+        """Discard the state of a deleted channel, or reset its inactivity timer if the deletion was refused."""
+        if channel_id in self.store.state.channels_by_id:
+            self.note_activity(channel_id)
+        else:
+            self._ages.forget(channel_id)
+            self._inactive.forget(channel_id)
+            self._active_ns.pop(channel_id, None)
+            self._search.forget(channel_id)
+            self.limit_warnings.forget(channel_id)

@@ -1,0 +1,136 @@
+"""Warns about dead-letter settings that drop messages, cannot work, or have no effect (O682, O683). Pure.
+
+A wildcard pattern matches any number of channels, so it is checked with sample channel names. In a sample, each
+wildcard is replaced with a token that occurs in no entry of `store_limits.channels`.
+"""
+
+import re
+from collections.abc import Iterable, Iterator
+from itertools import zip_longest
+from typing import Final
+
+from server.cluster.partitioning.sublist import Sublist
+from server.config.channel_limits import (
+    CHANNEL_MARK,
+    SINGLE_WILDCARD,
+    TAIL_WILDCARD,
+    EffectiveLimits,
+    LimitRules,
+    is_literal,
+)
+from server.config.model import StoreLimits
+from server.config.units import quote
+
+NAMES_MAX: Final = 10
+"""Maximum number of channel names in one warning. Further channels are only counted."""
+
+_PLACEHOLDER: Final = "/"
+"""The token that replaces wildcards in sample names. No channel name contains a slash, so only wildcards match it."""
+
+
+def warnings(limits: StoreLimits, *, is_partitioned: bool) -> tuple[str, ...]:
+    """Return the warnings about the dead-letter settings in `limits`, at most one for each kind of problem."""
+    rules = limits.rules()
+    entries = {name: rules.limits_of_entry(name) for name in rules.entries()}
+    # The global limits apply on their own only if a channel can exist that matches no entry.
+    others = None if is_partitioned or TAIL_WILDCARD in entries else rules.global_limits
+    dropping = [name for name, one in entries.items() if _drops(one)]
+    dropping += _dropping_overlaps(limits, rules, set(dropping))
+    if others is not None and _drops(others):
+        dropped = _with_others(dropping, has_exceptions=not all(map(_drops, entries.values())))
+    else:
+        dropped = _format_list(map(quote, dropping))
+    found: list[str] = []
+    if dropped:
+        found.append(f"Messages are dropped after max_deliveries, because dead_letters is not set for: {dropped}")
+    if is_partitioned and (unlisted := _format_list(_unlisted(rules, entries))):
+        found.append(
+            "Dead letters cannot be stored, because their channel is not in this server's store_limits.channels: "
+            f"{unlisted}"
+        )
+    if unused := _unused_dead_letters(limits, entries):
+        found.append(f"dead_letters has no effect, because max_deliveries is not set for: {unused}")
+    return tuple(found)
+
+
+def _drops(limits: EffectiveLimits) -> bool:
+    return bool(limits.max_deliveries) and not limits.dead_letters
+
+
+def _dropping_overlaps(limits: StoreLimits, rules: LimitRules, dropping: set[str]) -> list[str]:
+    """Return patterns for the channels that drop messages because two wildcard limits overlap.
+
+    One entry of `store_limits.channels` sets `max_deliveries` for these channels, and another sets an empty
+    `dead_letters`.
+    """
+    wild = {name: one for name, one in limits.channels.items() if not is_literal(name) and name not in dropping}
+    clearing = [name for name, one in wild.items() if one.dead_letters == ""]
+    overlaps = (_overlap(name, other) for name in clearing for other, one in wild.items() if one.max_deliveries)
+    return [name for name in dict.fromkeys(overlaps) if name and name not in dropping and _drops(rules.limits_of(name))]
+
+
+def _overlap(first: str, second: str) -> str:
+    """Return the pattern for the channels that match both patterns, or an empty string if no channel does."""
+    left, right = first.split("."), second.split(".")
+    tokens: list[str] = []
+    for index, (one, other) in enumerate(zip_longest(left, right)):
+        if one is None or other is None:
+            return ""
+        if TAIL_WILDCARD in (one, other):
+            return ".".join(tokens + (right if one == TAIL_WILDCARD else left)[index:])
+        if one != other and SINGLE_WILDCARD not in (one, other):
+            return ""
+        tokens.append(other if one == SINGLE_WILDCARD else one)
+    return ".".join(tokens)
+
+
+def _unlisted(rules: LimitRules, entries: dict[str, EffectiveLimits]) -> Iterator[str]:
+    """Describe each configured dead-letter channel that this server cannot serve, because partitioning excludes it.
+
+    `entries` holds the limits of the channels and patterns in `store_limits.channels`, which define the partition.
+    """
+    listed = Sublist(entries)
+    depth = max((name.count(".") + 2 for name in entries), default=0)
+    templates = {one.dead_letters for one in entries.values() if one.max_deliveries and one.dead_letters}
+    # A dead letter is never dead-lettered again, so a dead-letter channel needs no dead-letter channel of its own.
+    targets = re.compile("|".join(re.escape(one).replace(re.escape(CHANNEL_MARK), ".+") for one in templates))
+    for name in entries:
+        for sample in _samples(name, depth):
+            own = rules.limits_of(sample)
+            target = own.dead_letter_channel(sample)
+            if own.max_deliveries and target and listed.entry_of(target) is None and not targets.fullmatch(sample):
+                yield f"{quote(own.dead_letter_channel(name))} for {quote(name)}"
+                break
+
+
+def _samples(pattern: str, depth: int) -> Iterator[str]:
+    """Yield sample channel names that match `pattern`. A final `>` is expanded to 1, 2, ... `depth` tokens."""
+    name = pattern.replace(SINGLE_WILDCARD, _PLACEHOLDER)
+    for count in range(1, depth + 1 if pattern.endswith(TAIL_WILDCARD) else 2):
+        yield name.replace(TAIL_WILDCARD, ".".join(_PLACEHOLDER * count))
+
+
+def _unused_dead_letters(limits: StoreLimits, entries: dict[str, EffectiveLimits]) -> str:
+    """List, for a warning, the channels and patterns whose `dead_letters` has no effect without `max_deliveries`."""
+    used = {one.dead_letters for one in entries.values() if one.max_deliveries}
+    unused = [quote(name) for name, one in limits.channels.items() if one.dead_letters and one.dead_letters not in used]
+    if not unused and limits.dead_letters and not limits.max_deliveries and not used:
+        return "all channels"
+    return _format_list(unused)
+
+
+def _with_others(names: list[str], *, has_exceptions: bool) -> str:
+    """Return the text that lists the affected channels in a warning about the global limits.
+
+    It is "all channels", or with `has_exceptions`, the channels without limits of their own plus the names or patterns
+    in `names`.
+    """
+    if not has_exceptions:
+        return "all channels"
+    return _format_list(["all channels that match no entry of store_limits.channels", *map(quote, names)])
+
+
+def _format_list(texts: Iterable[str]) -> str:
+    found = list(texts)
+    rest = len(found) - NAMES_MAX
+    return ", ".join(found[:NAMES_MAX]) + (f" and {rest} more" if rest > 0 else "")

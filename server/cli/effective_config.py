@@ -1,0 +1,183 @@
+"""Formats the effective configuration for `-t`, as JSON or as tables. The output never contains secrets."""
+
+from collections.abc import Iterator, Mapping
+from io import StringIO
+from pathlib import Path
+from typing import Any, Final
+
+from rich.console import Console
+
+from server.admin.columns import Column, Columns
+from server.config.channel_limits import EffectiveLimits
+from server.config.model import Options
+from server.config.nats_urls import ANY_HOST, PORT_RANDOM
+from server.config.units import format_duration, friendly_bytes
+from server.nats import address
+from server.nats.embedded.command import join
+
+Document = dict[str, Any]
+"""A JSON object: its values have only JSON-serializable types."""
+
+_SECTIONS: Final = {
+    "cluster": "routes",
+    "gateway": "gateways",
+    "leafnodes": "leafnodes",
+    "leaf": "leafnodes",
+    "websocket": "websockets",
+    "ws": "websockets",
+    "mqtt": "mqtt",
+}
+"""Maps each section of the NATS configuration that opens a port to the label under which its address is shown."""
+
+_POLICIES: Final = ("max_deliveries", "dead_letters", "redelivery_backoff")
+"""The rarely used redelivery limits. The limits table has a column for one only if some channel uses it."""
+
+_LINE_MAX: Final = 10_000
+"""Output width in characters. It is large so that names are never wrapped and can be searched for and copied."""
+
+
+def document(options: Options) -> Document:
+    """Return the effective configuration as a JSON object.
+
+    Limits are keyed as in the `store_limits` section of a configuration file, with inherited values filled in.
+    """
+    cluster, rules = options.cluster, options.limits.rules()
+    return {
+        "cluster_id": options.cluster_id,
+        "store": options.store,
+        "dir": str(Path(options.dir).absolute()) if options.dir and options.store != "MEMORY" else None,
+        "database": options.sql.data_source().place if options.store == "SQL" else None,
+        "cluster": cluster
+        and {
+            "group": cluster.group or None,
+            "node_id": cluster.node_id or None,
+            "peers": cluster.peers_of(cluster.node_id),
+            "log_path": str(cluster.log_path_of(options.cluster_id, cluster.node_id).absolute()),
+        },
+        "ft_group": options.ft_group or None,
+        "partitioning": options.partitioning,
+        "jetstream": {"mirror": options.jetstream.mirror, "source": options.jetstream.source},
+        "nats_servers": [address.parse(url).url for url in options.nats_urls],
+        "listens": dict(_listen_addresses(options)),
+        "store_limits": {
+            "max_channels": options.limits.max_channels,
+            **_limits(rules.global_limits),
+            "channels": {name: _limits(rules.limits_of_entry(name)) for name in rules.entries()},
+        },
+    }
+
+
+def text(found: Document) -> str:
+    """Format the result of `document` as two tables: the general settings, and the limits per channel or pattern."""
+    cluster, limits = found["cluster"] or {}, found["store_limits"]
+    rows = {
+        "cluster ID": found["cluster_id"],
+        "store": found["store"],
+        "directory": found["dir"],
+        "database": found["database"],
+        "cluster group": cluster.get("group"),
+        "node ID": cluster and (cluster["node_id"] or "the stored ID, or a random one if none is stored"),
+        "peers": ", ".join(cluster.get("peers", ())),
+        "cluster log": cluster.get("log_path"),
+        "fault tolerance group": found["ft_group"],
+        "channels mirrored in JetStream": ", ".join(found["jetstream"]["mirror"]),
+        "channels with a stream as source": ", ".join(found["jetstream"]["source"]),
+        "NATS server": ", ".join(found["nats_servers"]) or "embedded",
+        **{f"address for {purpose}": _format_address(url) for purpose, url in found["listens"].items()},
+        "max_channels": _format_limit("max_channels", limits["max_channels"]),
+    }
+    others = {} if found["partitioning"] else {"all others" if limits["channels"] else "all": limits}
+    channels = others | limits["channels"]
+    names = [
+        name
+        for name in _limits(EffectiveLimits(0, 0, 0, 0, 0))
+        if name not in _POLICIES or any(one[name] or _is_dropping(name, one) for one in channels.values())
+    ]
+    tables = (
+        Columns((Column("setting"), Column("value")), [(name, value) for name, value in rows.items() if value]),
+        Columns(
+            (Column("channels"), *(Column(name, is_number=True) for name in names)),
+            [
+                (
+                    channel,
+                    *("(dropped)" if _is_dropping(name, one) else _format_limit(name, one[name]) for name in names),
+                )
+                for channel, one in channels.items()
+            ],
+        ),
+    )
+    output = StringIO()
+    for table in tables:
+        Console(file=output, width=_LINE_MAX).print(table)
+        output.write("\n")
+    return output.getvalue()
+
+
+def _limits(limits: EffectiveLimits) -> Document:
+    """Return `limits` with the keys and the duration format of a configuration file."""
+    return {
+        "max_subs": limits.max_subs,
+        "max_msgs": limits.max_msgs,
+        "max_bytes": limits.max_bytes,
+        "max_age": format_duration(limits.max_age_ns),
+        "max_inactivity": format_duration(limits.max_inactivity_ns),
+        "max_deliveries": limits.max_deliveries,
+        "dead_letters": limits.dead_letters,
+        "redelivery_backoff": [format_duration(one) for one in limits.redelivery_backoff_ns],
+    }
+
+
+def _is_dropping(name: str, limits: Document) -> bool:
+    """Return whether the table column `name` is `dead_letters` and these limits drop undeliverable messages.
+
+    They do so if they set `max_deliveries` but no dead-letter channel.
+    """
+    return name == "dead_letters" and bool(limits["max_deliveries"]) and not limits[name]
+
+
+def _format_address(url: str) -> str:
+    host = url.removesuffix(f":{PORT_RANDOM}")
+    return url if host == url else f"{host}, any free port"
+
+
+def _format_limit(name: str, value: int | str | list[str]) -> str:
+    if isinstance(value, list):
+        return " ".join(value) or "-"
+    if name == "dead_letters":
+        return str(value) or "-"
+    if value in (0, "0s"):
+        return "unlimited"
+    return friendly_bytes(value) if name == "max_bytes" and isinstance(value, int) else str(value)
+
+
+def _listen_addresses(options: Options) -> Iterator[tuple[str, str]]:
+    """Yield the purpose and address of each port that this server or the embedded NATS server listens on.
+
+    Port -1 means any free port.
+    """
+    settings = options.nats_settings
+    if not options.nats_urls:
+        yield "clients", f"{'tls' if settings.get('tls') else 'nats'}://{join(options.host, options.port)}"
+    port = options.https_port or options.http_port
+    if port:
+        scheme = "https" if options.https_port else "http"
+        yield "monitoring", f"{scheme}://{join(options.http_host or options.host, port)}"
+    if options.nats_urls:
+        return
+    for name, section in settings.items():
+        where = _address(section) if name in _SECTIONS and isinstance(section, Mapping) else ""
+        if where:
+            yield _SECTIONS[name], where
+    profiler_port = settings.get("prof_port")
+    if isinstance(profiler_port, int) and profiler_port:
+        yield "profiles", f"http://{join(options.host, profiler_port)}"
+
+
+def _address(section: Mapping[str, object]) -> str:
+    """Return the listen address in a section of the NATS configuration, or an empty string if it has none."""
+    found = {name.lower(): value for name, value in section.items()}
+    listen, port = found.get("listen"), found.get("port")
+    if isinstance(listen, str):
+        return f"{ANY_HOST}{listen}" if listen.startswith(":") else listen
+    number = port if listen is None else listen
+    return join(str(found.get("host") or found.get("net") or ANY_HOST), number) if isinstance(number, int) else ""

@@ -1,0 +1,155 @@
+"""Manages this server's role in its FT group, first as a standby and then as the active server."""
+
+import asyncio
+import logging
+import os
+import random
+from collections.abc import Awaitable, Callable
+from typing import Final, Unpack
+
+from server.clock import Clock
+from server.cluster.ft.active import Active
+from server.cluster.ft.election import Heartbeat
+from server.cluster.ft.link import HeartbeatLink
+from server.cluster.ft.standby import Standby
+from server.config.model import Options
+from server.errors import FtGroupError
+from server.nats.connection import ConnectOptions
+from server.runtime.logs import output
+from server.storage.lock import StoreLock, store_lock
+
+logger = logging.getLogger(__name__)
+
+STANDBY_LINE: Final = "Starting in standby mode"
+ACTIVE_LINE: Final = "Server is active"
+"""The log line for becoming the active server. It and `STANDBY_LINE` must match the original Go server's exactly
+(O205)."""
+
+Serve = Callable[[StoreLock], Awaitable[None]]
+"""Callback that receives the acquired store lock, opens the store and starts serving clients."""
+
+EXIT_LOST: Final = 1
+"""Exit status of a server that has lost the store lock (O233)."""
+
+
+class FtGroup:
+    """This server's membership in a fault tolerance (FT) group: servers that share one store, with one of them active.
+
+    Call `join` first, and `opened` once the store is open. To shut down, call `stop_standby` and `stop_heartbeats`,
+    close the store, and call `leave`.
+    """
+
+    def __init__(
+        self,
+        options: Options,
+        *,
+        server_id: str,
+        clock: Clock,
+        loop: asyncio.AbstractEventLoop,
+        on_fatal: Callable[[BaseException], None],
+        **dialling: Unpack[ConnectOptions],
+    ) -> None:
+        self._lock = store_lock(options)
+        self._clock = clock
+        self._loop = loop
+        self._server_id = server_id
+        self._on_fatal = on_fatal
+        self._link = HeartbeatLink(
+            cluster_id=options.cluster_id,
+            group=options.ft_group,
+            on_heartbeat=self._on_heartbeat,
+            on_connected=self._connected,
+            **dialling,
+        )
+        self.connection = self._link.connection
+        """The NATS connection that carries the FT heartbeats."""
+        self._standby = Standby(self._lock, clock, random.random, is_connected=lambda: self.connection.is_connected)
+        self._active: Active | None = None
+        self._serving: asyncio.Task[None] | None = None
+
+    @property
+    def has_active(self) -> bool:
+        """Whether this server is active or is receiving heartbeats from an active server."""
+        return self._active is not None or self._standby.has_active
+
+    @property
+    def is_certain(self) -> bool:
+        """Whether this server is active and sure that no standby can have taken over the store lock.
+
+        This check is cheap.
+        """
+        return self._active is not None and self._active.is_certain
+
+    async def join(self, serve: Serve) -> None:
+        """Connect and start as a standby, without waiting to become active. Raises NatsUnavailableError.
+
+        `serve` is called with the store lock once this server has acquired it.
+        """
+        await self._link.connect()
+        logger.info(STANDBY_LINE)
+        self._serving = self._loop.create_task(self._run(serve))
+
+    def opened(self, store_id: str) -> None:
+        """Announce the ID of the opened store, so that standbys can check that they see the same store."""
+        assert self._active is not None
+        self._active.serve(store_id)
+
+    async def stop_standby(self) -> None:
+        """Stop trying to become the active server.
+
+        If this server has just won the store lock and is opening the store, wait for that, so that the caller can close
+        it.
+        """
+        self._standby.cancel()
+        if self._serving is not None:
+            await asyncio.wait([self._serving])
+
+    def stop_heartbeats(self) -> None:
+        """Stop heartbeats and lock renewals. Call this before closing the store."""
+        if self._active is not None:
+            self._active.stop_heartbeats()
+
+    async def leave(self) -> None:
+        """Notify the standbys that they can take over at once, and disconnect. Call this after closing the store."""
+        if self._active is not None:
+            self._active.leave()
+        await self._link.close()
+
+    async def _run(self, serve: Serve) -> None:
+        """Wait as a standby until this server acquires the store lock, and then serve clients as the active server.
+
+        The store is not opened before then, so a standby does not detect errors in it (O451).
+        """
+        try:
+            if not await self._standby.acquire_lock():
+                return
+            self._active = Active(
+                self._lock,
+                self._clock,
+                random.random,
+                self._loop,
+                server_id=self._server_id,
+                send=self._link.send,
+                on_lost=_abort,
+            )
+            self._active.beat()
+            logger.info(ACTIVE_LINE)
+            await serve(self._lock)
+        except Exception as error:  # noqa: BLE001  top level of the task: any error stops the node
+            self._on_fatal(error)
+
+    def _on_heartbeat(self, heartbeat: Heartbeat | None) -> None:
+        if self._active is not None:
+            self._active.on_heartbeat(heartbeat)
+        else:
+            self._standby.on_heartbeat(heartbeat)
+
+    def _connected(self) -> None:
+        self._standby.connected()
+
+
+def _abort(error: FtGroupError) -> None:
+    """Exit the process immediately. Another server may hold the store, so writes in progress must not complete."""
+    logger.critical("%s", error)
+    output.tear_down()
+    os._exit(EXIT_LOST)

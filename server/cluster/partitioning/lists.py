@@ -1,0 +1,83 @@
+"""Encodes and decodes the messages with which partitioned servers check that no channel is served twice. Pure.
+
+The format is that of the original Go server.
+
+A request is a `Control` message with the sender's server ID and channels. Each channel name is preceded by its length
+as two little-endian bytes. A long list is split over several requests. The reply contains the responder's server ID
+and, if there is one, a channel that both servers have.
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from server.errors import PartitioningError
+from server.protocol.control_pb2 import Control
+
+PREFIX: Final = "_STAN.part"
+"""Prefix of the NATS subject on which partitioned servers exchange the lists of channels that they serve.
+
+The cluster ID follows it (O467).
+"""
+
+_LENGTH_BYTES: Final = 2
+
+_FIELD_HEAD_BYTES: Final = 6
+"""Maximum size of the protobuf tag and length that precede the channel list."""
+
+
+def requests(server_id: str, channels: Iterable[str], max_payload: int) -> Iterator[bytes]:
+    """Yield messages of at most `max_payload` bytes that together list all `channels`.
+
+    Raises PartitioningError if a single name does not fit in a message (O468).
+    """
+    capacity = max_payload - _FIELD_HEAD_BYTES - len(_encoded(server_id, b""))
+    data = b""
+    for channel in channels:
+        name = channel.encode()
+        part = len(name).to_bytes(_LENGTH_BYTES, "little") + name
+        if len(part) > capacity:
+            raise PartitioningError("message payload too small to send channels list")
+        if len(data) + len(part) > capacity:
+            yield _encoded(server_id, data)
+            data = b""
+        data += part
+    yield _encoded(server_id, data)
+
+
+def answer(server_id: str, common: str | None) -> bytes:
+    """Encode the reply to another server's list of the channels that it serves.
+
+    `common` is a channel that both servers claim, which is a conflict, or None.
+    """
+    return _encoded(server_id, (common or "").encode())
+
+
+def decode(payload: bytes) -> tuple[str, bytes]:
+    """Return the server ID and data of a request or reply. Raises ValueError for any other payload (O470)."""
+    try:
+        message = Control.FromString(payload)
+    except DecodeError as error:
+        raise ValueError(str(error)) from error
+    if message.kind != Control.PARTITIONING:
+        raise ValueError(f"unexpected message type {message.kind}, expected {Control.PARTITIONING}")
+    return message.server_id, message.data
+
+
+def decode_channels(data: bytes) -> list[str]:
+    """Return the channel names in a request's data. Raises ValueError if it is truncated or not valid UTF-8."""
+    channels: list[str] = []
+    start = 0
+    while start < len(data):
+        name_start = start + _LENGTH_BYTES
+        end = name_start + int.from_bytes(data[start:name_start], "little")
+        if end > len(data) or name_start > len(data):
+            raise ValueError(f"channel list is truncated: position={start} size={len(data)}")
+        channels.append(data[name_start:end].decode())
+        start = end
+    return channels
+
+
+def _encoded(server_id: str, data: bytes) -> bytes:
+    return Control(kind=Control.PARTITIONING, server_id=server_id, data=data).SerializeToString()

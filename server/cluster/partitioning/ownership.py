@@ -1,0 +1,69 @@
+"""Decides which channels belong to this server, from its configured list and from channel moves (O476). Pure.
+
+A channel that has moved belongs to its recipient, regardless of the configured lists. The list that is sent to other
+servers consists of the configured entries, the channels that have moved here, and `without NAME` for each channel that
+has moved away. That is not a valid channel name, so servers that do not understand it find no conflict with it.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Final
+
+from .sublist import Sublist
+
+WITHOUT: Final = "without "
+
+
+class Ownership:
+    """Decides which channels belong to one server, or to the Raft cluster `group`, when channels are partitioned.
+
+    `homes` returns the cluster group that now owns each channel that has been moved.
+    """
+
+    def __init__(self, channels: Iterable[str], group: str = "", homes: Callable[[], Mapping[str, str]] = dict) -> None:
+        self._list = Sublist(channels)
+        self._widest = self._list.widest()
+        self._group = group
+        self._homes = homes
+
+    @property
+    def entries(self) -> tuple[str, ...]:
+        """Names and patterns that cover all of this server's channels. No entry includes another.
+
+        A pattern may also match channels that have moved away.
+        """
+        named = (one for one in self._widest.entries if self._homes().get(one, self._group) == self._group)
+        return (*named, *(one for one in self._moved_here() if self._widest.entry_of(one) is None))
+
+    def entry_of(self, channel: str) -> str | None:
+        """Return the name or wildcard pattern in this server's channel list that covers `channel`, or None."""
+        return self._widest.entry_of(channel) or (channel if self._homes().get(channel) == self._group else None)
+
+    def has(self, channel: str) -> bool:
+        """Return whether `channel` belongs to this server."""
+        home = self._homes().get(channel)
+        return self._widest.entry_of(channel) is not None if home is None else home == self._group
+
+    def announced(self) -> list[str]:
+        """Return the list of this server's channels that is sent to other servers, so that they can detect overlaps.
+
+        It includes the channels that have moved here, and an exclusion for each channel that has moved away.
+        """
+        moved = [WITHOUT + name for name, home in self._homes().items() if home != self._group]
+        return [*dict.fromkeys((*self._list.entries, *self._moved_here())), *moved]
+
+    def common_with(self, announced: Iterable[str], *, may_lag: bool = False) -> str | None:
+        """Check another server's channel list for a conflict: return an entry that overlaps this server's, or None.
+
+        With `may_lag`, the other server may not know yet which channels have been moved between the servers, so moved
+        channels are not conflicts.
+        """
+        announced = tuple(announced)
+        theirs = [one for one in announced if not one.startswith(WITHOUT)]
+        not_theirs = {one.removeprefix(WITHOUT) for one in announced if one.startswith(WITHOUT)}
+        settled = {name for name, home in self._homes().items() if may_lag or home != self._group}
+        not_ours = not_theirs | settled
+        ours = [one for one in (*self._list.entries, *self._moved_here()) if one not in not_ours]
+        return Sublist(ours).common_with(Sublist(one for one in theirs if one not in settled))
+
+    def _moved_here(self) -> list[str]:
+        return [name for name, home in self._homes().items() if home == self._group]

@@ -1,0 +1,208 @@
+"""Publishes to one channel, with a bounded number of unacknowledged messages.
+
+Messages are written and acknowledged in batches, without a task, future or protobuf object per message. A PubMsg (B22)
+is encoded once per payload, and only the GUID is replaced for each message.
+"""
+
+import asyncio
+import secrets
+from collections.abc import Callable, Sequence
+from itertools import repeat
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from server.clock import monotonic_ns
+from server.nats.link import Link
+from server.nats.reader import Received
+from server.protocol.stan_pb2 import PubAck, PubMsg
+
+from .errors import NO_RESPONDERS, PUBLISH_TIMEOUT, ClientError
+
+ACK_TIMEOUT_NS: Final = 30_000_000_000
+"""Timeout for a PubAck in nanoseconds (B148)."""
+
+RETRY_S: Final = 0.25
+"""Seconds before messages that had no responders are resent. A server may be starting or failing over."""
+
+_GUID_BYTES: Final = 22
+"""Length of a GUID, as in the client libraries. Here it is 12 random characters and a 10-digit counter."""
+
+Acked = Callable[[int, list[int]], None]
+"""A callback for PubAcks. It gets their arrival time and the messages' send times, in monotonic nanoseconds."""
+
+
+class Publisher:
+    """Publishes to one channel, with at most `max_in_flight` unacknowledged. Created by `StanClient.publisher`."""
+
+    def __init__(
+        self,
+        link: Link,
+        *,
+        client_id: str,
+        connection_id: bytes,
+        channel: str,
+        publish_prefix: str,
+        max_in_flight: int,
+        on_acked: Acked,
+        ack_timeout_ns: int,
+    ) -> None:
+        assert max_in_flight >= 1
+        self._ack_timeout_ns = ack_timeout_ns
+        self._link = link
+        self._message = PubMsg(clientID=client_id, subject=channel, connID=connection_id)
+        self._max_in_flight = max_in_flight
+        self._on_acked = on_acked
+        acks = f"_STAN.acks.{secrets.token_hex(11)}"
+        self._line = f"PUB {publish_prefix}.{channel} {acks} ".encode()
+        self._sid = link.listen_to_reads(acks, self._received)
+        self._guid_prefix = secrets.token_hex(6).encode()
+        self._count = 0
+        self._encoded: tuple[bytes, bytes, bytes] | None = None
+        """A cache: the last payload published, and its encoded NATS frame before and after the message GUID."""
+        self._unacked: dict[bytes, tuple[int, bytes]] = {}
+        """The send time and frame of each unacknowledged message, keyed by GUID, oldest first."""
+        self._refusals = 0
+        """Number of unacknowledged publishes that NATS rejected with "no responders". It does not report which ones."""
+        self._is_refused = False
+        """Whether NATS rejected the most recent publishes with "no responders", because no server was listening."""
+        self._unsent: list[bytes] = []
+        """The encoded publishes that wait for a reconnection or a retry. They are the newest ones in `_unacked`."""
+        self._error: ClientError | None = None
+        self._waiter: asyncio.Future[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._retry: asyncio.TimerHandle | None = None
+
+    @property
+    def capacity(self) -> int:
+        """The number of messages that may be sent now without exceeding `max_in_flight`."""
+        return self._max_in_flight - len(self._unacked)
+
+    def send(self, payloads: Sequence[bytes]) -> list[str]:
+        """Publish `payloads` in one write, and return their GUIDs.
+
+        The caller must pass no more than `capacity`, the number of messages that the in-flight limit still allows.
+
+        Raises ClientError, and sends nothing, if a message exceeds the NATS server's maximum payload.
+        """
+        assert len(payloads) <= self.capacity
+        now_ns = monotonic_ns()
+        frames, guids = [], []
+        for payload in payloads:
+            if self._encoded is None or payload is not self._encoded[0]:
+                self._encoded = (payload, *self._around_guid(payload))
+            _, head, tail = self._encoded
+            self._count += 1
+            guid = b"%b%010d" % (self._guid_prefix, self._count)
+            guids.append(guid)
+            frames.append(head + guid + tail)
+        self._unacked.update(zip(guids, zip(repeat(now_ns), frames, strict=False), strict=True))
+        if self._unsent or not self._link.write(frames):
+            self._unsent += frames
+        if self._timer is None:
+            self._schedule_timeout_check(self._ack_timeout_ns)
+        return [guid.decode() for guid in guids]
+
+    async def wait_capacity(self) -> None:
+        """Wait until at least one message may be sent. Raises ClientError if an earlier publish failed."""
+        await self._wait_in_flight(self._max_in_flight - 1)
+
+    async def wait_acked(self) -> None:
+        """Wait until every message is acknowledged. Raises ClientError if a publish failed."""
+        await self._wait_in_flight(0)
+
+    def fail(self, error: ClientError) -> None:
+        """Mark the publisher as failed, so that current and future waits for acks or to send raise `error`.
+
+        Only the first error is recorded.
+        """
+        self._error = self._error or error
+        self._wake()
+
+    def send_unsent(self) -> None:
+        """Send the publishes that were buffered during a disconnect or for a retry, if the connection to NATS is up."""
+        if self._unsent and self._link.write(self._unsent):
+            self._unsent = []
+
+    def close(self) -> None:
+        """Stop receiving PubAcks, and cancel the timeout and retry timers. This method is idempotent."""
+        if self._sid:
+            self._link.unsubscribe(self._sid)
+            self._sid = 0
+        for timer in (self._timer, self._retry):
+            if timer is not None:
+                timer.cancel()
+
+    async def _wait_in_flight(self, limit: int) -> None:
+        while self._error is None and len(self._unacked) > limit:
+            self._waiter = asyncio.get_running_loop().create_future()
+            await self._waiter
+        if self._error is not None:
+            raise self._error
+
+    def _around_guid(self, payload: bytes) -> tuple[bytes, bytes]:
+        """Encode the NATS frame that publishes `payload`, and return the bytes before and after the message's GUID.
+
+        The caller can then send the same payload repeatedly by inserting a new GUID.
+        """
+        mark = b"\x00" * _GUID_BYTES
+        self._message.guid = mark.decode()
+        self._message.data = payload
+        encoded = self._message.SerializeToString()
+        if len(encoded) > self._link.connection.max_payload:
+            raise ClientError(
+                f"nats: maximum payload exceeded: {len(payload)} bytes,"
+                f" allowed: {self._link.connection.max_payload} including protocol overhead"
+            )
+        head, _, tail = encoded.partition(mark)  # only the client ID and lengths precede the GUID
+        return b"%b%d\r\n%b" % (self._line, len(encoded), head), tail + b"\r\n"
+
+    def _received(self, received: Received) -> None:
+        unacked = self._unacked
+        sent = []
+        for payload in received.payloads:
+            # An acknowledgement without an error is a tag, a length and the GUID.
+            message = unacked.pop(payload[2:], None)
+            if message is None:
+                self._refused(payload)
+            else:
+                sent.append(message[0])
+        if sent:
+            self._is_refused = False
+            self._on_acked(monotonic_ns(), sent)
+        self._refusals += received.no_responders
+        if self._refusals and self._refusals >= len(unacked) - len(self._unsent):
+            # Every message in flight had no responders, so none is stored and all can be resent in order.
+            self._refusals = 0
+            self._is_refused = True
+            self._unsent = [frame for _, frame in unacked.values()]
+            self._retry = asyncio.get_running_loop().call_later(RETRY_S, self.send_unsent)
+        self._wake()
+
+    def _refused(self, payload: bytes) -> None:
+        """Handle a PubAck that is not a plain success: fail if it carries an error, and ignore a duplicate."""
+        try:
+            answer = PubAck.FromString(payload)
+        except DecodeError:
+            return
+        if self._unacked.pop(answer.guid.encode(), None) is not None:
+            self.fail(ClientError(answer.error))
+
+    def _wake(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    def _schedule_timeout_check(self, after_ns: int) -> None:
+        self._timer = asyncio.get_running_loop().call_later(after_ns / 1e9, self._check_timeout)
+
+    def _check_timeout(self) -> None:
+        """Fail if the oldest unacknowledged message has timed out, and otherwise schedule the next check."""
+        self._timer = None
+        if not self._unacked:
+            return
+        oldest_ns, _ = next(iter(self._unacked.values()))
+        left_ns = oldest_ns + self._ack_timeout_ns - monotonic_ns()
+        if left_ns > 0:
+            self._schedule_timeout_check(left_ns)
+        else:
+            self.fail(ClientError(NO_RESPONDERS if self._is_refused else PUBLISH_TIMEOUT))

@@ -1,1 +1,0 @@
-"""Removes what is too old: messages by their age, channels by their inactivity."""

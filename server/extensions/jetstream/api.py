@@ -1,0 +1,60 @@
+"""A minimal client for the JetStream API, which consists of JSON requests on nats-server's `$JS.API` subjects."""
+
+import asyncio
+import json
+from typing import Any, Final
+
+from server.errors import ServerError
+from server.nats.link import Link, NoRespondersError
+
+REQUEST_TIMEOUT_S: Final = 5.0
+"""Timeout for a JetStream API request, in seconds. A clustered JetStream may have to wait for its leader."""
+
+STREAM_NOT_FOUND: Final = 10059
+"""JetStream's error code for a stream that does not exist."""
+
+
+INSUFFICIENT_STORAGE: Final = 10047
+"""JetStream's error code for a stream whose size limit exceeds the storage that is still available."""
+
+
+class JetStreamError(ServerError):
+    """A JetStream operation was refused or timed out. `code` is JetStream's error code, or 0 if there is none."""
+
+    def __init__(self, text: str, code: int = 0) -> None:
+        super().__init__(text)
+        self.code = code
+
+
+class JetStream:
+    """A client for the JetStream API of the NATS account that `link` is connected to, or of the given `domain`."""
+
+    def __init__(self, link: Link, domain: str = "") -> None:
+        self.link = link
+        self._prefix = f"$JS.{domain}.API" if domain else "$JS.API"
+
+    def subject(self, verb: str) -> str:
+        """Return the subject of the JetStream API request `verb`, such as `STREAM.INFO.orders`."""
+        return f"{self._prefix}.{verb}"
+
+    async def request(self, verb: str, **fields: object) -> Any:
+        """Send a JetStream API request and return the decoded JSON reply. Raises JetStreamError."""
+        payload = json.dumps(fields).encode() if fields else b""
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                await self.link.connected()  # otherwise the request would be dropped and could only time out
+            answer = json.loads(await self.link.request_or_raise(self.subject(verb), payload, REQUEST_TIMEOUT_S))
+        except NoRespondersError as error:
+            raise JetStreamError("JetStream is disabled, or this NATS account is not allowed to use it") from error
+        except TimeoutError as error:  # not every NATS server reports a missing responder (O624)
+            raise JetStreamError(
+                f"JetStream did not respond within {REQUEST_TIMEOUT_S:.0f} s: it may be disabled or have no leader"
+            ) from error
+        if "error" in answer:
+            raise error_from_reply(answer["error"])
+        return answer
+
+
+def error_from_reply(error: dict[str, Any]) -> JetStreamError:
+    """Convert the `error` object of a JetStream reply into a JetStreamError."""
+    return JetStreamError(str(error.get("description", error)), int(error.get("err_code", 0)))

@@ -1,0 +1,79 @@
+"""The entry point for channel moves, which transfer a channel between Raft clusters that share a cluster ID.
+
+It dispatches each request from another cluster to the side that gives up the channel (donor) or receives it
+(recipient).
+"""
+
+import json
+from dataclasses import dataclass, field
+from typing import Final
+
+from server.errors import RequestError
+from server.extensions.moves.context import ChannelNotOfferedError, Fields, MoveContext
+from server.extensions.moves.donor import Donor
+from server.extensions.moves.recipient import Recipient
+from server.nats.message import Message
+
+FORWARDED_PREFIX: Final = "passed."
+"""The subject token that marks a client message which a moved channel's previous owner forwards to its new owner.
+
+The kind of message and the channel name follow it in the subject.
+"""
+
+
+@dataclass(slots=True)
+class Moves:
+    """Runs the transfers of channels to and from other Raft clusters (channel moves) while this node is the leader."""
+
+    context: MoveContext
+    donor: Donor = field(init=False)
+    recipient: Recipient = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.donor, self.recipient = Donor(self.context), Recipient(self.context)
+
+    def stop(self) -> None:
+        """Cancel the tasks and timers of all moves, because the leadership is ending."""
+        self.donor.stop()
+        self.recipient.stop()
+
+    @property
+    def subject(self) -> str:
+        """The wildcard NATS subject on which this Raft cluster receives channel move requests from other clusters."""
+        return self.context.subject(self.context.group, ">")
+
+    def handle(self, message: Message) -> None:
+        """Handle a channel move request, or a forwarded client message, from another Raft cluster."""
+        verb = message.subject.decode(errors="replace").removeprefix(self.subject[:-1])
+        if verb.startswith(FORWARDED_PREFIX):
+            _, kind, name = verb.split(".", 2)
+            self.recipient.forwarded(kind, name, message)
+            return
+        request: Fields = json.loads(message.payload)
+        try:
+            answer = self._dispatch(verb, request, message.reply)
+        except RequestError as error:
+            answer = json.dumps(
+                {"error": error.wire_text, "is_gone": isinstance(error, ChannelNotOfferedError)}
+            ).encode()
+        if answer:
+            self.context.outbox.send(message.reply, answer)
+
+    def _dispatch(self, verb: str, request: Fields, reply: bytes) -> bytes:
+        """Run the handler of `verb` and return the reply, or b"" if the handler replies later or not at all."""
+        match verb:
+            case "read":
+                return self.donor.read(request)
+            case "subscriptions":
+                return self.donor.subscriptions(request)
+            case "release":
+                self.donor.release(request, reply)
+            case "taken":
+                return self.donor.taken(request)
+            case "end":
+                return self.donor.end(request)
+            case "offer":
+                self.recipient.offered(request, reply)
+            case _:
+                raise RequestError(f'group "{self.context.group}" cannot "{verb}"', field="verb", value=verb)
+        return b""

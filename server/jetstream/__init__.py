@@ -1,1 +1,0 @@
-"""Channels as JetStream streams, for applications that move there."""

@@ -1,1 +1,0 @@
-"""What a node does while it leads: `leadership` begins and ends it, `roles` puts its parts together."""

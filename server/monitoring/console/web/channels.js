@@ -1,0 +1,122 @@
+// Derives the rates, lag and state of channels and consumers from two successive polls, and defines the table columns.
+
+const BEHIND_S = 5 // an online consumer is behind if its lag is at least this many seconds of the channel's traffic
+
+// Converts a `channelsz` entry to a table item. `before` is the item from the previous poll; `now` is in milliseconds.
+function readChannel(entry, before, now) {
+  const seconds = before ? (now - before.at) / 1000 : 0
+  const consumers = readConsumers(entry, before?.consumers, now)
+  const ratePerSecond = (delta) => (before ? Math.max(delta(), 0) / seconds : null)
+  const inRate = ratePerSecond(() => entry.last_seq - before.lastSeq)
+  for (const one of consumers) {
+    one.isBehind = one.lag > 0 && (one.isOffline || (inRate != null && one.lag >= inRate * BEHIND_S))
+  }
+  return {
+    name: entry.name,
+    msgs: entry.msgs,
+    bytes: entry.bytes,
+    lastSeq: entry.last_seq,
+    inRate,
+    outRate: ratePerSecond(() => consumers.reduce((sum, one) => sum + one.sent, 0)),
+    lag: consumers.length ? consumers.reduce((most, one) => Math.max(most, one.lag), 0) : null,
+    consumers,
+  }
+}
+
+// Returns the channel's consumers. The members of a queue group share its position, so they count as one consumer.
+function readConsumers(entry, before = [], now) {
+  const found = new Map()
+  for (const one of entry.subscriptions ?? []) {
+    const identity = one.queue_name ? [] : [one.durable_name ?? one.ack_inbox, one.client_id]
+    const key = JSON.stringify([entry.name, one.queue_name, one.is_durable, ...identity])
+    const known = found.get(key)
+    if (known) found.set(key, addQueueMember(known, one))
+    else found.set(key, consumer(key, entry, one))
+  }
+  const earlier = new Map(before.map((one) => [one.key, one]))
+  for (const [key, one] of found) {
+    const last = earlier.get(key)
+    one.sent = last ? Math.max(one.lastSent - last.lastSent, 0) : 0
+    one.stalledSince = one.isStalled ? (last?.isStalled && !one.sent ? last.stalledSince : now) : null
+    one.stalledMs = one.isStalled ? now - one.stalledSince : 0
+  }
+  return [...found.values()]
+}
+
+function consumer(key, entry, one) {
+  const firstWaiting = Math.max(one.last_sent, entry.first_seq - 1)
+  return {
+    key,
+    channel: entry.name,
+    name: one.queue_name ?? one.durable_name ?? one.client_id,
+    type: `${one.is_durable ? "durable" : ""}${one.queue_name ? " queue" : ""}`.trim() || "plain",
+    isQueue: Boolean(one.queue_name),
+    clients: one.client_id ? [one.client_id] : [],
+    lastSent: one.last_sent,
+    lag: Math.max(entry.last_seq - firstWaiting, 0),
+    lost: one.lost_count,
+    pending: one.pending_count,
+    maxInflight: one.max_inflight,
+    isOffline: one.is_offline,
+    isStalled: one.is_stalled && !one.is_offline,
+  }
+}
+
+function addQueueMember(group, member) {
+  return {
+    ...group,
+    clients: [...group.clients, member.client_id],
+    pending: group.pending + member.pending_count,
+    maxInflight: group.maxInflight + member.max_inflight,
+    isStalled: group.isStalled && member.is_stalled,
+  }
+}
+
+function stateOf(one) {
+  if (!one.isStalled) return `${one.isOffline ? "offline" : "online"}${one.isBehind ? ", behind" : ""}`
+  const seconds = Math.round(one.stalledMs / 1000)
+  return seconds ? `stalled ${integer(seconds)} s` : "stalled"
+}
+
+const CHANNEL_COLUMNS = [
+  { title: "Channel", kind: "name", text: (one) => one.name, sortKey: (one) => one.name, isSelectable: true },
+  { title: "Messages", kind: "number", text: (one) => integer(one.msgs), sortKey: (one) => one.msgs },
+  { title: "Size", kind: "number", text: (one) => bytes(one.bytes), sortKey: (one) => one.bytes, isWideOnly: true },
+  { title: "In/s", kind: "number", text: (one) => rate(one.inRate), sortKey: (one) => one.inRate },
+  { title: "Out/s", kind: "number", text: (one) => rate(one.outRate), sortKey: (one) => one.outRate, isWideOnly: true },
+  { title: "Lag", kind: "number", text: (one) => integer(one.lag), sortKey: (one) => one.lag },
+]
+
+const CONSUMER_COLUMNS = [
+  { title: "Consumer", kind: "name", text: (one) => one.name, sortKey: (one) => one.name, below: channelAndLost },
+  {
+    title: "Channel", kind: "name", text: (one) => one.channel, sortKey: (one) => one.channel,
+    isSelectable: true, isWideOnly: true,
+  },
+  { title: "Type", kind: "state", text: (one) => one.type, sortKey: (one) => one.type, isWideOnly: true },
+  { title: "Client", kind: "name", text: clientsOf, sortKey: clientsOf, isWideOnly: true },
+  { title: "Lag", kind: "number", text: (one) => integer(one.lag), sortKey: (one) => one.lag },
+  {
+    title: "Lost", kind: "number", text: (one) => integer(one.lost), sortKey: (one) => one.lost,
+    isWideOnly: true, isAlert: (one) => one.lost > 0,
+  },
+  { title: "Unacked", kind: "number", text: unacked, sortKey: (one) => one.pending, isWideOnly: true },
+  { title: "State", kind: "state", text: stateOf, sortKey: stateOf, isAlert: (one) => one.isStalled || one.isBehind },
+]
+
+const CLIENT_COLUMNS = [
+  { title: "Client", kind: "name", text: (one) => one.id, sortKey: (one) => one.id, isSelectable: true },
+  { title: "Subscriptions", kind: "number", text: (one) => integer(one.subs), sortKey: (one) => one.subs },
+]
+
+function channelAndLost(one) {
+  return one.lost ? `${one.channel}, ${integer(one.lost)} lost` : one.channel
+}
+
+function clientsOf(one) {
+  return one.isQueue ? plural(one.clients.length, "member") : one.clients[0]
+}
+
+function unacked(one) {
+  return one.maxInflight ? `${integer(one.pending)} of ${integer(one.maxInflight)}` : integer(one.pending)
+}

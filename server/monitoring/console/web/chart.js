@@ -1,0 +1,91 @@
+// Draws a line chart of the last five minutes of one or two statistics.
+
+const SPAN_MS = 5 * 60 * 1000
+const MIN_SPAN_MS = 60 * 1000
+const GAP_MS = 5000
+const REDUCED_MOTION_MS = 10000 // redraw interval for users who prefer reduced motion
+const HEIGHT = 120
+const LEFT = 44
+const BOTTOM = 16
+const TOP = 8
+
+const REDUCED_MOTION = matchMedia("(prefers-reduced-motion: reduce)")
+
+function svgElement(tag, attributes, text = "") {
+  const element = document.createElementNS("http://www.w3.org/2000/svg", tag)
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value)
+  element.textContent = text
+  return element
+}
+
+// Rounds `value` up to a round number for the top of the y-axis.
+function ceiling(value) {
+  const power = 10 ** Math.floor(Math.log10(value))
+  return [1, 2, 3, 4, 6, 8, 10].map((step) => step * power).find((step) => step >= value * 0.999)
+}
+
+class Chart {
+  // Each of `lines` has a `name` and a `text` function that formats its value. The y-axis extends to at least `floor`.
+  constructor(figure, lines, floor) {
+    this.floor = floor
+    this.points = []
+    this.drawn = 0
+    const keys = createElement("span", "keys")
+    figure.querySelector("figcaption").append(keys)
+    this.lines = lines.map(({ name, text }, index) => {
+      const style = index ? "line second" : "line"
+      const sample = svgElement("svg", { viewBox: "0 0 22 8", "aria-hidden": "true" })
+      sample.append(svgElement("path", { class: style, d: "M0 4H22" }))
+      const value = createElement("b", "", UNKNOWN)
+      keys.append(createElement("span", "key", sample, `${name} `, value))
+      return { style, text, value }
+    })
+    const label = `${figure.querySelector("h2").textContent} in the last five minutes`
+    this.svg = svgElement("svg", { class: "chart", role: "img", "aria-label": label })
+    figure.append(this.svg)
+    new ResizeObserver(() => this.draw()).observe(figure)
+  }
+
+  add(values) {
+    const now = Date.now()
+    this.points = this.points.filter((point) => point.at > now - SPAN_MS)
+    this.points.push({ at: now, values })
+    this.lines.forEach((line, index) => setText(line.value, line.text(values[index])))
+    if (!REDUCED_MOTION.matches || now > this.drawn + REDUCED_MOTION_MS) this.draw()
+  }
+
+  draw() {
+    const width = this.svg.clientWidth
+    if (!width) return
+    this.drawn = Date.now()
+    const top = ceiling(
+      Math.max(this.floor, ...this.points.flatMap((point) => point.values.map((value) => value ?? 0))),
+    )
+    const end = this.points.at(-1)?.at ?? 0
+    const span = Math.max(end - (this.points[0]?.at ?? 0), MIN_SPAN_MS)
+    const x = (at) => (width - (end - at) / span * (width - LEFT)).toFixed(1)
+    const y = (value) => (HEIGHT - BOTTOM - value / top * (HEIGHT - BOTTOM - TOP)).toFixed(1)
+    const drawn = [0, top / 2, top].flatMap((value) => [
+      svgElement("path", { class: "grid", d: `M${LEFT} ${y(value)}H${width}` }),
+      svgElement("text", { x: LEFT - 6, y: Number(y(value)) + 4, "text-anchor": "end" }, abbreviate(value)),
+    ])
+    drawn.push(svgElement("text", { x: LEFT, y: HEIGHT - 2 }, `${Math.round(span / 60000)} min ago`))
+    drawn.push(svgElement("text", { x: width, y: HEIGHT - 2, "text-anchor": "end" }, "now"))
+    this.lines.forEach((line, index) => {
+      let path = ""
+      let before = -Infinity
+      for (const { at, values } of this.points) {
+        if (values[index] == null) continue
+        path += `${at - before > GAP_MS ? "M" : "L"}${x(at)} ${y(values[index])}`
+        before = at
+      }
+      drawn.push(svgElement("path", { class: line.style, d: path }))
+    })
+    this.svg.replaceChildren(...drawn)
+  }
+}
+
+function abbreviate(value) {
+  if (value >= 1e6) return `${value / 1e6}M`
+  return value >= 1000 ? `${value / 1000}k` : String(value)
+}

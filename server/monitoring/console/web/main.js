@@ -1,0 +1,162 @@
+// The console's entry point. Connects the server-sent events, the tables and the search field.
+
+const EVENT_TIMEOUT_MS = 5000
+const RETRY_MS = 2000
+const ANNOUNCE_MS = 500
+
+const overview = new Overview()
+const search = byId("search")
+let isLive = false
+let serverId = ""
+let announceTimer = 0
+
+const onSelect = (name) => {
+  search.value = `"${name}"`
+  find()
+  search.focus()
+}
+const tables = {
+  channels: new Table(byId("channels"), CHANNEL_COLUMNS, { sort: 3, onSelect }),
+  consumers: new Table(byId("consumers"), CONSUMER_COLUMNS, { sort: 4, onSelect }),
+  clients: new Table(byId("clients"), CLIENT_COLUMNS, { sort: 0, onSelect }),
+}
+const channels = new Scan("channelsz?subs=1&", "channels", {
+  toItem: readChannel,
+  done: () => showChannels(),
+  parameter: "channel",
+  shown: () => new Set([...tables.channels.shown, ...tables.consumers.shown].map((one) => one.channel ?? one.name)),
+})
+const clients = new Scan("clientsz?", "clients", {
+  toItem: ({ id, subs_count: subs }) => ({ id, subs }),
+  done: () => showClients(),
+  parameter: "client",
+  shown: () => tables.clients.shown.map((one) => one.id),
+})
+
+// Returns a predicate that tests whether any of its arguments matches the text in the search field.
+function matcher() {
+  const query = search.value.trim()
+  if (!query) return () => true
+  if (/^".+"$/.test(query)) return (...names) => names.includes(query.slice(1, -1))
+  const part = query.toLowerCase()
+  return (...names) => names.some((name) => name.toLowerCase().includes(part))
+}
+
+function showChannels() {
+  const matches = matcher()
+  const consumers = []
+  const found = []
+  for (const channel of channels.known.values()) {
+    const matching = channel.consumers.filter((one) => matches(one.channel, one.name, ...one.clients))
+    for (const one of matching) consumers.push(one)
+    if (matching.length || matches(channel.name)) found.push(channel)
+  }
+  tables.channels.show(found)
+  tables.consumers.show(consumers)
+}
+
+// Returns the total lag and lost messages of all consumers, regardless of the search filter.
+function sums() {
+  if (!channels.round) return { lag: null, lost: null }
+  const all = { lag: 0, lost: 0 }
+  for (const { consumers } of channels.known.values()) {
+    for (const one of consumers) {
+      all.lag += one.lag
+      all.lost += one.lost
+    }
+  }
+  return all
+}
+
+function showClients() {
+  const matches = matcher()
+  tables.clients.show([...clients.known.values()].filter((one) => matches(one.id)))
+}
+
+function find() {
+  showChannels()
+  showClients()
+  clearTimeout(announceTimer)
+  announceTimer = setTimeout(announceResults, ANNOUNCE_MS)
+}
+
+// Updates the result counts. Screen readers announce them, so this is debounced and runs only after a search.
+function announceResults() {
+  const counts = [["channel", tables.channels], ["consumer", tables.consumers], ["client", tables.clients]]
+  setText(
+    byId("found"),
+    search.value.trim() ? counts.map(([noun, table]) => plural(table.items.length, noun)).join(", ") : "",
+  )
+}
+
+function setLive(now, reason = "") {
+  if (isLive === now && !reason) return
+  isLive = now
+  document.body.classList.toggle("is-lost", !now)
+  setText(byId("status"), now ? "Live" : reason)
+}
+
+function handleEvent(event) {
+  if (serverId && serverId !== event.server_id) for (const scan of [channels, clients]) scan.clear()
+  serverId = event.server_id
+  overview.show(event, sums())
+  setLive(true)
+}
+
+// Handles the events of one connection. Always throws in the end, because the response never finishes normally.
+async function listen(aborter) {
+  let timer = 0
+  const resetTimer = () => {
+    clearTimeout(timer)
+    timer = setTimeout(() => aborter.abort(), EVENT_TIMEOUT_MS)
+  }
+  try {
+    resetTimer()
+    const response = await fetch("events", { signal: aborter.signal, cache: "no-store" })
+    if (!response.ok) throw new Error((await response.text()).trim())
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader()
+    let text = ""
+    for (;;) {
+      const { done, value } = await reader.read()
+      if (done) throw new Error("")
+      resetTimer()
+      const events = (text + value).split("\n\n")
+      text = events.pop()
+      for (const one of events) handleEvent(JSON.parse(one.slice("data: ".length)))
+    }
+  } finally {
+    clearTimeout(timer)
+  }
+}
+
+// Reconnects after every error. A hidden tab disconnects, because browsers allow only a few connections per server.
+async function stayConnected() {
+  for (;;) {
+    if (document.hidden) {
+      await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }))
+      continue
+    }
+    const aborter = new AbortController()
+    const hide = () => aborter.abort()
+    document.addEventListener("visibilitychange", hide, { once: true })
+    try {
+      await listen(aborter)
+    } catch (error) {
+      console.info(`events: ${error.message}`)
+      const known = /^\d{3} /.test(error.message) ? ` (${error.message})` : ""
+      if (!document.hidden && isLive) {
+        setLive(false, `Connection lost at ${new Date().toLocaleTimeString()}, retrying${known}`)
+      } else if (!document.hidden && known) {
+        setLive(false, `Not connected, retrying${known}`)
+      }
+    }
+    document.removeEventListener("visibilitychange", hide)
+    if (!document.hidden) await wait(RETRY_MS)
+  }
+}
+
+search.addEventListener("input", find)
+const shouldPoll = () => isLive && !document.hidden
+stayConnected()
+channels.run(shouldPoll)
+clients.run(shouldPoll)

@@ -1,0 +1,1 @@
+"""The JSON monitoring endpoints under `/streaming`, compatible with the original Go server, and the health check."""

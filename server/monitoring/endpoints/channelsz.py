@@ -1,0 +1,71 @@
+"""The endpoint `/streaming/channelsz`: the channels by name, with their sizes and subscriptions (O330-O336). Pure.
+
+The channels are selected when the response starts. A channel that is deleted while the response is being written still
+appears, with its last values.
+"""
+
+from datetime import tzinfo
+from typing import Final
+
+from server.monitoring.chunks import Fragment, Fragments
+from server.monitoring.losses import Dispatchers
+from server.monitoring.source import MonitoringSource
+from store.machine.state import Channel, State
+
+from .envelope import SORT_US, identity, paginate, paging
+from .json_text import FIELD_US, INDENT, Field, array, close_object, closed_object, more_fields, open_object, string
+from .query import Query
+from .subscriptions import SubscriptionWriter
+
+CHANNEL_US: Final = 6
+"""Measured cost of formatting a channel without its subscriptions, in microseconds."""
+
+
+def channel_list_fragments(source: MonitoringSource, state: State, query: Query, zone: tzinfo | None) -> Fragments:
+    """Generate the JSON response that lists channels, in pieces (O330).
+
+    It has the field `names` by default, or `channels` with full details if the query has `subs=1`. An empty list has
+    neither field.
+    """
+    names = paginate(sorted(state.channels), query)
+    fields = [*identity(source, zone), *paging(query, count=len(names), total=len(state.channels))]
+    channels = [state.channels[name] for name in names] if query.has_subs else []
+    yield Fragment(open_object(fields, ""), len(state.channels) * SORT_US)
+    if channels:
+        yield Fragment(more_fields([("channels", "")], ""), 0)
+        dispatchers = source.dispatchers()
+        objects = (channel_fragments(state, one, dispatchers, has_subs=True, pad=INDENT * 2) for one in channels)
+        yield from array(objects, INDENT)
+    elif names:
+        yield Fragment(more_fields([("names", "")], ""), 0)
+        yield from array(([Fragment(string(name), FIELD_US)] for name in names), INDENT)
+    yield Fragment(close_object(""), 0)
+
+
+def channel_fragments(
+    state: State, channel: Channel, dispatchers: Dispatchers, *, has_subs: bool, pad: str = ""
+) -> Fragments:
+    """Generate the JSON object of one channel, with its subscriptions if `has_subs` is set and it has any (O332)."""
+    if not has_subs:
+        number = len(channel.subscription_ids) + channel.offline_groups
+        yield Fragment(closed_object(_fields(channel, number), pad), CHANNEL_US)
+        return
+    writer = SubscriptionWriter(pad + INDENT * 2, dispatchers)
+    entries = yield from writer.look_up(state, channel.subscription_ids, channel.group_ids)
+    yield Fragment(open_object(_fields(channel, len(entries)), pad), CHANNEL_US)
+    if entries:
+        yield Fragment(more_fields([("subscriptions", "")], pad), FIELD_US)
+        yield from array(([writer.fragment(one)] for one in entries), pad + INDENT)
+    yield Fragment(close_object(pad), 0)
+
+
+def _fields(channel: Channel, subs_count: int) -> list[Field]:
+    is_new = not channel.last_seq
+    return [
+        ("name", string(channel.name)),
+        ("msgs", str(channel.count)),
+        ("bytes", str(channel.counted_bytes)),
+        ("first_seq", str(0 if is_new else channel.first_seq)),  # 0 if it never had a message (O333)
+        ("last_seq", str(channel.last_seq)),
+        ("subs_count", str(subs_count)),
+    ]

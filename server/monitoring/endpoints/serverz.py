@@ -1,0 +1,65 @@
+"""The endpoint `/streaming/serverz`: the server's identity, state and totals (O317-O322). Pure."""
+
+import platform
+from collections.abc import Iterator
+from datetime import tzinfo
+from typing import Final
+
+from server.monitoring.channel_totals import totals
+from server.monitoring.chunks import Fragment, Fragments
+from server.monitoring.source import MonitoringSource, ServerState
+from server.version import VERSION
+from store.machine.state import State
+
+from .envelope import cluster
+from .json_text import FIELD_US, Field, close_object, more_fields, open_object, string
+from .json_times import rfc3339, uptime
+
+RUNTIME: Final = f"python{platform.python_version()}"
+"""The Python version, reported in the field where the original Go server reports its Go version (O317)."""
+
+_FIELDS: Final = 23
+
+
+def server_fragments(
+    source: MonitoringSource, state: State, descriptors: tuple[int, int], zone: tzinfo | None
+) -> Fragments:
+    """Generate the `serverz` document. `descriptors` is the number of open files and their limit; 0 if unknown."""
+    yield Fragment(open_object(_process(source, zone), ""), _FIELDS * FIELD_US)
+    # Summing can take several time slices. The other counts are read right after it, so that they match the sums.
+    sums = yield from totals(state)
+    traffic = source.traffic()
+    fields = [
+        ("clients", len(state.clients)),
+        ("subscriptions", len(state.subscriptions) + sums.offline_groups),
+        ("channels", len(state.channels)),
+        ("total_msgs", sums.msgs),
+        ("total_bytes", sums.counted_bytes),
+        ("in_msgs", traffic.in_msgs),
+        ("in_bytes", traffic.in_bytes),
+        ("out_msgs", traffic.out_msgs),
+        ("out_bytes", traffic.out_bytes),
+        *((key, number) for key, number in zip(("open_fds", "max_fds"), descriptors, strict=True) if number),
+    ]
+    yield Fragment(
+        more_fields([(key, str(number)) for key, number in fields], "") + close_object(""), _FIELDS * FIELD_US
+    )
+
+
+def _process(source: MonitoringSource, zone: tzinfo | None) -> Iterator[Field]:
+    server = source.server()
+    if server.state is ServerState.FT_STANDBY:
+        yield "cluster_id", string("")
+    else:
+        yield from cluster(source.options())
+    yield "server_id", string(server.server_id)
+    yield "version", string(VERSION)
+    yield "go", string(RUNTIME)
+    yield "state", string(server.state)
+    if server.role:
+        yield "role", string(server.role)
+    if server.node_id:
+        yield "node_id", string(server.node_id)
+    yield "now", string(rfc3339(server.now_ns, zone))
+    yield "start_time", string(rfc3339(server.started_ns, zone))
+    yield "uptime", string(uptime(server.now_ns - server.started_ns))

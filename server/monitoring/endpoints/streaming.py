@@ -1,0 +1,146 @@
+"""Handles requests for the endpoints under `/streaming` (O305-O308, O315, O316). Pure.
+
+Requests are validated here, before the response starts. The body is then generated lazily while it is being sent.
+"""
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from datetime import tzinfo
+from enum import StrEnum
+from http import HTTPStatus
+from typing import Final, assert_never
+
+from server.monitoring.chunks import Fragment, Fragments, into_chunks
+from server.monitoring.response import EndpointResponse
+from server.monitoring.source import MonitoringSource, ServerState
+from store.machine.state import State
+
+from .channelsz import channel_fragments, channel_list_fragments
+from .clientsz import client_fragments, client_list_fragments
+from .index import ROOT_PAGE
+from .query import Query, QueryError, read_query
+from .serverz import server_fragments
+from .storez import store_fragments
+
+ROOT: Final = "/streaming"
+NOT_FOUND: Final = "404 page not found"
+"""The exact response body for an unknown path. Source: O305."""
+
+NAME_SHOWN_MAX: Final = 256
+"""Maximum number of characters of a requested name that an error message repeats. The name is untrusted input."""
+
+
+class JsonEndpoint(StrEnum):
+    """The JSON endpoints under `/streaming`."""
+
+    SERVER = "serverz"
+    STORE = "storez"
+    CLIENTS = "clientsz"
+    CHANNELS = "channelsz"
+
+
+class NotFoundError(QueryError):
+    """The requested client or channel does not exist (404), or the state is still being recovered (503).
+
+    The name in the message is truncated, and its unprintable characters are replaced.
+    """
+
+    def __init__(self, kind: str, name: str, *, is_recovered: bool) -> None:
+        shown = "".join(char if char.isprintable() else "\ufffd" for char in name[:NAME_SHOWN_MAX])
+        if len(name) > NAME_SHOWN_MAX:
+            shown += "..."
+        if is_recovered:
+            super().__init__(HTTPStatus.NOT_FOUND, f"{kind} {shown} not found")
+        else:  # a 404 would suggest that it has been deleted
+            super().__init__(
+                HTTPStatus.SERVICE_UNAVAILABLE, f"{kind} {shown} not known yet: the state is being recovered"
+            )
+
+
+@dataclass(frozen=True, slots=True)
+class StreamingEndpoints:
+    """The `/streaming` endpoints of one node."""
+
+    source: MonitoringSource
+    descriptors: Callable[[], tuple[int, int]]
+    """Returns the number of open file descriptors of this process and their limit; 0 if unknown (O317)."""
+    zone: tzinfo | None = None
+    """Time zone of the timestamps in responses; None selects the local zone."""
+
+    def respond(self, path: str, query: str) -> EndpointResponse | None:
+        """Return the response for a decoded path and an undecoded query, or None for a path outside `/streaming`."""
+        if path == ROOT:
+            return EndpointResponse(HTTPStatus.OK, "text/html; charset=utf-8", [ROOT_PAGE])
+        if not path.startswith(f"{ROOT}/"):
+            return None
+        name = path.removeprefix(f"{ROOT}/")
+        if name == "isFTActive":
+            is_active = self.source.server().state is ServerState.FT_ACTIVE
+            return EndpointResponse(
+                HTTPStatus.OK if is_active else HTTPStatus.NO_CONTENT, "text/plain; charset=utf-8", []
+            )
+        if name not in set(JsonEndpoint):
+            return _text_response(HTTPStatus.NOT_FOUND, NOT_FOUND)
+        try:
+            parsed = read_query(query)
+            return _json_response(self._fragments(JsonEndpoint(name), parsed), parsed.callback)
+        except QueryError as error:
+            return _text_response(error.status, str(error))
+
+    def _fragments(self, endpoint: JsonEndpoint, query: Query) -> Fragments:
+        """Return the body of a JSON endpoint as lazily generated pieces of text.
+
+        Raises NotFoundError if the requested client or channel is unknown.
+        """
+        # Before recovery, the endpoints report an empty state (O310).
+        state = self.source.state() or State()
+        match endpoint:
+            case JsonEndpoint.SERVER:
+                return server_fragments(self.source, state, self.descriptors(), self.zone)
+            case JsonEndpoint.STORE:
+                return store_fragments(self.source, state, self.zone)
+            case JsonEndpoint.CLIENTS:
+                if not query.client:
+                    return client_list_fragments(self.source, state, query, self.zone)
+                client = state.clients.get(query.client)
+                if client is None:
+                    raise NotFoundError("Client", query.client, is_recovered=self._is_recovered())
+                return client_fragments(state, client, self.source.dispatchers(), has_subs=query.has_subs)
+            case JsonEndpoint.CHANNELS:
+                if not query.channel:
+                    return channel_list_fragments(self.source, state, query, self.zone)
+                channel = state.channels.get(query.channel)
+                if channel is None:
+                    raise NotFoundError("Channel", query.channel, is_recovered=self._is_recovered())
+                return channel_fragments(state, channel, self.source.dispatchers(), has_subs=query.has_subs)
+            case _:
+                assert_never(endpoint)
+
+    def _is_recovered(self) -> bool:
+        """Return whether startup recovery has finished, so that the channels, clients and subscriptions are complete.
+
+        Until then, some of them may exist only in Raft log entries that are not applied yet.
+        """
+        return self.source.state() is not None and self.source.internals().is_caught_up
+
+
+def _json_response(fragments: Fragments, callback: str) -> EndpointResponse:
+    """Return a JSON response that any origin may read (O306), or a JSONP response if `callback` is set (O307)."""
+    if callback:
+        return EndpointResponse(HTTPStatus.OK, "application/javascript", into_chunks(_wrap_jsonp(callback, fragments)))
+    return EndpointResponse(
+        HTTPStatus.OK, "application/json", into_chunks(fragments), (("Access-Control-Allow-Origin", "*"),)
+    )
+
+
+def _wrap_jsonp(callback: str, fragments: Fragments) -> Iterator[Fragment]:
+    yield Fragment(f"{callback}(", 0)
+    yield from fragments
+    yield Fragment(")", 0)
+
+
+def _text_response(status: HTTPStatus, text: str) -> EndpointResponse:
+    """Return a one-line error response (O308). Content sniffing is disabled because the text may echo the request."""
+    return EndpointResponse(
+        status, "text/plain; charset=utf-8", [f"{text}\n"], (("X-Content-Type-Options", "nosniff"),)
+    )

@@ -1,0 +1,165 @@
+"""Formats subscriptions as JSON: their identity, last sent sequence and pending count (O334, O335, O340). Pure.
+
+All values except the count of lost messages (O342) are replicated, so every node reports the same.
+"""
+
+from collections.abc import Generator, Iterable, Mapping
+from itertools import islice
+from typing import Final
+
+from server.monitoring.chunks import Fragment
+from server.monitoring.losses import NO_DISPATCHERS, Dispatchers, lost_count
+from store.machine.state import Channel, FormerMember, Group, State, Subscription
+
+from .json_text import INDENT, boolean, string
+
+SLICE_SIZE: Final = 1000
+"""Number of subscriptions that are looked up in one batch, after which the event loop may run other work."""
+
+LOOK_UP_US: Final = 0.3
+"""Measured cost of looking up one subscription, in microseconds."""
+
+FORMAT_US: Final = 6
+"""Measured cost of formatting one subscription, in microseconds."""
+
+RANGE_US: Final = 0.03
+"""Measured cost of counting one range of acknowledged sequences, in microseconds."""
+
+SEQUENCE_US: Final = 0.04
+"""Measured cost of counting one sequence in a queue group's table of pending messages, in microseconds."""
+
+
+Entry = Subscription | Group
+"""An item in a monitoring response's subscription list. A durable queue group that has no members is shown as one
+offline subscription, which stands for the last member that left (O334)."""
+
+
+class SubscriptionWriter:
+    """Formats subscriptions as JSON objects (O340), indented by `pad`.
+
+    `look_up` determines which subscriptions are listed. One that is removed afterwards is still written, so that the
+    length of the list matches the count that precedes it. The pending messages of a queue group are counted only once
+    for all its members.
+    """
+
+    def __init__(self, pad: str, dispatchers: Dispatchers = NO_DISPATCHERS) -> None:
+        self._next = f",\n{pad}{INDENT}"
+        self._open = f"{{\n{pad}{INDENT}"
+        self._close = f"\n{pad}}}"
+        self._groups: dict[int, Group] = {}
+        """The queue groups of the subscriptions that were looked up, by group ID."""
+        self._pending: dict[int, Mapping[int, int]] = {}
+        self._dispatchers = dispatchers
+        self._channels: Mapping[int, Channel] = {}
+
+    def look_up(
+        self, state: State, subscription_ids: Iterable[int], group_ids: Iterable[int] = ()
+    ) -> Generator[Fragment, None, list[Entry]]:
+        """Look up the subscriptions to list in a monitoring response, in slices so as not to block the event loop.
+
+        The generator yields only estimates of its CPU time. It returns the subscriptions with these IDs in order,
+        followed by those of the queue groups `group_ids` that have no members.
+        """
+        self._channels = state.channels_by_id
+        entries: list[Entry] = []
+        ids, remaining_groups = iter(list(subscription_ids)), iter(list(group_ids))
+        while current_slice := list(islice(ids, SLICE_SIZE)):
+            records = [state.subscriptions[one] for one in current_slice if one in state.subscriptions]
+            self._groups.update((one.group_id, state.groups[one.group_id]) for one in records if one.group_id)
+            entries += records
+            yield Fragment("", len(current_slice) * LOOK_UP_US)
+        while current_slice := list(islice(remaining_groups, SLICE_SIZE)):
+            groups = (state.groups.get(one) for one in current_slice)
+            entries += (group for group in groups if group is not None and not group.members)
+            yield Fragment("", len(current_slice) * LOOK_UP_US)
+        return entries
+
+    def fragment(self, entry: Entry) -> Fragment:
+        """Return the JSON object of one subscription or offline queue group."""
+        owner = self._groups.get(entry.group_id, entry)  # a queue member reports its group's lost count
+        lost = lost_count(owner, self._channels.get(entry.channel_id), self._dispatchers)
+        if isinstance(entry, Group):  # shown as its last member, with all the group's pending messages
+            pending, cost_us = self._pending_by_slot(entry)
+            text = self._text(
+                entry.last_member,
+                queue_name=_group_name(entry),
+                is_durable=True,
+                is_offline=True,
+                last_sent=entry.holders.last,
+                pending_count=sum(pending.values()),
+                lost=lost,
+            )
+            return Fragment(text, cost_us + FORMAT_US)
+        is_durable, is_offline = bool(entry.durable_name), not entry.is_online
+        if entry.group_id:
+            group = self._groups[entry.group_id]
+            pending, cost_us = self._pending_by_slot(group)
+            text = self._text(
+                entry,
+                queue_name=_group_name(group),
+                is_durable=is_durable,
+                is_offline=is_offline,
+                last_sent=group.holders.last,
+                pending_count=pending.get(entry.slot, 0),
+                lost=lost,
+            )
+            return Fragment(text, cost_us + FORMAT_US)
+        text = self._text(
+            entry,
+            durable_name=entry.durable_name,
+            is_durable=is_durable,
+            is_offline=is_offline,
+            last_sent=entry.last_sent,
+            pending_count=entry.last_sent - entry.floor - entry.acked.count(),
+            lost=lost,
+        )
+        return Fragment(text, len(entry.acked) * RANGE_US + FORMAT_US)
+
+    def _pending_by_slot(self, group: Group) -> tuple[Mapping[int, int], float]:
+        """Return the number of unacknowledged messages of each queue member, and the CPU cost in microseconds.
+
+        The counts are keyed by slot, the number that identifies a member within its queue group.
+        """
+        pending = self._pending.get(group.group_id)
+        if pending is not None:
+            return pending, 0
+        self._pending[group.group_id] = pending = group.holders.counts()
+        return pending, group.holders.size * SEQUENCE_US
+
+    def _text(
+        self,
+        subscriber: Subscription | FormerMember,
+        *,
+        durable_name: str = "",
+        queue_name: str = "",
+        is_durable: bool,
+        is_offline: bool,
+        last_sent: int,
+        pending_count: int,
+        lost: int,
+    ) -> str:
+        separator = self._next
+        return (
+            f'{self._open}"client_id": {string(subscriber.client_id)}'
+            f'{separator}"inbox": {string(subscriber.inbox)}'
+            f'{separator}"ack_inbox": {string(subscriber.ack_inbox)}'
+            f"{self._optional_field('durable_name', durable_name)}{self._optional_field('queue_name', queue_name)}"
+            f'{separator}"is_durable": {boolean(value=is_durable)}'
+            f'{separator}"is_offline": {boolean(value=is_offline)}'
+            f'{separator}"max_inflight": {subscriber.max_in_flight}'
+            f'{separator}"ack_wait": {subscriber.ack_wait_s}'
+            f'{separator}"last_sent": {last_sent}'
+            f'{separator}"pending_count": {pending_count}'
+            f'{separator}"is_stalled": {boolean(value=pending_count >= subscriber.max_in_flight > 0)}'
+            f'{separator}"lost_count": {lost}'
+            f"{self._close}"
+        )
+
+    def _optional_field(self, key: str, name: str) -> str:
+        """Return a string field, or an empty string if its value is empty."""
+        return f'{self._next}"{key}": {string(name)}' if name else ""
+
+
+def _group_name(group: Group) -> str:
+    """Return the queue group's name as `queue` or `durable:queue`, the form that KEDA searches for (O340)."""
+    return f"{group.durable_name}:{group.name}" if group.durable_name else group.name

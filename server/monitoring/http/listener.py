@@ -1,0 +1,147 @@
+"""Binds the monitoring port, loads its TLS certificate, and defines the errors for both (O300, O302)."""
+
+import asyncio
+import os
+import socket
+import ssl
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Self
+
+from server.config.nats_urls import PORT_RANDOM
+from server.errors import ServerError
+from server.nats.embedded.command import join
+from store.tls import load_certificate
+
+from .limits import BACKLOG
+
+WILDCARDS: Final = ("", "0.0.0.0", "::")  # noqa: S104  only compared with the configured host
+"""Host values that mean all addresses, both IPv4 and IPv6, as in the original Go server."""
+
+
+class MonitorPortError(ServerError):
+    """The server cannot listen on `host` and `port` (O302). The reason is worded as in the original Go server."""
+
+    def __init__(self, host: str, port: int, reason: str) -> None:
+        super().__init__(f"can't listen to the monitor port: {reason}")
+        self.host, self.port, self.reason = host, port, reason
+
+
+class MonitorCertificateError(ServerError):
+    """The certificate or private key of the HTTPS port cannot be used."""
+
+    def __init__(self, cert_file: str, key_file: str, reason: str) -> None:
+        super().__init__(f"can't use certificate {cert_file!r} with key {key_file!r} for HTTPS monitoring: {reason}")
+        self.cert_file, self.key_file, self.reason = cert_file, key_file, reason
+
+
+def tls_context(cert_file: str, key_file: str) -> ssl.SSLContext:
+    """Return the TLS context of the HTTPS port. Client certificates are not required, even with `--tlsverify` (O302).
+
+    Raises MonitorCertificateError, which names the files and the reason.
+    """
+    for path in (cert_file, key_file):
+        try:
+            Path(path).read_bytes()
+        except OSError as error:  # OpenSSL's error would not name the unreadable file
+            raise MonitorCertificateError(cert_file, key_file, f"{path}: {_go_error_text(error)}") from error
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    try:
+        load_certificate(context, cert_file, key_file, password="")  # otherwise OpenSSL prompts for one
+    except ssl.SSLError as error:
+        reason = error.reason or "not a PEM certificate and key, or the key is password-protected"
+        raise MonitorCertificateError(cert_file, key_file, reason.replace("_", " ").lower()) from error
+    return context
+
+
+@dataclass(slots=True)
+class MonitoringPort:
+    """The monitoring socket. It is bound early, so that startup fails before any other work if the port is in use."""
+
+    host: str
+    socket: socket.socket
+    ssl_context: ssl.SSLContext | None
+    is_listening: bool = False
+
+    @classmethod
+    async def bind(cls, host: str, port: int, ssl_context: ssl.SSLContext | None) -> Self:
+        """Bind a socket to `host` and `port` without listening yet. Raises MonitorPortError."""
+        return cls(host, await bind(host, port), ssl_context)
+
+    @property
+    def number(self) -> int:
+        """The actual port number, even if a random one was requested."""
+        return int(self.socket.getsockname()[1])
+
+    @property
+    def url(self) -> str:
+        """The base URL of the endpoints."""
+        return f"{self._scheme}://{join(self.host, self.number)}"
+
+    @property
+    def startup_log_line(self) -> str:
+        """The startup log line for the port, worded as the NATS server words it (O204)."""
+        return f"Starting {self._scheme} monitor on {join(self.host, self.number)}"
+
+    @property
+    def _scheme(self) -> str:
+        return "http" if self.ssl_context is None else "https"
+
+    def listen(self) -> None:
+        """Start listening. Raises MonitorPortError if another socket has started listening on the port since `bind`."""
+        try:
+            self.socket.listen(BACKLOG)
+        except OSError as error:
+            raise _bind_error(self.host, self.number, error) from error
+        self.is_listening = True
+
+
+async def bind(host: str, port: int) -> socket.socket:
+    """Return a socket bound to `host` and `port`. Port -1 selects a free port.
+
+    A host name resolves to its first address, with IPv4 preferred over IPv6. Raises MonitorPortError.
+    """
+    number = 0 if port == PORT_RANDOM else port
+    if host in WILDCARDS:
+        return _bind_all_addresses(host, number)
+    try:
+        found = await asyncio.get_running_loop().getaddrinfo(host, number, type=socket.SOCK_STREAM)
+    except OSError as error:
+        raise MonitorPortError(host, port, f"listen tcp: lookup {host}: no such host") from error
+    family, _, _, _, address = min(found, key=lambda info: info[0] != socket.AF_INET)
+    return _bind_socket(host, number, family, (str(address[0]), number))
+
+
+def _bind_all_addresses(host: str, number: int) -> socket.socket:
+    if host != "::" and not socket.has_dualstack_ipv6():
+        return _bind_socket(host, number, socket.AF_INET, ("", number))
+    return _bind_socket(host, number, socket.AF_INET6, ("::", number), is_dual=socket.has_dualstack_ipv6())
+
+
+def _bind_socket(
+    host: str, number: int, family: int, address: tuple[str, int], *, is_dual: bool = False
+) -> socket.socket:
+    try:
+        with ExitStack() as on_failure:
+            bound = on_failure.enter_context(socket.socket(family))
+            if os.name == "posix":  # on Windows the option would allow two servers on one port
+                bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if family == socket.AF_INET6:
+                bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not is_dual)
+            bound.bind(address)
+            on_failure.pop_all()
+    except OSError as error:
+        raise _bind_error(host, number, error) from error
+    bound.setblocking(False)
+    return bound
+
+
+def _bind_error(host: str, number: int, error: OSError) -> MonitorPortError:
+    return MonitorPortError(host, number, f"listen tcp {join(host, number)}: bind: {_go_error_text(error)}")
+
+
+def _go_error_text(error: OSError) -> str:
+    """Return the system's message for `error` in lower case, as Go prints it: `address already in use`."""
+    return os.strerror(error.errno).lower() if error.errno else str(error)

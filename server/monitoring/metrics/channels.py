@@ -1,0 +1,338 @@
+"""Prometheus metrics of channels and subscriptions, read from the replicated state so that all nodes agree. Pure.
+
+Each record is read once, and the values are then written metric by metric, as the format requires. A record that is
+added during a scrape is omitted from it, and one that is removed is still included. The exporter's labels do not
+distinguish subscriptions of a client that share an inbox, so each one after the first also has the label `subscription`
+(O646).
+"""
+
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from typing import Final
+
+from server.monitoring.chunks import CHUNK_US, Fragment, Fragments
+from server.monitoring.endpoints.subscriptions import RANGE_US, SEQUENCE_US
+from server.monitoring.losses import NO_DISPATCHERS, Dispatchers, lost_count
+from store.machine.state import Channel, Group, State, Subscription
+
+from .exposition import Metric, MetricType, escaped, sample_prefix
+from .node import StateTotals
+
+SLICE_SIZE: Final = 250
+"""Number of channels read, or samples written, in one batch, after which the event loop may run other work."""
+
+CHANNEL_US: Final = 0.7
+"""Measured cost of reading one channel's values, in microseconds."""
+
+SUBSCRIPTION_US: Final = 2.0
+"""Measured cost of reading one subscription's values, in microseconds."""
+
+SAMPLE_US: Final = 0.4
+"""Measured cost of formatting and sending one sample of about 250 bytes, in microseconds."""
+
+Columns = tuple[Metric, ...]
+"""The metric that each column of a `Rows` table belongs to."""
+
+_BOOLEANS: Final = ("false", "true")
+
+_NSS_CHANNEL: Final = ("server_id", "server_role", "channel")
+_NSS_SUBSCRIPTION: Final = (
+    *_NSS_CHANNEL, "client_id", "inbox", "queue_name", "is_durable", "is_offline", "durable_name",
+)  # fmt: skip
+_CHANNEL: Final = ("channel",)
+_SUBSCRIPTION: Final = ("channel", "client_id", "durable_name", "queue_name", "subscription")
+
+
+class Rows:
+    """The metric values collected for one scrape, with one row per channel or subscription.
+
+    A row has the formatted labels, starting at the channel name, and one value for each metric.
+
+    The table is stored by column. With a tuple per row, garbage collection would take 0.1 s for 100,000 subscriptions.
+    """
+
+    __slots__ = ("columns", "labels")
+
+    def __init__(self, columns: int) -> None:
+        self.labels: list[str] = []
+        self.columns: list[list[int]] = [[] for _ in range(columns)]
+
+    def add(self, labels: str, *values: int) -> None:
+        """Append a row with one value for each column."""
+        self.labels.append(labels)
+        for column, value in zip(self.columns, values, strict=True):
+            column.append(value)
+
+
+def _gauge(name: str, help_text: str, labels: tuple[str, ...], unit: str = "") -> Metric:
+    return Metric(MetricType.GAUGE, name, help_text, labels, unit)
+
+
+NSS_CHANNELS: Final[Columns] = (
+    _gauge(
+        "nss_chan_bytes_total",
+        "Bytes currently stored in the channel. Decreases when limits remove messages.",
+        _NSS_CHANNEL,
+        "bytes",
+    ),
+    _gauge(
+        "nss_chan_msgs_total",
+        "Messages currently stored in the channel. Decreases when limits remove messages.",
+        _NSS_CHANNEL,
+        "messages",
+    ),
+    _gauge("nss_chan_last_seq", "Sequence number of the channel's last message.", _NSS_CHANNEL),
+)
+CHANNELS: Final[Columns] = (
+    _gauge("stan_channel_bytes", "Bytes stored in the channel, as counted by max_bytes.", _CHANNEL, "bytes"),
+    _gauge("stan_channel_messages", "Messages currently stored in the channel.", _CHANNEL, "messages"),
+    Metric(
+        MetricType.COUNTER,
+        "stan_channel_published_messages_total",
+        "Messages ever stored in the channel, which equals its last sequence number.",
+        _CHANNEL,
+        "messages",
+    ),
+    _gauge("stan_channel_first_seq", "Sequence number of the oldest stored message.", _CHANNEL),
+)
+NSS_SUBSCRIPTIONS: Final[Columns] = (
+    _gauge(
+        "nss_chan_subs_last_sent", "Sequence number of the last message sent to the subscription.", _NSS_SUBSCRIPTION
+    ),
+    _gauge(
+        "nss_chan_subs_pending_count",
+        "Messages sent to the subscription and not yet acknowledged.",
+        _NSS_SUBSCRIPTION,
+        "messages",
+    ),
+    _gauge(
+        "nss_chan_subs_max_inflight",
+        "Maximum number of unacknowledged messages for the subscription.",
+        _NSS_SUBSCRIPTION,
+        "messages",
+    ),
+)
+SUBSCRIPTIONS: Final[Columns] = (
+    _gauge(
+        "stan_subscription_lag_messages",
+        "Stored messages not yet sent to the subscription or queue group.",
+        _SUBSCRIPTION,
+        "messages",
+    ),
+    _gauge(
+        "stan_subscription_pending_messages",
+        "Messages sent to the subscription or queue group and not yet acknowledged.",
+        _SUBSCRIPTION,
+        "messages",
+    ),
+    _gauge(
+        "stan_subscription_stalled",
+        "1 if the subscription is online and has reached MaxInflight. For a queue group, 1 if all members have.",
+        _SUBSCRIPTION,
+    ),
+    _gauge(
+        "stan_subscription_members",
+        "Online members of the queue group. For a plain subscription, 1 if it is online.",
+        _SUBSCRIPTION,
+        "subscriptions",
+    ),
+    Metric(
+        MetricType.COUNTER,
+        "stan_subscription_lost_messages_total",
+        "Messages that limits removed before the subscription received them. Followers may report a lower value.",
+        _SUBSCRIPTION,
+        "messages",
+    ),
+)
+
+
+def channel_metrics() -> Iterator[Metric]:
+    """Return the definitions of all channel and subscription metrics."""
+    yield from (*NSS_CHANNELS, *CHANNELS, *NSS_SUBSCRIPTIONS, *SUBSCRIPTIONS)
+
+
+def channel_metric_fragments(
+    state: State,
+    dispatchers: Dispatchers = NO_DISPATCHERS,
+    *,
+    server_id: str,
+    role: str,
+    has_subscriptions: bool,
+    has_counters: bool,
+) -> Generator[Fragment, None, StateTotals]:
+    """Generate the samples of all channels and subscriptions, and return the totals of the state.
+
+    Per-subscription samples are omitted unless `has_subscriptions` is set. Counters are omitted unless `has_counters`
+    is set: their values can be too low during recovery, and Prometheus treats a decrease as a counter reset.
+    """
+    server = (server_id, role)
+    subscriptions, groups = list(state.subscriptions.values()), list(state.groups.values())
+    channels = _Channels()
+    yield from channels.collect(list(state.channels.values()))
+    yield from _samples(NSS_CHANNELS, server, channels.rows)
+    yield from _samples(CHANNELS, (), channels.rows, has_counters=has_counters)
+    if has_subscriptions:
+        members = _Subscriptions(channels.by_id, dispatchers)
+        yield from members.collect(subscriptions, groups)
+        yield from _samples(NSS_SUBSCRIPTIONS, server, members.rows)
+        yield from _samples(SUBSCRIPTIONS, (), members.shared_rows, has_counters=has_counters)
+    return StateTotals(
+        channels=len(channels.rows.labels),
+        messages=channels.messages,
+        counted_bytes=channels.counted_bytes,
+        subscriptions=len(subscriptions) + channels.offline_groups,
+        clients=len(state.clients),
+    )
+
+
+class _Channels:
+    """Collects one row of metric values per channel, and the totals over all channels."""
+
+    def __init__(self) -> None:
+        self.rows = Rows(4)
+        self.by_id: dict[int, tuple[str, Channel]] = {}
+        """The escaped name and the record of each channel, by channel ID."""
+        self.messages = self.counted_bytes = self.offline_groups = 0
+
+    def collect(self, channels: Sequence[Channel]) -> Fragments:
+        """Add a row of metric values for each channel.
+
+        The generator yields no text, only estimates of its CPU time, so that the caller can let the event loop run.
+        """
+        for start in range(0, len(channels), SLICE_SIZE):
+            current_slice = channels[start : start + SLICE_SIZE]
+            for channel in current_slice:
+                name = escaped(channel.name)
+                counted_bytes, messages = channel.counted_bytes, channel.count
+                last_seq = channel.last_seq
+                self.by_id[channel.channel_id] = (name, channel)
+                self.rows.add(f'{name}"}} ', counted_bytes, messages, last_seq, channel.first_seq if last_seq else 0)
+                self.messages += messages
+                self.counted_bytes += counted_bytes
+                self.offline_groups += channel.offline_groups
+            yield Fragment("", len(current_slice) * CHANNEL_US)
+
+
+class _Subscriptions:
+    """Collects the Prometheus metric values of all subscriptions and queue groups for one scrape.
+
+    `rows` is compatible with prometheus-nats-exporter: it has a row for each plain subscription, queue member, and
+    durable queue group without members. `shared_rows` has one row per plain subscription and one per queue group,
+    because the members share the group's position. Its labels do not change when a durable resumes or when queue
+    members join or leave.
+    """
+
+    def __init__(self, channels: Mapping[int, tuple[str, Channel]], dispatchers: Dispatchers) -> None:
+        self._channels = channels
+        self._dispatchers = dispatchers
+        self.rows = Rows(3)
+        self.shared_rows = Rows(5)
+        self._used_labels: set[str] = set()
+        """The label sets already in `rows`, for detecting duplicates."""
+
+    def collect(self, subscriptions: Sequence[Subscription], groups: Sequence[Group]) -> Fragments:
+        """Add the rows of metric values for all subscriptions and queue groups.
+
+        The generator yields no text, only estimates of its CPU time, so that the caller can let the event loop run.
+        """
+        cost_us = 0.0
+        for step_us in self._steps(subscriptions, groups):
+            cost_us += step_us
+            if cost_us >= CHUNK_US:
+                yield Fragment("", cost_us)
+                cost_us = 0.0
+        yield Fragment("", cost_us)
+
+    def _steps(self, subscriptions: Sequence[Subscription], groups: Sequence[Group]) -> Iterator[float]:
+        """Add the metric rows of one subscription or queue group at a time, and yield each CPU cost in microseconds."""
+        for subscription in subscriptions:
+            if not subscription.queue_group:
+                self._add(subscription)
+                yield SUBSCRIPTION_US + len(subscription.acked) * RANGE_US
+        for group in groups:
+            yield from self._add_group(group)
+
+    def _add(self, record: Subscription) -> None:
+        name, channel = self._channels[record.channel_id]
+        pending = record.last_sent - record.floor - record.acked.count()
+        is_stalled = record.is_online and pending >= record.max_in_flight
+        client_id, durable_name = escaped(record.client_id), escaped(record.durable_name)
+        self._add_row(name, record, "", durable_name, last_sent=record.last_sent, pending=pending)
+        labels = _shared_labels(name, client_id, durable_name, "", record.subscription_id)
+        lag, lost = _lag(channel, record.last_sent), lost_count(record, channel, self._dispatchers)
+        self.shared_rows.add(labels, lag, pending, int(is_stalled), int(record.is_online), lost)
+
+    def _add_group(self, group: Group) -> Iterator[float]:
+        name, channel = self._channels[group.channel_id]
+        members, last_sent = list(group.members.values()), group.holders.last
+        queue_name, durable_name = escaped(group.name), escaped(group.durable_name)
+        held: Mapping[int, int] = group.holders.counts() if group.holders.floor < last_sent else {}
+        pending = sum(held.values())
+        is_stalled = bool(members) and all(held.get(one.slot, 0) >= one.max_in_flight for one in members)
+        labels = _shared_labels(name, "", durable_name, queue_name, group.group_id)
+        lost = lost_count(group, channel, self._dispatchers)
+        self.shared_rows.add(labels, _lag(channel, last_sent), pending, int(is_stalled), len(members), lost)
+        yield SUBSCRIPTION_US + group.holders.size * SEQUENCE_US
+        for member in members:
+            pending = held.get(member.slot, 0)
+            self._add_row(name, member, queue_name, durable_name, last_sent=last_sent, pending=pending)
+            yield SUBSCRIPTION_US
+        if not members:  # an empty durable queue group is reported as its last member (O334)
+            last = group.last_member
+            client_id, inbox = escaped(last.client_id), escaped(last.inbox)
+            labels = _labels(name, client_id, inbox, queue_name, durable_name, is_offline=True)
+            self.rows.add(labels, last_sent, pending, last.max_in_flight)
+
+    def _add_row(
+        self, name: str, record: Subscription, queue_name: str, durable_name: str, *, last_sent: int, pending: int
+    ) -> None:
+        """Add a subscription's metric values, labelled as in prometheus-nats-exporter. Names must be escaped."""
+        client_id, inbox = escaped(record.client_id), escaped(record.inbox)
+        labels = _labels(name, client_id, inbox, queue_name, durable_name, is_offline=not record.is_online)
+        if labels in self._used_labels:
+            labels = f'{labels.removesuffix("} ")},subscription="{record.subscription_id}"}} '
+        self._used_labels.add(labels)
+        self.rows.add(labels, last_sent, pending, record.max_in_flight)
+
+
+def _labels(name: str, client_id: str, inbox: str, queue_name: str, durable_name: str, *, is_offline: bool) -> str:
+    """Format a subscription's Prometheus labels as prometheus-nats-exporter does.
+
+    The result starts with the value of the channel label, because the caller writes the text before it. The values must
+    already be escaped.
+    """
+    return (
+        f'{name}",client_id="{client_id}",inbox="{inbox}",queue_name="{queue_name}",'
+        f'is_durable="{_BOOLEANS[bool(durable_name)]}",is_offline="{_BOOLEANS[is_offline]}",'
+        f'durable_name="{durable_name}"}} '
+    )
+
+
+def _shared_labels(name: str, client_id: str, durable_name: str, queue_name: str, subscription_id: int) -> str:
+    """Format the Prometheus labels of a `stan_subscription_*` sample. The values must already be escaped.
+
+    The result starts with the value of the channel label, because the caller writes the text before it.
+    """
+    return (
+        f'{name}",client_id="{client_id}",durable_name="{durable_name}",queue_name="{queue_name}",'
+        f'subscription="{subscription_id}"}} '
+    )
+
+
+def _lag(channel: Channel, last_sent: int) -> int:
+    """Return the number of stored messages after `last_sent`. Messages that limits have removed do not count."""
+    return channel.last_seq - max(last_sent, channel.first_seq - 1)
+
+
+def _samples(columns: Columns, label_values: Sequence[str], rows: Rows, *, has_counters: bool = True) -> Fragments:
+    """Generate each metric's header and its samples for all rows. An empty table generates nothing."""
+    if not rows.labels:
+        return
+    for column, metric in enumerate(columns):
+        if metric.kind is MetricType.COUNTER and not has_counters:
+            continue
+        prefix = sample_prefix(metric, label_values)
+        yield Fragment(metric.head(), SAMPLE_US)
+        for start in range(0, len(rows.labels), SLICE_SIZE):
+            labels, values = rows.labels[start : start + SLICE_SIZE], rows.columns[column][start : start + SLICE_SIZE]
+            text = "".join([f"{prefix}{label}{value}\n" for label, value in zip(labels, values, strict=True)])
+            yield Fragment(text, len(labels) * SAMPLE_US)

@@ -1,0 +1,146 @@
+"""The endpoint `/metrics`: all metrics of this node in the Prometheus text format. Pure.
+
+`subs=0` omits the per-subscription metrics, which create new time series for every subscription.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from raft.engine import Role
+from raft.node.statistics import NodeStatistics
+from server.config.units import SECOND_NS
+from server.monitoring.chunks import Fragment, Fragments, into_chunks
+from server.monitoring.endpoints.json_times import rfc3339
+from server.monitoring.endpoints.serverz import RUNTIME
+from server.monitoring.response import EndpointResponse
+from server.monitoring.routes import parameters
+from server.monitoring.source import ROLES, Internals, MonitoringSource, ServerState, ServerSummary, StorageStatistics
+from server.version import COMMIT, VERSION
+
+from . import jetstream
+from . import node as definitions
+from .channels import channel_metric_fragments, channel_metrics
+from .exposition import CONTENT_TYPE, Metric, format_metrics, sample
+from .process import ProcessStatistics
+from .varz import VARZ, varz_lines
+
+METRICS: Final[tuple[Metric, ...]] = (
+    *definitions.node_metrics(),
+    *jetstream.METRICS,
+    *channel_metrics(),
+    *VARZ.values(),
+)
+"""The definitions of all metrics that the endpoint can return."""
+
+SUBSCRIPTIONS: Final = "subs"
+"""The query parameter that omits per-subscription metrics when it is 0."""
+
+
+_NODE_US: Final = 100
+"""Measured time to format all node-level metrics, in microseconds. It is used to decide when to yield to other work."""
+
+
+def metrics(
+    source: MonitoringSource, query: str, process: ProcessStatistics, varz: Mapping[str, object] | None = None
+) -> EndpointResponse:
+    """Return the `/metrics` response for the undecoded query string.
+
+    `varz` is the embedded NATS server's `/varz` document, or None if that server is external or did not respond.
+    """
+    has_subscriptions = parameters(query).get(SUBSCRIPTIONS) != "0"
+    return EndpointResponse(
+        200, CONTENT_TYPE, into_chunks(_fragments(source, process, varz, has_subscriptions=has_subscriptions))
+    )
+
+
+def _fragments(
+    source: MonitoringSource, process: ProcessStatistics, varz: Mapping[str, object] | None, *, has_subscriptions: bool
+) -> Fragments:
+    server, internals = source.server(), source.internals()
+    yield Fragment(_node(source, server, internals, process), _NODE_US)
+    yield from jetstream.jetstream_fragments(internals.jetstream)
+    if varz is not None:
+        yield Fragment(varz_lines(varz), _NODE_US / 3)
+    state = source.state()
+    if state is not None:
+        stored = yield from channel_metric_fragments(
+            state,
+            source.dispatchers(),
+            server_id=server.server_id,
+            role=server.role,
+            has_subscriptions=has_subscriptions,
+            has_counters=internals.is_caught_up,
+        )
+        text = format_metrics(definitions.NSS_STORED, stored, server.server_id) + format_metrics(
+            definitions.STORED, stored
+        )
+        yield Fragment(text, _NODE_US / 3)
+
+
+def _node(source: MonitoringSource, server: ServerSummary, internals: Internals, process: ProcessStatistics) -> str:
+    """Format the node-level metrics, which do not depend on the replicated state."""
+    options, traffic = source.options(), source.traffic()
+    cluster_id = options.cluster_id
+    started = rfc3339(server.started_ns, None)
+    nss_info = (server.server_id, cluster_id, VERSION, RUNTIME, str(server.state), server.role, started)
+    texts = [
+        _single(definitions.NSS_INFO, 1, *nss_info),
+        _single(definitions.NSS_ACTIVE, server.state is ServerState.FT_ACTIVE, server.server_id),
+        format_metrics(definitions.NSS_TRAFFIC, traffic, server.server_id),
+        _single(definitions.BUILD_INFO, 1, VERSION, COMMIT, RUNTIME.removeprefix("python"), cluster_id, server.node_id),
+        format_metrics(definitions.HEALTH, source.health()),
+        format_metrics(definitions.TRAFFIC, traffic),
+        format_metrics(definitions.NODE, internals),
+        _single(definitions.PROCESS_START, server.started_ns / SECOND_NS),
+        format_metrics([reader for reader in definitions.PROCESS if reader.read(process)], process),
+    ]
+    if options.cluster_group:
+        texts.append(_single(definitions.GROUP_INFO, 1, cluster_id, options.cluster_group, server.node_id))
+    if internals.delivery is not None:
+        texts.append(format_metrics(definitions.DELIVERY, internals.delivery))
+    if internals.raft is not None:
+        texts.append(_raft(internals.raft))
+    if internals.storage is not None:
+        texts.append(_storage(internals.storage))
+    if internals.child is not None:
+        texts.append(format_metrics(definitions.CHILD, internals.child))
+    return "".join(texts)
+
+
+def _raft(raft: NodeStatistics) -> str:
+    # While a node is being replaced, its old and new journals share an ID. The new, running one is listed last.
+    peers = {peer.node_id: peer for peer in raft.peers}.items()
+    # A member that was added by ID and has never responded is not among the peers, but it counts towards the quorum.
+    is_leader = raft.role is Role.LEADER
+    is_up = {name: False for name in raft.members if is_leader and name != raft.leader_id}
+    is_up |= {name: peer.is_up for name, peer in peers}
+    return "".join(
+        (
+            format_metrics(definitions.RAFT, raft),
+            _each(definitions.RAFT_ROLE, [(name.lower(), role is raft.role) for role, name in ROLES.items()]),
+            _each(definitions.PEER_UP, list(is_up.items())),
+            _each(definitions.PEER_LAG, [(name, max(raft.last_index - peer.match_index, 0)) for name, peer in peers]),
+            _each(definitions.PEER_IN_FLIGHT, [(name, peer.in_flight_bytes) for name, peer in peers]),
+        )
+    )
+
+
+def _storage(storage: StorageStatistics) -> str:
+    syncs = definitions.JOURNAL_SYNCS
+    text = (
+        f"{format_metrics(definitions.STORAGE, storage)}{syncs.head()}"
+        f"{syncs.name}_sum {storage.journal_sync_ns / SECOND_NS}\n{syncs.name}_count {storage.journal_sync_count}\n"
+    )
+    return text if storage.disk_free_bytes < 0 else text + _single(definitions.DISK_FREE, storage.disk_free_bytes)
+
+
+def _single(metric: Metric, value: float, *label_values: str) -> str:
+    """Format a metric that has one sample, with its header."""
+    return metric.head() + sample(metric, label_values, value)
+
+
+def _each(metric: Metric, values: list[tuple[str, float]]) -> str:
+    """Format a one-label metric with a sample per (label value, value) pair, or nothing if there are no pairs."""
+    if not values:
+        return ""
+    return metric.head() + "".join(sample(metric, (name,), value) for name, value in values)

@@ -1,0 +1,170 @@
+"""Builds the arguments and the configuration file of the embedded nats-server. Pure.
+
+All settings, and secrets in particular, are in the generated file (O112, O115), and the command line only names that
+file. The file combines the operator's NATS settings, the command-line options that override them, and the settings that
+this server needs.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from server.config.grammar import PlainValue
+from server.config.nats_adapted import WRITE_DEADLINE_S
+from server.config.nats_checks import MAX_PENDING_BYTES
+from server.config.nats_section import CREDENTIAL_KEYS, without
+from server.config.nats_urls import ANY_HOST
+from server.config.render import INDENT, render
+
+PORT_OFF: Final = 0
+
+LOOPBACK: Final = "127.0.0.1"
+_LOOPBACK_OF: Final = {ANY_HOST: LOOPBACK, "": LOOPBACK, "::": "::1"}  # any address -> loopback (O120)
+
+
+ROUTE_PING_S: Final = 2
+"""Interval at which nats-server pings an idle route, in seconds.
+
+The default of 30 s is longer than any failover. With it, TCP's retransmission backoff would determine when nodes reach
+each other again after a network partition.
+"""
+
+ROUTE_PINGS_MAX: Final = 2
+"""Number of unanswered pings after which nats-server reconnects a route."""
+
+CONFIG_NAME: Final = "nats-server.conf"
+"""Name of the generated configuration file."""
+
+_ENTRY: Final = re.compile(r"""( *)(?:(?:"([^"]+)"|'([^']+)'|([^\s:"'{}\[\],]+))(?=: | \{))?""")
+"""Matches the indentation and key of a line in the generated nats-server.conf. Array items and closing braces have no
+key."""
+# A path matches only at the start of a word, because a trace line can have a word of a million characters.
+_POSITION: Final = re.compile(rf"(?:(?<!\S)\S*/)?{re.escape(CONFIG_NAME)}:(\d+):\d+:? ")
+_WRONG_TYPE: Final = re.compile(r"interface conversion: interface \{\} is (.+), not (.+)")
+"""Matches nats-server's error message for a value of the wrong type."""
+
+
+@dataclass(frozen=True, slots=True)
+class ChildConfig:
+    """The operator's settings for the embedded NATS server. A port of -1 means a random port.
+
+    `http_port` is the monitoring port, which listens only on loopback. 0 disables it.
+    """
+
+    host: str
+    port: int
+    http_port: int = PORT_OFF
+    http_base_path: str = ""
+    """The path prefix of the NATS monitoring endpoints, which their links to each other also use."""
+    user: str = ""
+    """The user name that clients must present with `password`.
+
+    If it and `token` are empty, the credentials in `settings` (the operator's NATS configuration) are used.
+    """
+    password: str = field(default="", repr=False)
+    token: str = field(default="", repr=False)
+    debug: bool = False
+    trace: bool = False
+    cluster_name: str = ""
+    """The NATS cluster name, unless `settings` has one. If it is empty, the NATS servers negotiate a name.
+
+    NATS servers refuse routes from a server with a different cluster name.
+    """
+    settings: Mapping[str, PlainValue] = field(default_factory=dict, repr=False)
+    """The other NATS settings from the operator's configuration file, by key. They can contain secrets."""
+
+    @property
+    def address(self) -> str:
+        """The configured `host:port`, for log lines and error messages."""
+        return join(self.host, self.port)
+
+    @property
+    def connect_host(self) -> str:
+        """The host that this server uses to connect to the embedded server (O120)."""
+        return _LOOPBACK_OF.get(self.host, self.host)
+
+
+def arguments(config_path: str) -> list[str]:
+    """Return the command-line arguments for nats-server, without the program name."""
+    return ["-c", config_path]
+
+
+def config_text(config: ChildConfig, ports_file_dir: str) -> str:
+    """Return the content of the configuration file. It contains secrets, so it must be written with mode 0600."""
+    settings: dict[str, PlainValue] = {
+        "max_pending": MAX_PENDING_BYTES,
+        "write_deadline": f"{WRITE_DEADLINE_S}s",
+        **config.settings,
+        "host": config.host,
+        "port": config.port,
+        "logtime": False,
+        "ports_file_dir": ports_file_dir,
+    }
+    if config.http_port != PORT_OFF:
+        settings["http"] = join(LOOPBACK, config.http_port)
+        if config.http_base_path:
+            settings["http_base_path"] = config.http_base_path
+    if config.debug:
+        settings["debug"] = True
+    if config.trace:
+        settings["trace"] = True
+    if config.token or config.user:
+        settings["authorization"] = _authorization(config)
+    cluster = config.settings.get("cluster")
+    if isinstance(cluster, dict):
+        settings["cluster"] = _cluster(config, cluster)
+    return render(settings)
+
+
+def _authorization(config: ChildConfig) -> dict[str, PlainValue]:
+    """Return the operator's `authorization` section, with its credentials replaced by those in `config`."""
+    found = config.settings.get("authorization")
+    login: dict[str, PlainValue] = (
+        {"token": config.token} if config.token else {"user": config.user, "password": config.password}
+    )
+    return (without(found, CREDENTIAL_KEYS) if isinstance(found, dict) else {}) | login
+
+
+def _cluster(config: ChildConfig, found: dict[str, PlainValue]) -> dict[str, PlainValue]:
+    """Return the operator's `cluster` section with default ping settings and a cluster name.
+
+    No name is added if there is a gateway, because the gateway's name is then the cluster name.
+    """
+    is_named = "name" in found or "gateway" in config.settings or not config.cluster_name
+    name = {} if is_named else {"name": config.cluster_name}
+    return {"ping_interval": f"{ROUTE_PING_S}s", "ping_max": ROUTE_PINGS_MAX, **found, **name}
+
+
+def keys_by_line(text: str) -> list[str]:
+    """Return the dotted configuration key for each line of a generated nats-server.conf, for use in error messages."""
+    found: list[str] = []
+    path: list[str] = []
+    for line in text.split("\n"):
+        match = _ENTRY.match(line)
+        assert match is not None  # the pattern also matches the empty string
+        depth = len(match[1]) // len(INDENT)
+        path = [*path[:depth], match[2] or match[3] or match[4] or ""]
+        found.append(".".join(filter(None, path)))
+    return found
+
+
+def replace_positions_with_keys(message: str, keys: Sequence[str]) -> str:
+    """Rewrite a nats-server log message so that it names configuration keys instead of lines of the generated file.
+
+    The generated configuration file has been removed, so the operator could not look up a line number.
+    """
+
+    def named(match: re.Match[str]) -> str:
+        line = int(match[1])
+        key = keys[line - 1] if 0 < line <= len(keys) else ""
+        return f'configuration, key "{key}": ' if key else "configuration: "
+
+    if CONFIG_NAME not in message:
+        return message
+    return _WRONG_TYPE.sub(r"value is expected to be \2, got \1", _POSITION.sub(named, message))
+
+
+def join(host: str, port: int) -> str:
+    """Return `host:port`, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -1,0 +1,78 @@
+"""Detects the ports on which nats-server listens (O111), and whether it is busy while it starts or stops."""
+
+import asyncio
+import json
+import os
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+POLL_S: Final = 0.02
+"""Polling interval for the ports file, in seconds. nats-server takes about 40 ms to write it."""
+
+BUSY_MIN_CPU_S: Final = 0.02
+"""Minimum CPU time that counts as activity, in seconds. This is two ticks of the kernel's accounting clock.
+
+An idle NATS server uses no CPU time in ten seconds, unless it has thousands of streams. In that case a hung server
+counts as busy too, which is better than killing one that is recovering slowly.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class ChildPorts:
+    """The ports on which nats-server listens. `http` is 0 if monitoring is off."""
+
+    client: int
+    http: int = 0
+
+
+def parse_ports(text: str) -> ChildPorts | None:
+    """Parse the ports file: `{"nats": ["nats://host:port", ...], "monitoring": [...]}`.
+
+    Return None if the file is incomplete, since nats-server does not write it atomically.
+    """
+    try:
+        urls = json.loads(text)
+        client = urlsplit(urls["nats"][0]).port
+        http = urlsplit(urls["monitoring"][0]).port if urls.get("monitoring") else 0
+    except (ValueError, LookupError, TypeError, AttributeError):
+        return None
+    return ChildPorts(client, http or 0) if client else None
+
+
+async def wait_ready(directory: Path, pid: int) -> ChildPorts:
+    """Wait until process `pid` has written its ports file to `directory`, which means it is listening. No timeout."""
+    while True:
+        ports = _find(directory, pid)
+        if ports is not None:
+            return ports
+        await asyncio.sleep(POLL_S)
+
+
+def cpu_s(pid: int) -> float:
+    """Return the CPU time of a process in seconds, or 0 if it is unknown. See proc(5), fields 14 and 15 of stat."""
+    if sys.platform == "win32":
+        return 0.0
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    except (OSError, ValueError, IndexError):
+        return 0.0
+
+
+def is_busy(before_s: float, after_s: float) -> bool:
+    """Return whether a process was active between two readings of `cpu_s`.
+
+    A NATS server that is recovering or saving JetStream data shows activity within seconds, however slow the disk is.
+    """
+    return after_s - before_s >= BUSY_MIN_CPU_S
+
+
+def _find(directory: Path, pid: int) -> ChildPorts | None:
+    for path in directory.glob(f"*_{pid}.ports"):
+        with suppress(OSError):
+            return parse_ports(path.read_text())
+    return None

@@ -1,0 +1,443 @@
+"""Supervises the nats-server child process: starts it, relays its output, restarts it and stops it (O110-O120).
+
+Unlike in the original Go server (O118), a NATS server failure does not stop this server. Clients and this server's own
+connections survive a NATS restart, so the child is restarted on the same port, with exponential backoff. `on_fatal` is
+called only after `QUICK_FAILURES_MAX` consecutive restarts have failed.
+
+Start the supervisor from the main thread, because on Linux the parent-death signal is tied to the thread that forked
+(O119).
+"""
+
+import asyncio
+import errno
+import os
+import re
+import signal
+import sys
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from itertools import count
+from pathlib import Path
+from typing import Any, Final
+
+from server.clock import monotonic_ns
+from server.config.nats_urls import PORT_RANDOM
+from server.errors import ChildError, ChildStartError
+from store.files.system import is_owned_by_user
+from store.files.temporary import TemporaryDirectory
+
+from .backoff import Backoff
+from .command import (
+    CONFIG_NAME,
+    ChildConfig,
+    arguments,
+    config_text,
+    join,
+    keys_by_line,
+    replace_positions_with_keys,
+)
+from .output import LineJoiner, parse, without_secrets
+from .readiness import ChildPorts, cpu_s, is_busy, wait_ready
+from .spawn import release, spawn
+
+READY_TIMEOUT_S: Final = 10.0
+"""Time for which a starting nats-server may be idle without accepting clients, in seconds (O111).
+
+Only idle time counts, because nats-server recovers JetStream data before it accepts clients.
+"""
+
+STOP_TIMEOUT_S: Final = 5.0
+"""Time for which nats-server may be idle after SIGTERM, in seconds. Saving JetStream data does not count as idle."""
+
+IDLE_CHECKS: Final = 10
+"""Number of times that the child's CPU time is sampled per `READY_TIMEOUT_S` or `STOP_TIMEOUT_S`."""
+
+RELOAD_TIMEOUT_S: Final = 5.0
+"""Timeout for nats-server to log the result of a reload, in seconds."""
+
+MONITOR_LINE: Final = "Starting http monitor on "
+"""Prefix of the log line in which nats-server reports its monitoring address."""
+
+LISTENING: Final = re.compile(rb"\] Listening for client connections on \S*:(\d+)\r?\n")
+"""Matches the line that nats-server logs just before it accepts clients. The ports file follows within 25 ms."""
+
+RELOADED: Final = "Reloaded server configuration"
+RELOAD_FAILED: Final = "Failed to reload server configuration: "
+"""Prefixes of the log lines in which nats-server reports the result of a reload."""
+
+STARTING: Final = "is not accepting clients"
+STOPPING: Final = "has not exited"
+"""The phrase that is logged while nats-server is slow to stop. `STARTING` is its counterpart for a slow start."""
+
+EXITED: Final = "nats-server exited during the reload"
+"""The error for a reload during which nats-server exits."""
+
+DIRECTORY_PREFIX: Final = "nats-streaming-server-"
+"""Name prefix of the temporary directory for nats-server's configuration and ports files."""
+
+READ_BYTES: Final = 64 * 1024
+CONFIG_MODE: Final = 0o600
+OUTPUT_KEPT: Final = 20
+"""Number of final output lines that are attached to the error when nats-server fails to start."""
+
+
+@dataclass(frozen=True, slots=True)
+class Statistics:
+    """The child's state, for monitoring. Between an exit and the restart, `pid` is 0 and `is_running` is false."""
+
+    is_running: bool
+    pid: int
+    port: int
+    http_port: int
+    starts: int
+    last_exit: str
+
+
+@dataclass(slots=True)
+class _Child:
+    """One nats-server process, from its start to its exit."""
+
+    process: asyncio.subprocess.Process
+    relay: asyncio.Task[None]
+    guard_handle: int
+    started_ns: int
+    output: deque[str]
+
+    async def exited(self) -> None:
+        """Wait until the process has exited and all its output has been relayed."""
+        await self.process.wait()
+        await asyncio.wait((self.relay,))
+
+    def exit_text(self) -> str:
+        """Return the exit status or the fatal signal, for log lines."""
+        status = self.process.returncode
+        assert status is not None
+        if status < 0:
+            return f"killed by {signal.Signals(-status).name}"
+        return f"exit status {status}"
+
+
+class Supervisor:
+    """Runs nats-server with `config` and restarts it when it exits. All methods must run on the event loop's thread.
+
+    `on_line(level, text)` receives the child's output (O117), and progress lines during a slow start or stop.
+    `on_exit(text)` is called for each unexpected exit and each failed restart. `on_fatal(error)` is called once if the
+    supervisor gives up restarting, and `stop` must still be called after that.
+    """
+
+    def __init__(
+        self,
+        config: ChildConfig,
+        *,
+        program: Path,
+        on_line: Callable[[str, str], None],
+        on_exit: Callable[[str], None],
+        on_fatal: Callable[[ChildError], None],
+    ) -> None:
+        self._config = config
+        self._started = config
+        """The configuration with which the running child was started."""
+        self._program = program
+        self._on_line = on_line
+        self._on_exit = on_exit
+        self._on_fatal = on_fatal
+        self._on_listening: Callable[[int], Awaitable[None]] | None = None
+        self._announcing = asyncio.Lock()
+        self._backoff = Backoff()
+        self._directory: TemporaryDirectory | None = None
+        self._child: _Child | None = None
+        self._ports = ChildPorts(0)
+        self._watcher: asyncio.Task[None] | None = None
+        """The task that starts the child and, after that, the task that restarts it."""
+        self._starts = 0
+        self._last_exit = ""
+        self._keys: list[str] = []
+        """The configuration key of each line in the most recently generated file."""
+        self._reloading: asyncio.Future[str] | None = None
+        """The result of the reload in progress: nats-server's error message, or "" on success."""
+        self._config_file_lock = asyncio.Lock()
+        """Held by a start or reload while its generated file is on disk. The file is removed once it has been read."""
+        self._running = asyncio.Event()
+        """Set from the completion of a start until the child exits."""
+
+    @property
+    def port(self) -> int:
+        """The client port. It stays the same across restarts, even if the operator requested a random port."""
+        return self._ports.client
+
+    @property
+    def http_port(self) -> int:
+        """The child's monitoring port, or 0 if monitoring is off."""
+        return self._ports.http
+
+    @property
+    def url(self) -> str:
+        """The URL that this server uses to connect to the child (O120), without credentials."""
+        return f"nats://{join(self._config.connect_host, self.port)}"
+
+    def statistics(self) -> Statistics:
+        """Return the child's current state, for monitoring."""
+        pid = self._child.process.pid if self._child is not None else 0
+        return Statistics(self._child is not None, pid, self.port, self.http_port, self._starts, self._last_exit)
+
+    async def start(
+        self, cancelled: asyncio.Future[Any] | None = None, on_listening: Callable[[int], Awaitable[None]] | None = None
+    ) -> bool:
+        """Start the child and wait until it accepts clients. If `cancelled` completes first, stop it and return False.
+
+        `on_listening(port)` is awaited once, as soon as the port is open and before the log line about it is relayed.
+        Raises ChildStartError if the child exits or times out (O111). Its own error has been logged by then (O116).
+        """
+        assert self._watcher is None, "start only once"
+        self._on_listening = on_listening
+        self._directory = TemporaryDirectory(DIRECTORY_PREFIX)
+        loop = asyncio.get_running_loop()
+        self._watcher = launch = loop.create_task(self._launch(), name="nats-server start")
+        try:
+            await asyncio.wait((launch, cancelled or loop.create_future()), return_when=asyncio.FIRST_COMPLETED)
+            if launch.done():
+                launch.result()
+        except BaseException:
+            await self.stop()
+            raise
+        if not launch.done():
+            await self.stop()
+            return False
+        self._watcher = loop.create_task(self._watch(), name="nats-server watcher")
+        return True
+
+    async def stop(self) -> None:
+        """Stop the child and remove its files. It gets SIGTERM, and SIGKILL if it then stays idle. Idempotent."""
+        if self._watcher is not None:
+            self._watcher.cancel()
+            await asyncio.wait((self._watcher,))
+        if self._child is not None:
+            await self._terminate(self._child)
+        if self._directory is not None:
+            self._directory.remove()
+
+    async def reload(self, config: ChildConfig) -> str:
+        """Apply `config` to the child without a restart, except for the ports.
+
+        Return an error message, or "" on success. Before `start`, this only replaces the configuration to start with.
+        During a restart, it waits for the new child, so that a configuration that nats-server rejects cannot prevent it
+        from starting.
+        """
+        while True:
+            async with self._config_file_lock:
+                if self._child is not None or self._watcher is None:
+                    fixed = replace(config, port=self._config.port, http_port=self._config.http_port)
+                    reason = await self._signal_reload(self._child, config) if self._child is not None else ""
+                    if not reason:
+                        self._config = fixed
+                    return reason
+            await self._running.wait()
+
+    async def _signal_reload(self, child: _Child, config: ChildConfig) -> str:
+        """Write `config` and send SIGHUP to the child. Return an error message, or "" on success."""
+        if sys.platform == "win32":
+            return "the embedded NATS server cannot be reloaded on Windows: restart instead"
+        assert self._directory is not None
+        # nats-server compares the new file with the one it started with, so a random port must stay -1.
+        started = replace(config, port=self._started.port, http_port=self._started.http_port)
+        try:
+            path = self._write(self._directory.path, started)
+        except OSError as error:
+            return f"the configuration of nats-server cannot be written: {error}"
+        self._reloading = asyncio.get_running_loop().create_future()
+        try:
+            child.process.send_signal(signal.SIGHUP)
+            async with asyncio.timeout(RELOAD_TIMEOUT_S):
+                return await self._reloading
+        except ProcessLookupError:
+            return EXITED
+        except TimeoutError:
+            return f"nats-server did not confirm the reload within {RELOAD_TIMEOUT_S:.0f} s"
+        finally:
+            self._reloading = None
+            path.unlink(missing_ok=True)
+
+    async def _watch(self) -> None:
+        """Restart the child whenever it exits. An unexpected exception in this task is reported to `on_fatal`."""
+        try:
+            while True:
+                ran_ns = await self._until_exit()
+                delay_ns = self._backoff.next_delay_ns(ran_ns)
+                if delay_ns is None:
+                    self._on_fatal(ChildError(f"nats-server on {self._config.address} keeps exiting, giving up"))
+                    return
+                await asyncio.sleep(delay_ns / 1e9)
+                try:
+                    await self._launch()
+                except ChildStartError as error:
+                    self._on_exit(f"nats-server failed to restart: {error}")
+        except Exception as error:  # top level of the task
+            self._on_fatal(ChildError(f"supervising nats-server failed: {type(error).__name__}: {error}"))
+            raise
+
+    async def _until_exit(self) -> int:
+        """Wait for the child to exit, and report the exit.
+
+        Return its uptime in nanoseconds, or 0 if there is no child.
+        """
+        child = self._child
+        if child is None:
+            return 0
+        await child.exited()
+        self._record_exit(child)
+        self._on_exit(f"nats-server exited unexpectedly: {self._last_exit}")
+        return monotonic_ns() - child.started_ns
+
+    async def _launch(self) -> None:
+        """Start nats-server and wait until it is ready. If this raises ChildStartError, no child is left running."""
+        async with self._config_file_lock:
+            try:
+                await self._launch_locked()
+            except OSError as error:  # out of disk space or processes, which may be temporary
+                raise self._not_started(f": {error}") from error
+
+    async def _launch_locked(self) -> None:
+        assert self._directory is not None
+        self._started = self._config
+        config_path = self._write(self._directory.path, self._config)
+        child = self._child = await self._spawn(arguments(str(config_path)))
+        self._starts += 1
+        ready = asyncio.ensure_future(wait_ready(self._directory.path, child.process.pid))
+        exited = asyncio.ensure_future(child.exited())
+        try:
+            await self._while_busy(child, (ready, exited), READY_TIMEOUT_S, STARTING)
+            if not ready.done() or exited.done():
+                await self._terminate(child)
+                raise self._not_started(output=child.output)
+            self._ports = ready.result()
+        finally:
+            for waiter in (ready, exited):
+                waiter.cancel()
+            config_path.unlink(missing_ok=True)  # it has been read, and it contains secrets
+        self._pin_ports()
+        await self._announce(self.port)
+        self._running.set()
+
+    def _not_started(self, reason: str = "", output: Iterable[str] = ()) -> ChildStartError:
+        config = self._config
+        text = f"unable to start a NATS Server on {config.address}{reason}"
+        return ChildStartError(text, host=config.host, port=config.port, output=tuple(output))
+
+    def _write(self, directory: Path, config: ChildConfig) -> Path:
+        """Write the configuration file for nats-server and return its path. Raises OSError."""
+        keep_private(directory)
+        text = config_text(config, str(directory))
+        self._keys = keys_by_line(text)
+        path = directory / CONFIG_NAME
+        write_private(path, text)
+        return path
+
+    def _pin_ports(self) -> None:
+        """Replace random ports with the actual ones, so that clients find a restarted child at the same address."""
+        if self._config.port == PORT_RANDOM:
+            self._config = replace(self._config, port=self._ports.client)
+        if self._config.http_port == PORT_RANDOM:
+            self._config = replace(self._config, http_port=self._ports.http)
+
+    async def _spawn(self, options: list[str]) -> _Child:
+        process, guard_handle = await spawn([str(self._program), *options])
+        output: deque[str] = deque(maxlen=OUTPUT_KEPT)
+        assert process.stdout is not None
+        relay = asyncio.get_running_loop().create_task(self._relay(process.stdout, output), name="nats-server output")
+        return _Child(process, relay, guard_handle, monotonic_ns(), output)
+
+    async def _relay(self, stream: asyncio.StreamReader, output: deque[str]) -> None:
+        """Relay the child's output line by line until EOF."""
+        lines = LineJoiner()
+        while data := await stream.read(READ_BYTES):
+            if self._on_listening is not None and (listening := LISTENING.search(data)):
+                await self._announce(int(listening[1]))
+            for line in lines.feed(data):
+                self._relay_line(line, output)
+        for line in lines.end():
+            self._relay_line(line, output)
+
+    async def _announce(self, port: int) -> None:
+        """Call `on_listening` once with nats-server's client port, and wait for it.
+
+        The trigger is nats-server's "Listening" log line or its ports file, whichever appears first.
+        """
+        async with self._announcing:
+            on_listening, self._on_listening = self._on_listening, None
+            if on_listening is not None:
+                await on_listening(port)
+
+    def _relay_line(self, line: str, output: deque[str]) -> None:
+        level, text = parse(line)
+        if text.startswith(MONITOR_LINE):
+            return  # this port is internal, and the public monitoring port is logged instead (O204)
+        text = replace_positions_with_keys(without_secrets(level, text), self._keys)
+        output.append(text)
+        self._on_line(level, text)
+        if text.startswith(RELOADED):
+            self._finish_reload("")
+        elif text.startswith(RELOAD_FAILED):
+            self._finish_reload(text.removeprefix(RELOAD_FAILED))
+
+    def _finish_reload(self, reason: str) -> None:
+        if self._reloading is not None and not self._reloading.done():
+            self._reloading.set_result(reason)
+
+    async def _terminate(self, child: _Child) -> None:
+        """Stop the child if it is running, and reap it."""
+        with suppress(ProcessLookupError):
+            if sys.platform != "win32":
+                child.process.send_signal(signal.SIGCONT)  # a stopped process would not handle SIGTERM
+            # SIGTERM comes last: sending another signal could reap the process and lose its exit status.
+            child.process.terminate()
+        exited = asyncio.ensure_future(child.exited())
+        await self._while_busy(child, (exited,), STOP_TIMEOUT_S, STOPPING)
+        if not exited.done():
+            with suppress(ProcessLookupError):
+                child.process.kill()
+            await exited
+        self._record_exit(child)
+
+    async def _while_busy(
+        self, child: _Child, events: Iterable[asyncio.Future[Any]], idle_max_s: float, status: str
+    ) -> None:
+        """Wait until one of `events` completes, or until the child has been idle for `idle_max_s`."""
+        last_cpu_s, idle_checks = cpu_s(child.process.pid), 0
+        for check in count(1):
+            done, _ = await asyncio.wait(events, timeout=idle_max_s / IDLE_CHECKS, return_when=asyncio.FIRST_COMPLETED)
+            now_s = cpu_s(child.process.pid)
+            if is_busy(last_cpu_s, now_s):
+                last_cpu_s, idle_checks = now_s, 0
+            else:
+                idle_checks += 1
+            if done or idle_checks == IDLE_CHECKS:
+                return
+            if check % IDLE_CHECKS == 0 and idle_checks == 0:
+                waited_s = idle_max_s * check / IDLE_CHECKS
+                self._on_line("INF", f"nats-server {status} after {waited_s:.0f} s, but is still busy: waiting")
+
+    def _record_exit(self, child: _Child) -> None:
+        self._last_exit = child.exit_text()
+        release(child.guard_handle)
+        self._child = None
+        self._running.clear()
+        self._finish_reload(EXITED)  # so that the restart does not wait for the reload timeout
+
+
+def keep_private(directory: Path) -> None:
+    """Recreate `directory` if it is missing, since cleaners of temporary files remove it after some days.
+
+    Raises PermissionError if another user has created it in the meantime, because that user could replace its files.
+    """
+    directory.mkdir(mode=0o700, exist_ok=True)
+    if not is_owned_by_user(directory):
+        raise PermissionError(errno.EPERM, "is owned by another user", str(directory))
+
+
+def write_private(path: Path, text: str) -> None:
+    """Write a file that only this user can read, from the moment it is created."""
+    path.unlink(missing_ok=True)
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, CONFIG_MODE), "w", encoding="utf-8") as file:
+        file.write(text)

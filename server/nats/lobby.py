@@ -1,0 +1,294 @@
+"""Buffers the requests of clients that arrive before the server is ready (O611, O613).
+
+The lobby is a temporary NATS connection. It is opened before the rest of the server is imported, and closed once the
+leadership has subscribed. It holds connect requests, and publishes of clients that have reconnected after a restart.
+
+For connect requests, the subscriptions of the lobby and the main connection overlap in time, so that none is lost, and
+only the first copy of a request is served. For publishes they do not overlap, so that none is stored twice or out of
+order.
+
+nats-server can neither inherit a listening socket nor delay other clients, so it accepts them from the moment it
+accepts this server. For that reason the lobby does its own handshake: it sends CONNECT and SUB without waiting for
+INFO, two round trips ahead of a client. The lobby is never essential. If it fails, it stays closed and the main
+connection reports the cause.
+"""
+
+import asyncio
+import logging
+import secrets
+import socket
+from collections import deque
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Final, TypeVar, cast
+
+from server.clock import monotonic_ns
+from server.errors import ServerError
+from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
+
+from . import control
+from .address import Address, Login
+from .handshake import STEP_TIMEOUT_S, connect_line
+from .reader import Reader, Received
+
+if TYPE_CHECKING:
+    from .dial import Security
+
+logger = logging.getLogger(__name__)
+
+HELD_MAX: Final = 1000
+"""Maximum number of client connect requests that are buffered during startup. The oldest are dropped first."""
+
+CONNECT_MAX_BYTES: Final = 4096
+"""Size in bytes of the largest connect request that is buffered during startup. Client libraries send about 100."""
+
+HELD_MAX_NS: Final = 10_000_000_000
+"""Age at which a client request that was buffered during startup is dropped, in nanoseconds.
+
+Clients wait 2 s by default, and serving one that has given up would register a dead client.
+"""
+
+PUBLISHES_MAX_BYTES: Final = 4 * 1024 * 1024
+"""Maximum total bytes of publishes buffered during startup. Later ones are dropped, and their clients time out."""
+
+_CONNECTS_SID: Final = 1
+_REPLIES_SID: Final = 2
+_PUBLISHES_SID: Final = 3
+
+Request = tuple[bytes, bytes]
+"""The payload and reply subject of a connect request."""
+
+Publish = tuple[bytes, bytes, bytes]
+"""The subject, payload and reply subject of a publish that is buffered until the server has started."""
+
+_Held = TypeVar("_Held")
+
+
+class Lobby(asyncio.Protocol):
+    """A temporary NATS connection that buffers client requests which arrive while the server is still starting.
+
+    Call `open`, `take_publishes`, `hand_over` and `close` in this order.
+    """
+
+    def __init__(
+        self,
+        cluster_id: str,
+        discover_prefix: str = DEFAULT_DISCOVER_PREFIX,
+        *,
+        login: Login | None = None,
+        security: "Security | None" = None,
+        holds_publishes: bool = True,
+    ) -> None:
+        """Create an unconnected lobby, the temporary connection that holds client requests during startup.
+
+        Without `security`, the NATS server must be local, support headers, and require nothing but `login`.
+        """
+        subjects = Subjects(cluster_id, discover_prefix)
+        self._subjects = {_CONNECTS_SID: subjects.connect}
+        if holds_publishes:
+            self._subjects[_PUBLISHES_SID] = subjects.publish
+        self._options = {"name": f"_NSS-{cluster_id}-lobby", "lang": "python3", "verbose": False, "echo": False}
+        self._security = security
+        self._pipelined = self._greeting(connect_line(login or Login(), None, {"headers": True}, self._options))
+        self._inbox = f"_INBOX.{secrets.token_hex(11)}"
+        self._reader = Reader()
+        self._transport: asyncio.Transport | None = None
+        self._lines: asyncio.Queue[bytes] = asyncio.Queue()
+        """INFO and PONG lines that have not been consumed yet. An empty line means that the connection was lost."""
+        self._has_info = False
+        self._reply: asyncio.Future[bytes | None] | None = None
+        self._held: deque[tuple[int, Request]] = deque(maxlen=HELD_MAX)
+        self._publishes: list[tuple[int, Publish]] = []
+        self._publish_bytes = 0
+        self._serve: Callable[[Request], None] | None = None
+        self._served_by_lobby: set[Request] = set()
+        """Connect requests that were served from this temporary startup connection.
+
+        The server's main NATS connection may receive them too, and this set is used to drop those duplicates.
+        """
+        self._served_by_main: set[Request] = set()
+        """Connect requests that were served from the server's main NATS connection.
+
+        This temporary startup connection may receive them too, and this set is used to drop those duplicates.
+        """
+
+    @property
+    def is_open(self) -> bool:
+        """Whether this temporary startup connection is receiving clients' connect requests."""
+        return self._transport is not None
+
+    async def open(self, address: Address) -> None:
+        """Connect to NATS and subscribe, so that client requests are held until the server is ready.
+
+        Return when the NATS server has confirmed the subscription or the attempt has failed.
+        """
+        try:
+            async with asyncio.timeout(STEP_TIMEOUT_S):
+                if self._security is None:
+                    connection = self._connect_pipelined(address)
+                    await asyncio.get_running_loop().create_connection(lambda: self, sock=connection)
+                else:
+                    await self._handshake(address, self._security)
+                await self._wait_for_line(b"PONG")
+        except (OSError, UnicodeError, ServerError) as error:
+            logger.debug("Cannot buffer connect requests during startup: %r", error)
+            self.abort()
+
+    async def request(self, subject: str, payload: bytes, timeout_s: float) -> bytes | None:
+        """Send a request and return the first reply, or None.
+
+        This connection has NATS echo turned off. A request that is sent on it is therefore not delivered to its own
+        subscription for connect requests, which would otherwise count as a responder.
+        """
+        self._reply = asyncio.get_running_loop().create_future()
+        inbox = self._inbox.encode()
+        self._write(b"SUB %b %d\r\n" % (inbox, _REPLIES_SID))
+        self._write(b"PUB %b %b %d\r\n%b\r\n" % (subject.encode(), inbox, len(payload), payload))
+        await asyncio.wait((self._reply,), timeout=timeout_s)
+        return self._reply.result() if self._reply.done() else None
+
+    async def take_publishes(self) -> list[Publish]:
+        """Stop receiving publishes on this startup connection, and return those that it buffered, in arrival order."""
+        if _PUBLISHES_SID in self._subjects:
+            await self._unsubscribe(_PUBLISHES_SID)
+        held, self._publishes = self._publishes, []
+        return _recent(held)
+
+    def hand_over(self, serve: Callable[[Request], None]) -> list[Request]:
+        """Return the connect requests buffered during startup, oldest first, and pass later ones to `serve`.
+
+        Call it in the event loop iteration in which the server's main NATS connection subscribes, so that no buffered
+        request can also arrive there.
+        """
+        self._serve = serve
+        held = _recent(self._held)
+        self._held.clear()
+        return held
+
+    def is_first_copy(self, request: Request) -> bool:
+        """Return whether to serve a connect request that arrived on the main NATS connection, and record it if so.
+
+        The result is False if the same request was already served from this temporary startup connection.
+        """
+        if request in self._served_by_lobby:
+            self._served_by_lobby.remove(request)
+            return False
+        if self.is_open:
+            self._served_by_main.add(request)
+        return True
+
+    async def close(self) -> None:
+        """Close this temporary startup connection, after receiving the client requests that are in flight."""
+        await self._unsubscribe(_CONNECTS_SID)
+        self.abort()
+
+    def abort(self) -> None:
+        """Disconnect at once."""
+        if self._transport is not None:
+            self._transport.abort()
+        self._transport = None
+        self._served_by_main.clear()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Store the new connection's transport (asyncio callback). A later upgrade to TLS does not call this again."""
+        self._transport = cast("asyncio.Transport", transport)
+
+    def data_received(self, data: bytes) -> None:
+        """Parse bytes from the NATS server (asyncio callback), and dispatch the client requests, replies and PINGs."""
+        try:
+            received = self._reader.feed(data)
+        except ServerError:
+            self.abort()
+            return
+        if connects := received.get(_CONNECTS_SID):
+            for request in zip(connects.payloads, connects.replies, strict=False):
+                self._on_connect_request(request)
+        if publishes := received.get(_PUBLISHES_SID):
+            self._hold_publishes(publishes)
+        if (replies := received.get(_REPLIES_SID)) and self._reply is not None and not self._reply.done():
+            self._reply.set_result(next(iter(replies.payloads), None))
+        lines, self._reader.control = self._reader.control, []
+        for line in lines:
+            if line == b"PING":
+                self._write(b"PONG\r\n")
+            elif line == b"PONG" or (line.startswith(b"INFO") and not self._has_info):
+                self._has_info = True
+                self._lines.put_nowait(line)
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        """Handle a disconnect (asyncio callback) by waking the task that awaits a reply from the NATS server."""
+        self.abort()
+        self._lines.put_nowait(b"")
+
+    def _connect_pipelined(self, address: Address) -> socket.socket:
+        """Connect and subscribe without yielding to the event loop. This is fast, since the NATS server is local."""
+        # The host is passed as bytes, because a str would load the IDNA codec.
+        connection = socket.create_connection((address.host.encode(), address.port), STEP_TIMEOUT_S)  # type: ignore[arg-type]
+        try:
+            connection.sendall(self._pipelined)
+        except OSError:
+            connection.close()
+            raise
+        return connection
+
+    async def _handshake(self, address: Address, security: "Security") -> None:
+        """Connect to NATS with the standard handshake: wait for its INFO, start TLS if required, then authenticate."""
+        loop, name = asyncio.get_running_loop(), security.server_name or address.host
+        transport, _ = await loop.create_connection(
+            lambda: self,
+            address.host,
+            address.port,
+            ssl=security.tls_context() if security.tls_first else None,
+            server_hostname=name if security.tls_first else None,
+        )
+        info = control.info(await self._wait_for_line(b"INFO"))
+        if not security.tls_first and (info.get("tls_required") or address.is_secure or security.tls_required):
+            self._transport = await loop.start_tls(transport, self, security.tls_context(), server_hostname=name)
+        key = None if security.key_file is None else security.key_file.read()
+        self._write(self._greeting(connect_line(address.login or security.login, key, info, self._options)))
+
+    def _greeting(self, connect: bytes) -> bytes:
+        lines = (b"SUB %b %d\r\n" % (subject.encode(), sid) for sid, subject in self._subjects.items())
+        return b"".join((connect, *lines, b"PING\r\n"))
+
+    async def _unsubscribe(self, sid: int) -> None:
+        """Unsubscribe, and wait until the messages in flight have arrived or the connection is closed."""
+        if self.is_open:
+            self._write(b"UNSUB %d\r\nPING\r\n" % sid)
+            try:
+                async with asyncio.timeout(STEP_TIMEOUT_S):
+                    await self._wait_for_line(b"PONG")
+            except OSError:
+                self.abort()
+
+    async def _wait_for_line(self, verb: bytes) -> bytes:
+        """Return the next NATS protocol line that begins with `verb`. Raises ConnectionResetError on a disconnect."""
+        while line := await self._lines.get():
+            if line.startswith(verb):
+                return line
+        raise ConnectionResetError("the NATS server closed the connection")
+
+    def _hold_publishes(self, received: Received) -> None:
+        requests = (request for request in zip(received.payloads, received.replies, strict=False) if request[1])
+        for subject, (payload, reply) in zip(received.subjects, requests, strict=True):
+            self._publish_bytes += len(subject) + len(payload) + len(reply)
+            if self._publish_bytes <= PUBLISHES_MAX_BYTES:
+                self._publishes.append((monotonic_ns(), (subject, payload, reply)))
+
+    def _on_connect_request(self, request: Request) -> None:
+        if self._serve is None:
+            if len(request[0]) <= CONNECT_MAX_BYTES:
+                self._held.append((monotonic_ns(), request))
+        elif request in self._served_by_main:
+            self._served_by_main.remove(request)
+        else:
+            self._served_by_lobby.add(request)
+            self._serve(request)
+
+    def _write(self, data: bytes) -> None:
+        if self._transport is not None:
+            self._transport.write(data)
+
+
+def _recent(held: Iterable[tuple[int, _Held]]) -> list[_Held]:
+    oldest_ns = monotonic_ns() - HELD_MAX_NS
+    return [request for arrived_ns, request in held if arrived_ns >= oldest_ns]

@@ -1,0 +1,75 @@
+"""Collects the NATS messages that one event loop iteration sends, and passes them to the connection in one write."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
+
+_LENGTHS: Final[list[bytes]] = [b"%d\r\n" % i for i in range(4096)]
+
+
+class Outbox:
+    """The outgoing frames (encoded NATS protocol messages) of the current event loop iteration.
+
+    The code that finishes an iteration's work calls `flush`. If it does not, a callback flushes in the next iteration.
+    Frames that are flushed while NATS is disconnected are dropped by the connection (B236).
+    """
+
+    __slots__ = ("_loop", "_scheduled", "_write", "parts")
+
+    def __init__(self, write: Callable[[Sequence[bytes]], object], loop: asyncio.AbstractEventLoop) -> None:
+        self._write = write
+        self._loop = loop
+        self._scheduled = False
+        self.parts: list[bytes] = []
+
+    def send(self, subject: str | bytes, payload: bytes, reply: bytes = b"") -> None:
+        """Queue a message. Do nothing if `subject` is empty, as for a request without a reply subject (B18)."""
+        if not subject:
+            return
+        target = subject.encode() if isinstance(subject, str) else subject
+        head = (
+            b"PUB %b %b %d\r\n" % (target, reply, len(payload)) if reply else b"PUB %b %d\r\n" % (target, len(payload))
+        )
+        self.parts += (head, payload, b"\r\n")
+        self.wake()
+
+    def wake(self) -> None:
+        """Schedule the queued frames to be written to the NATS connection in this loop iteration or the next."""
+        if not self._scheduled:
+            self._scheduled = True
+            self._loop.call_soon(self._scheduled_flush)
+
+    def take(self) -> list[bytes]:
+        """Remove and return the collected frames without writing them."""
+        parts, self.parts = self.parts, []
+        return parts
+
+    def flush(self) -> None:
+        """Send the collected frames in one write."""
+        if self.parts:
+            self._write(self.take())
+
+    def _scheduled_flush(self) -> None:
+        self._scheduled = False
+        self.flush()
+
+
+def delivery_frames(head: bytes, messages: list[bytes], out: list[bytes]) -> None:
+    """Append to `out` the NATS frames that deliver `messages` to one inbox. `head` is `PUB <inbox> `."""
+    size = len(messages[0])
+    if len(messages) > 2 and size == len(messages[-1]) and len(set(map(len, messages))) == 1:
+        lead = head + b"%d\r\n" % size
+        out += (lead, (b"\r\n" + lead).join(messages), b"\r\n")
+        return
+    for message in messages:
+        size = len(message)
+        out += (head, _LENGTHS[size] if size < 4096 else b"%d\r\n" % size, message, b"\r\n")
+
+
+def delivery_frames_to(heads: list[bytes], messages: list[bytes], out: list[bytes]) -> None:
+    """Append to `out` the NATS frames that deliver each message to its own inbox. Each head is `PUB <inbox> `."""
+    parts = [b"\r\n"] * (4 * len(messages))
+    parts[0::4] = heads
+    parts[1::4] = [_LENGTHS[size] if size < 4096 else b"%d\r\n" % size for size in map(len, messages)]
+    parts[2::4] = messages
+    out += parts

@@ -1,0 +1,1 @@
+"""Builds a running node from the other packages, and starts and stops its components in order."""

@@ -1,0 +1,276 @@
+"""Creates the components of a server, starts them in order and stops them in reverse order.
+
+This module is the composition root. It connects the components to each other and contains no logic of its own.
+"""
+
+import asyncio
+import logging
+from functools import partial
+
+from raft.errors import RaftError
+from server.clock import SystemClock
+from server.cluster.ft.group import FtGroup
+from server.cluster.node import ClusterNode
+from server.cluster.partitioning.exchange import Exchange
+from server.cluster.partitioning.ownership import Ownership
+from server.config.cluster import ClusterOptions
+from server.config.model import Options
+from server.errors import NatsUnavailableError
+from server.extensions.jetstream.mirrors import Mirrors
+from server.nats.connection import RECONNECT_WAIT_S, NatsConnection
+from server.node import banner
+from server.node.component_options import jetstream_security
+from server.node.early_start import EarlyStart
+from server.node.listeners import HOLD_MAX_S
+from server.node.monitoring_source import NodeMonitoringSource
+from server.node.nats_access import NatsAccess
+from server.node.raft_role import RaftRole
+from server.node.reload_plan import ReloadPlan
+from server.node.routing import ClientRouter
+from server.protocol.subjects import Subjects
+from server.runtime import garbage_collection
+from server.runtime.background import start_in_thread
+from server.runtime.loop_timing import TimedSelector
+from server.storage.auto_sync import AutoSync
+from server.storage.database_watch import DatabaseWatch
+from server.storage.lock import StoreLock
+from server.storage.opening import Data, is_synced, open_data
+from server.storage.shared_storage import check_shared_storage
+from store.errors import StoreError
+
+logger = logging.getLogger(__name__)
+
+
+class Server:
+    """Starts and stops the server's main components, once signal handlers and ports are set up (`EarlyStart`).
+
+    Each component registers its stop callback as it starts.
+    """
+
+    def __init__(self, early: EarlyStart, loop: asyncio.AbstractEventLoop, selector: TimedSelector) -> None:
+        self._early = early
+        self._loop = loop
+        self._selector = selector
+        self._server_id = early.server_id
+        self.shutdown = early.shutdown
+        self._reloader = early.reloader
+        self._source = NodeMonitoringSource(
+            self._server_id, lambda: self._reloader.options, self.shutdown, loop, selector, early.nats
+        )
+        self._stops = early.stops
+        self._slow_stops = early.slow_stops
+        self._ft_group: FtGroup | None = None
+        self._role: RaftRole | None = None
+        early.on_reload = self._apply_reload
+
+    async def start(self) -> None:
+        """Start the components, and return once clients are served or a shutdown has been requested.
+
+        Raises the error that prevents startup (O255). A cluster node has started once it takes part in Raft (O424), and
+        a server in an FT group once it is a standby (O451). HTTP requests wait until then, unless recovery takes longer
+        than `HOLD_MAX_S` (O612).
+        """
+        self._stops.callback(self._source.stop)
+        self._source.start(self._early.started_ns)
+        accepting = asyncio.Event()
+        self._start_monitoring(accepting)
+        self._stops.callback(self._loop.call_later(HOLD_MAX_S, accepting.set).cancel)
+        await self._early.nats_started()
+        if not self.shutdown.status.done():
+            await self._start_components(self._reloader.options, self._early.nats)
+        accepting.set()
+
+    async def _start_components(self, options: Options, nats: NatsAccess) -> None:
+        check_shared_storage(options)
+        self._source.router = router = ClientRouter(
+            nats.dialling(),
+            cluster_id=options.cluster_id,
+            server_id=self._server_id,
+            loop=self._loop,
+            on_fatal=self._fail_all,
+        )
+        nats.connections.append(router.connection)
+        self._stops.push_async_callback(router.connection.close)
+        if not options.ft_group:
+            await self._serve(nats, router)
+            return
+        self._ft_group = self._source.ft_group = group = FtGroup(
+            options,
+            server_id=self._server_id,
+            clock=SystemClock(),
+            loop=self._loop,
+            on_fatal=self.shutdown.fail,
+            **nats.dialling(),
+        )
+        nats.connections.append(group.connection)
+        self._stops.push_async_callback(group.leave)
+        self._stops.callback(group.stop_heartbeats)
+        await group.join(partial(self._serve, nats, router))
+
+    def _start_monitoring(self, accepting: asyncio.Event) -> None:
+        """Start monitoring early, so that it responds while the NATS server or the store is recovering (O310)."""
+        port = self._early.listeners.monitoring
+        if port is None:
+            return
+        from server.monitoring.service import Monitoring  # noqa: PLC0415  aiohttp is slow to import, and often unused
+
+        monitoring = Monitoring(self._reloader.options, self._source, self._early.nats.child)
+        self._stops.push_async_callback(monitoring.stop)
+        monitoring.start(port, accepting)
+
+    async def _serve(self, nats: NatsAccess, router: ClientRouter, lock: StoreLock | None = None) -> None:
+        """Recover the store, and then serve clients or take part in the cluster.
+
+        `lock` is the store lock, if this server has already acquired it.
+        """
+        data = await self._open_data(self._reloader.options, lock)
+        options = self._reloader.options  # recovery may take long enough for a reload
+        if self.shutdown.status.done():
+            return
+        if self._ft_group is not None:
+            self._ft_group.opened(data.incarnation)
+        garbage_collection.resume()
+        self._selector.watch()
+        for line in banner.recovered_lines(options, data):
+            logger.info("%s", line)
+        await self._connect(router.connection)
+        exchange = None if not options.partitioning else await self._start_partitioning(options, nats, router, data)
+        if data.directory is not None and not is_synced(options) and options.file.auto_sync_ns > 0:
+            auto_sync = AutoSync(options.file.auto_sync_ns / 1e9, self._loop, data.log, data.writer)
+            self._stops.callback(auto_sync.stop)
+            auto_sync.start()
+        cluster = None if options.cluster is None else await self._join_cluster(options, options.cluster, nats, data)
+        mirrors = None if not options.jetstream.is_used else self._start_mirrors(options, nats)
+        self._role = role = RaftRole(
+            lambda: self._reloader.options, data, cluster, self._ft_group, router, self.shutdown, mirrors, exchange
+        )
+        self._source.raft = role.raft
+        self._stops.push_async_callback(role.stop)
+        if cluster is not None and options.store == "SQL":
+            step_down = partial(role.step_down.begin, "this node's database is not responding")
+            watch = DatabaseWatch(lambda: data.store.write_error, step_down, self._loop)
+            self._stops.callback(watch.stop)
+            watch.start()
+        await role.start(self._early.listeners.lobby)
+
+    async def _connect(self, connection: NatsConnection) -> None:
+        """Connect to NATS.
+
+        If that fails while the lobby (the temporary connection that holds early client requests) is open, close the
+        lobby and retry once, because it may be using the last connection that NATS allows (O611).
+        """
+        try:
+            await connection.connect()
+        except NatsUnavailableError:
+            lobby = self._early.listeners.lobby
+            if lobby is None or not lobby.is_open:
+                raise
+            lobby.abort()
+            await asyncio.sleep(RECONNECT_WAIT_S)  # NATS does not confirm that it has freed a connection
+            await connection.connect()
+
+    async def _open_data(self, options: Options, lock: StoreLock | None) -> Data:
+        """Open the store and the journal in a thread, so that monitoring and FT heartbeats keep running."""
+        logger.info("%s", banner.RECOVERING_LINE)
+        garbage_collection.pause()
+        opening = partial(
+            open_data, options, loop=self._loop, on_durable=self._durable, on_fatal=self._fail_all, lock=lock
+        )
+        self._source.data = data = await asyncio.wrap_future(start_in_thread(opening))
+        self._stops.callback(self._close, data)
+        if self._ft_group is not None:
+            self._stops.callback(self._ft_group.stop_heartbeats)
+        if data.archiving is not None:
+            self._slow_stops.push_async_callback(asyncio.to_thread, data.archiving.scripts.stop)
+        return data
+
+    def _start_mirrors(self, options: Options, nats: NatsAccess) -> Mirrors:
+        """Start the JetStream mirrors on a NATS connection of their own.
+
+        JetStream works at its own pace, and may run on a different NATS server.
+        """
+        dialling = nats.dialling()
+        if options.jetstream.url or options.jetstream.credentials:
+            dialling["security"] = jetstream_security(options)
+            dialling["on_closed"] = lambda reason: logger.error("JetStream connection closed permanently: %s", reason)
+        if options.jetstream.url:
+            dialling["servers"] = (options.jetstream.url,)
+            dialling["follows_announced"] = True
+        mirrors = Mirrors(options.jetstream, **dialling)
+        self._stops.push_async_callback(mirrors.close)
+        mirrors.connect()
+        return mirrors
+
+    async def _start_partitioning(
+        self, options: Options, nats: NatsAccess, router: ClientRouter, data: Data
+    ) -> Exchange:
+        """Check that no other server owns this server's channels. Raises PartitioningError (O467)."""
+        server_id = f"group {options.ft_group}" if options.ft_group else self._server_id
+        if options.cluster is not None:
+            server_id = f"cluster group {options.cluster.group}"
+        exchange = Exchange(
+            Ownership(options.limits.channels, options.cluster_group, lambda: data.store.state.homes),
+            cluster_id=options.cluster_id,
+            server_id=server_id,
+            loop=self._loop,
+            on_fatal=self.shutdown.fail,
+            clients=None if options.cluster is None else Subjects(options.cluster_id, options.discover_prefix),
+            may_send=lambda: options.cluster is None or router.is_confirmed_leader(),
+            **nats.dialling(),
+        )
+        nats.connections.append(exchange.connection)
+        self._stops.push_async_callback(exchange.close)
+        await exchange.begin()
+        return exchange
+
+    async def _join_cluster(
+        self, options: Options, cluster: ClusterOptions, nats: NatsAccess, data: Data
+    ) -> ClusterNode:
+        """Create the cluster node and open its connection to the other nodes."""
+        node = ClusterNode(
+            cluster,
+            cluster_id=options.cluster_id,
+            server_id=self._server_id,
+            data=data,
+            loop=self._loop,
+            on_fatal=self.shutdown.fail,
+            **nats.dialling(),
+        )
+        nats.connections.append(node.connection)
+        self._stops.push_async_callback(node.close)
+        await node.connect()
+        return node
+
+    async def stop(self) -> None:
+        """Begin an orderly shutdown (O234): log it, and stop a fault-tolerance standby from becoming active.
+
+        The components themselves stop later, when the stack of stop callbacks (`EarlyStart.stops`) is closed.
+        """
+        was_running = self._ft_group is not None or (self._role is not None and self._role.has_started)
+        if was_running and not self.shutdown.is_fatal:
+            logger.info("Shutting down.")  # a fatal error must be the last log line (O196)
+        if self._ft_group is not None:
+            await self._ft_group.stop_standby()  # no more components start after this
+
+    def _close(self, data: Data) -> None:
+        try:
+            data.close()
+        except (StoreError, RaftError) as error:
+            logger.error("could not close the store cleanly: %s", error)  # noqa: TRY400  an expected error
+            self.shutdown.is_fatal = True
+
+    def _durable(self, index: int) -> None:
+        if self._role is not None:
+            self._role.durable(index)
+
+    def _fail_all(self, error: BaseException) -> None:
+        """Handle a fatal error of the journal, the store or the leadership: nothing may be acknowledged after it."""
+        if self._role is not None:
+            self._role.raft.fail(error)
+        else:
+            self.shutdown.fail(error)
+
+    def _apply_reload(self, plan: ReloadPlan) -> None:
+        """Apply the settings that a reload has changed."""
+        if self._role is not None:
+            self._role.apply_reload(plan)

@@ -1,0 +1,148 @@
+"""Builds the lines that a server logs at startup (O200-O203, O206-O212). Pure."""
+
+import platform
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from server.config.channel_limits import EffectiveLimits, LimitRules
+from server.config.cluster import ClusterOptions
+from server.config.model import Options, StoreLimits
+from server.config.units import format_duration, friendly_bytes, quote
+from server.version import VERSION
+
+if TYPE_CHECKING:
+    from server.storage.opening import Data
+
+RECOVERING_LINE: Final = "Recovering the state..."
+"""The line that is logged before the store is read. Source: O206."""
+
+READY_LINE: Final = "Streaming Server is ready"
+"""The line that is logged once clients can be served. Source: O211."""
+
+_VALUE_WIDTH: Final = 13
+_STORE_TITLE: Final = "---------- Store Limits ----------"
+_CHANNELS_TITLE: Final = "--------- Channels Limits --------"
+_LIST_TITLE: Final = " List of Channels "
+_CHANNELS_LABEL: Final = "Channels:" + " " * 8
+
+
+def opening_lines(cluster_id: str, server_id: str, commit: str) -> list[str]:
+    """Return the first lines of the log (O200-O203). `server_id` is 22 letters and digits, new at every start."""
+    return [
+        f"Starting nats-streaming-server[{cluster_id}] version {VERSION}",
+        f"ServerID: {server_id}",
+        f"Python version: {platform.python_version()}",
+        f"Git commit: [{commit}]",
+    ]
+
+
+def recovered_lines(options: Options, data: "Data") -> list[str]:
+    """Return the lines that are logged after recovery.
+
+    They show the number of recovered channels (O206), the node's cluster identity (O207, O418) and the store settings
+    (O208-O210, O417).
+    """
+    count = data.recovered_channels
+    return [
+        "No recovered state" if count is None else f"Recovered {count} channel(s)",
+        *cluster_lines(options.cluster, node_id=data.node_id, journal=data.journal_directory),
+        *store_lines(options),
+    ]
+
+
+def cluster_lines(cluster: ClusterOptions | None, *, node_id: str, journal: Path | None) -> list[str]:
+    """Return the lines with the node's cluster identity (O207) and its fsync setting (O418).
+
+    A standalone server has no such lines. `journal` is the journal directory in use.
+    """
+    if cluster is None or journal is None:
+        return []
+    peers = [f"peer {number}: {quote(peer)}" for number, peer in enumerate(cluster.peers_of(node_id), 1)]
+    return [
+        f"Cluster Node ID : {node_id}",
+        f"Cluster Log Path: {journal.parent}",
+        f"Cluster sync: {str(cluster.sync).lower()}",
+        *(["Cluster known peers:", *peers] if peers else []),
+    ]
+
+
+def store_lines(options: Options) -> list[str]:
+    """Return the lines with the store's type and location (O208, O209, O417), followed by its limits (O210)."""
+    place = [f"Store location: {options.dir}"] if options.dir else []
+    kind = options.store if options.cluster is None else f"RAFT_{options.store}"
+    return [f"Message store is {kind}", *place, *limits_lines(options.limits)]
+
+
+def limits_lines(limits: StoreLimits) -> list[str]:
+    """Return the table of limits (O212, O213).
+
+    ` *` marks a value that equals the built-in default, even if it was set explicitly.
+    """
+    default = StoreLimits()
+    rules = limits.rules()
+    channels = _channel_lines(rules)
+    width = max([len(_STORE_TITLE), *map(len, channels)])
+    return [
+        _STORE_TITLE,
+        _row(_CHANNELS_LABEL, _count(limits.max_channels), is_default=limits.max_channels == default.max_channels),
+        _CHANNELS_TITLE,
+        *(
+            _row(f"  {label:<13}: ", value, is_default=is_default)
+            for (label, value), is_default in zip(
+                _formatted(rules.global_limits),
+                (
+                    limits.max_subs == default.max_subs,
+                    limits.max_msgs == default.max_msgs,
+                    limits.max_bytes == default.max_bytes,
+                    limits.max_age_ns == default.max_age_ns,
+                    limits.max_inactivity_ns == default.max_inactivity_ns,
+                ),
+                strict=True,
+            )
+        ),
+        *([f"{_LIST_TITLE:-^{width}}", *channels] if channels else []),
+        "-" * width,
+    ]
+
+
+def _channel_lines(rules: LimitRules) -> list[str]:
+    """Return the lines for the per-channel limits (O213).
+
+    Each entry shows its name and the limits that differ from the inherited ones. It is indented by the number of wider
+    entries that it inherits from.
+    """
+    above = {name: rules.inherited_by_entry(name) for name in rules.entries()}
+    deepest = max((depth for depth, _ in above.values()), default=0)
+    lines: list[str] = []
+    for name, (depth, inherited) in above.items():
+        lines.append(" " * depth + name)
+        own = _formatted(rules.limits_of_entry(name))
+        lines += [
+            f"{' ' * depth} |-> {label:<14}{' ' * (deepest - depth)}{value:>{_VALUE_WIDTH}}"
+            for (label, value), (_, wider) in zip(own, _formatted(inherited), strict=True)
+            if value != wider
+        ]
+    return lines
+
+
+def _formatted(limits: EffectiveLimits) -> list[tuple[str, str]]:
+    """Return the label and the formatted value of each limit, in display order."""
+    return [
+        ("Subscriptions", _count(limits.max_subs)),
+        ("Messages", _count(limits.max_msgs)),
+        ("Bytes", friendly_bytes(limits.max_bytes) if limits.max_bytes else "unlimited"),
+        ("Age", _age(limits.max_age_ns)),
+        ("Inactivity", _age(limits.max_inactivity_ns)),
+    ]
+
+
+def _row(label: str, value: str, *, is_default: bool) -> str:
+    return f"{label}{value:>{_VALUE_WIDTH}}{' *' if is_default else ''}"
+
+
+def _count(value: int) -> str:
+    return str(value) if value else "unlimited"
+
+
+def _age(value_ns: int) -> str:
+    return format_duration(value_ns) if value_ns else "unlimited"

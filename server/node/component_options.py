@@ -1,0 +1,137 @@
+"""Derives the settings of individual components from the server's options. Pure."""
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final, cast
+
+from server.config.grammar import PlainValue
+from server.config.model import Options
+from server.config.nats_urls import PORT_RANDOM
+from server.nats.address import Login
+from server.nats.dial import Security
+from server.nats.embedded.command import PORT_OFF, ChildConfig
+from server.nats.lobby import Lobby
+from server.nats.security import build_security
+from server.nats.tls import own_server
+from server.runtime.logs.output import LogOptions
+
+_ROUTE_SETTINGS: Final = frozenset(("cluster", "gateway", "leaf", "leafnodes"))
+"""Settings that link the embedded NATS server to other NATS servers.
+
+Over such a link, another streaming server may receive the same publishes (O613).
+"""
+
+_CONNECTION_LIMITS: Final = frozenset(("max_connections", "max_conn"))
+"""NATS settings that limit the number of connections.
+
+With one of them, the embedded NATS server is not started ahead of the streaming server, because clients could use up
+all connections before the streaming server connects.
+"""
+
+
+def child_config(options: Options) -> ChildConfig:
+    """Return the configuration of the embedded NATS server.
+
+    Its monitoring port is internal, because this server listens on the public one (O303).
+    """
+    demands = options.demands_login
+    settings = dict(options.nats_settings)
+    if options.jetstream.is_used and not options.jetstream.url:
+        settings.setdefault("jetstream", {"store_dir": str(Path(options.dir, "jetstream"))} if options.dir else True)
+        if options.cluster is not None and options.cluster.node_id:
+            # JetStream identifies the servers of a NATS cluster by name.
+            settings.setdefault("server_name", options.cluster.node_id)
+    return ChildConfig(
+        host=options.host,
+        port=options.port,
+        http_port=PORT_RANDOM if options.http_port or options.https_port else PORT_OFF,
+        http_base_path=options.http_base_path,
+        user=options.user if demands else "",
+        password=options.password.get_secret_value() if demands else "",
+        token=options.token.get_secret_value() if demands else "",
+        debug=options.nats_debug,
+        trace=options.nats_trace,
+        cluster_name=options.cluster_id,
+        settings=cast("Mapping[str, PlainValue]", settings),  # `evaluate` produces only plain values
+    )
+
+
+def security(options: Options) -> Security:
+    """Return the credentials and TLS settings for connections to NATS (O245, O246).
+
+    Raises OptionError if a credentials, key or certificate file cannot be used.
+    """
+    return build_security(
+        login=Login(
+            user=options.user or None,
+            password=options.password.get_secret_value(),
+            token=options.token.get_secret_value() or None,
+        ),
+        client_tls=options.client_tls,
+        credentials_file=options.credentials,
+        nkey_seed_file=options.nkey_seed_file,
+        own_server=None if options.nats_urls else own_server(options.nats_settings),
+    )
+
+
+def opens_early(options: Options) -> bool:
+    """Return whether the embedded NATS server may start while Python is still importing the streaming server.
+
+    If so, a temporary NATS connection buffers clients' publishes until the streaming server is ready (O610, O613).
+    """
+    if options.nats_urls or options.cluster is not None or options.ft_group or options.partitioning:
+        return False
+    return (_ROUTE_SETTINGS | _CONNECTION_LIMITS).isdisjoint(map(str.lower, options.nats_settings))
+
+
+def lobby(options: Options) -> Lobby | None:
+    """Return a temporary NATS connection that buffers clients' connect requests during startup, or None.
+
+    Only a standalone server has this connection, called the lobby. In a cluster or a fault tolerance group, another
+    server may already have answered the requests. Raises OptionError.
+    """
+    if options.cluster is not None or options.ft_group:
+        return None
+    identity = security(options)
+    needs_info = (
+        options.nats_urls
+        or identity.key_file
+        or identity.tls_required
+        or {"tls", "no_header_support"} & set(map(str.lower, options.nats_settings))
+    )
+    return Lobby(
+        options.cluster_id,
+        options.discover_prefix,
+        login=identity.login,
+        security=identity if needs_info else None,
+        holds_publishes=opens_early(options),
+    )
+
+
+def jetstream_security(options: Options) -> Security:
+    """Return the credentials and TLS settings for JetStream on another NATS server or in another account."""
+    jetstream = options.jetstream
+    return build_security(
+        login=Login(user=None, password="", token=None),
+        client_tls=options.client_tls,
+        credentials_file=jetstream.credentials,
+        nkey_seed_file="",
+        own_server=None if options.nats_urls or jetstream.url else own_server(options.nats_settings),
+    )
+
+
+def log_options(options: Options) -> LogOptions:
+    """Return the options that select the format, level and destination of log lines."""
+    return LogOptions(
+        stan_debug=options.stan_debug,
+        stan_trace=options.stan_trace,
+        log_file=options.log_file,
+        logtime=options.logtime,
+        logtime_utc=options.logtime_utc,
+        size_limit_bytes=options.log_size_limit,
+        files_max=options.log_files_max,
+        syslog=options.syslog,
+        remote_syslog=options.remote_syslog,
+        is_json=options.log_json,
+        raft_logging=options.cluster is not None and options.cluster.raft_logging,
+    )

@@ -1,0 +1,115 @@
+"""The first stage of startup, which runs before most of the code is imported: signals, reloads and ports (O610)."""
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+
+from server.clock import now_ns
+from server.config.model import Options
+from server.monitoring.http.listener import MonitoringPort, tls_context
+from server.nats.address import parse
+from server.nats.dial import Security
+from server.nats.embedded import binary
+from server.nats.embedded.command import join
+from server.node import banner
+from server.node.component_options import child_config, lobby
+from server.node.listeners import HOLD_MAX_S, Listeners
+from server.node.nats_access import NatsAccess
+from server.node.reload_plan import ReloadPlan
+from server.node.reloader import ConfigReader, Reloader
+from server.node.shutdown import Shutdown
+from server.protocol.tokens import new_token
+from server.runtime import signals
+from server.runtime.logs import output
+from server.runtime.notifications import Notifications
+from server.version import COMMIT
+
+logger = logging.getLogger(__name__)
+
+
+class EarlyStart:
+    """Starts signal handling, reloads and the ports before the rest of the server is imported.
+
+    It also holds the stack of stop callbacks, to which `Server` adds those of the other components.
+    """
+
+    listeners: Listeners
+    """The client port and the monitoring port. Set by `open`."""
+
+    def __init__(self, options: Options, read_config: ConfigReader, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self.server_id = new_token()
+        self.started_ns = now_ns()
+        self.shutdown = Shutdown(loop, lambda: self.reloader.options)
+        self.notifications = Notifications(
+            loop, ports_file_dir=options.ports_file_dir, is_healthy=lambda: not self.shutdown.is_fatal
+        )
+        self.reloader = Reloader(read_config, options, self._apply_reload, self.notifications)
+        self.on_reload: Callable[[ReloadPlan], None] = lambda _plan: None
+        self.nats = NatsAccess(lambda: self.reloader.options, self.shutdown)
+        self.stops = AsyncExitStack()
+        self.slow_stops = AsyncExitStack()
+        """Stop callbacks that may take a long time. They run after the embedded NATS server has stopped."""
+
+    async def open(self, head_start: Listeners | None = None) -> None:
+        """Install the signal handlers and open the ports, or take over the ports that `head_start` has opened.
+
+        Raises the error that prevents startup (O255).
+        """
+        options = self.reloader.options
+        signals.install(self._loop, self.shutdown.request, output.reopen, self._reload)
+        self.stops.callback(self.notifications.close)
+        self.notifications.starting()
+        self.stops.push_async_exit(self.slow_stops)
+        for line in banner.opening_lines(options.cluster_id, self.server_id, COMMIT):
+            logger.info("%s", line)
+        self.listeners = listeners = head_start or Listeners(lobby(options), await _bind_monitoring(options))
+        self.stops.push_async_callback(listeners.stop)
+        listeners.attach(self.shutdown.status, self.shutdown.fail)
+        if head_start is None:
+            if options.nats_urls:
+                listeners.use_external(secrets.choice([parse(url) for url in options.nats_urls]))
+            else:
+                listeners.start_child(child_config(self.reloader.options), binary.find(options.nats_server_binary))
+        self.nats.child = listeners.child
+        if head_start is None:
+            await listeners.opened(HOLD_MAX_S)  # JetStream may recover for minutes before the port opens
+        listeners.report()
+
+    async def nats_started(self) -> None:
+        """Wait until NATS accepts connections or a shutdown has been requested. Raises ChildStartError."""
+        await self.listeners.started()
+        child, monitoring = self.listeners.child, self.listeners.monitoring
+        if child is not None and not self.shutdown.status.done():
+            url = f"nats://{join(self.reloader.options.host, child.port)}"
+            self.notifications.listening(nats=[url], monitoring=[] if monitoring is None else [monitoring.url])
+
+    async def begin_stop(self) -> None:
+        """Begin a shutdown: notify systemd, shorten the NATS timeouts and cancel any configuration reload.
+
+        The caller completes the shutdown by closing `stops`, the stack of stop callbacks.
+        """
+        self.shutdown.is_stopping = True
+        self.notifications.stopping()
+        self.nats.shorten_timeouts()
+        await self.reloader.stop()
+
+    def _reload(self) -> None:
+        """Handle SIGHUP."""
+        self.reloader.request(self._loop, self.nats.child)
+
+    def _apply_reload(self, plan: ReloadPlan, identity: Security | None) -> None:
+        """Apply the settings that a reload has changed."""
+        if identity is not None:
+            self.nats.set_security(identity)
+        self.on_reload(plan)
+
+
+async def _bind_monitoring(options: Options) -> MonitoringPort | None:
+    port = options.https_port or options.http_port
+    if not port:
+        return None
+    context = tls_context(options.https_cert, options.https_key) if options.https_port else None
+    return await MonitoringPort.bind(options.http_host or options.host, port, context)

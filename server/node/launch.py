@@ -1,0 +1,70 @@
+"""Runs a server in two stages, so that the client port opens before most of the code is imported (O610)."""
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from server.config.model import Options
+from server.errors import NatsUnavailableError
+from server.node.component_options import opens_early
+from server.node.early_start import EarlyStart
+from server.node.listeners import Listeners
+from server.node.reloader import ConfigReader
+from server.node.shutdown import EXIT_FATAL
+from server.runtime.loop_timing import TimedSelector
+
+if TYPE_CHECKING:
+    from server.node.app import Server
+
+
+async def run(
+    options: Options,
+    read_config: ConfigReader,
+    selector: TimedSelector,
+    on_ready: Callable[[], None],
+    head_start: Listeners | None = None,
+) -> int:
+    """Run the server until a signal or a fatal error, and return the exit status.
+
+    `on_ready` is called when startup is complete.
+    """
+    if not (options.nats_urls or opens_early(options)):
+        _load(options)  # before the port opens, because no lobby buffers the publishes of reconnecting clients
+    loop = asyncio.get_running_loop()
+    early = EarlyStart(options, read_config, loop)
+    shutdown = early.shutdown
+    server = None
+    try:
+        await early.open(head_start)
+        # Import in a thread so that the loop keeps running: a slow NATS server may open its port meanwhile, or a
+        # signal may require that the port is released.
+        loading = loop.run_in_executor(None, _load, options)
+        first: list[asyncio.Future[Any]] = [loading, shutdown.status]
+        await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
+        if not shutdown.status.done():
+            server = loading.result()(early, loop, selector)
+            await server.start()
+        if not shutdown.status.done():
+            early.notifications.ready()
+            on_ready()
+        status = await shutdown.status
+    except NatsUnavailableError:
+        if not shutdown.status.done():
+            raise
+        status = shutdown.status.result()  # a shutdown had already been requested
+    finally:
+        await early.begin_stop()
+        if server is not None:
+            await server.stop()
+        await early.stops.aclose()
+    return EXIT_FATAL if shutdown.is_fatal else status  # a failure during the shutdown counts too
+
+
+def _load(options: Options) -> "type[Server]":
+    """Import the rest of the server, and return the `Server` class."""
+    from server.node.app import Server  # noqa: PLC0415  see the module's docstring
+
+    if options.http_port or options.https_port:
+        import server.monitoring.service  # noqa: F401, PLC0415  `Server.start` would import it too late
+
+    return Server

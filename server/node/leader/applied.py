@@ -1,0 +1,139 @@
+"""Delivers the messages of each applied log entry to their subscribers, and then sends the entry's PubAcks (B212).
+
+One entry may have messages for a hundred thousand subscriptions. The scheduler spends as many time slices on them as it
+needs, and later entries wait.
+"""
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from server.broker.delivery.engine import Engine
+from server.broker.ingest.batches import Batches
+from server.broker.ingest.proposer import AppliedBatch
+from server.broker.retention.sweeper import Sweeper
+from server.nats.outbox import Outbox
+from server.protocol import responses
+from store.store import Store
+
+logger = logging.getLogger(__name__)
+
+BEHIND_MAX: Final = 4
+"""Maximum number of applied log entries awaiting delivery to subscribers before the leader pauses proposals.
+
+Such entries hold their messages in memory.
+"""
+
+STORE_PENDING_MAX_BYTES: Final = 64 * 1024 * 1024
+"""Maximum size of applied data not yet written to the database before the leader pauses proposals, in bytes."""
+
+
+@dataclass(slots=True)
+class AppliedEntries:
+    """The queue of applied log entries whose deliveries and PubAcks are still outstanding, in log order."""
+
+    store: Store
+    engine: Engine
+    sweeper: Sweeper
+    batches: Batches
+    outbox: Outbox
+    on_fatal: Callable[[BaseException], None]
+    on_messages: Callable[[int], None] | None = None
+    """Called with a channel's ID when the channel has new messages."""
+    _entries: deque[AppliedBatch] = field(default_factory=deque)
+
+    def add(self, batch: AppliedBatch) -> None:
+        """Queue a newly applied log entry, so that its messages are delivered and then acknowledged to publishers."""
+        self._entries.append(batch)
+        self.engine.context.scheduler.submit(self._deliver_and_answer(batch))
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether any applied log entry has messages to deliver to subscribers or to acknowledge to publishers."""
+        return bool(self._entries)
+
+    def is_behind(self) -> bool:
+        """Return whether proposing should pause because delivery or the store's backend is lagging."""
+        return len(self._entries) > BEHIND_MAX or self.store.pending_bytes > STORE_PENDING_MAX_BYTES
+
+    def refuse(self, acks: list[bytes], text: str) -> None:
+        """Send error PubAcks with `text` for publishes that the end of the leadership left unresolved.
+
+        These publishes were either never proposed (B400), or it is unknown whether they are in the log (B402).
+        """
+        self.outbox.parts += responses.refused_pub_acks(acks, text, self.engine.context.max_payload)
+        self.outbox.flush()
+
+    def end(self) -> None:
+        """Stop delivering because this node's leadership has ended, but still acknowledge the queued publishes.
+
+        Their log entries are committed, so the messages are stored.
+        """
+        while self._entries:
+            self.outbox.parts += self._entries.popleft().acks
+        self.outbox.flush()
+
+    def _deliver_and_answer(self, batch: AppliedBatch) -> Iterator[None]:
+        """Deliver the oldest log entry's messages, then acknowledge them to their publishers unless `end` already has.
+
+        The generator yields after each subscription, queue group or channel, so that the work can be time-sliced.
+        """
+        try:
+            for operation in batch.creations if self._is_next(batch) else ():
+                self.sweeper.note_activity(operation.channel_id)
+            for channel in batch.channels:
+                yield from self.engine.deliver_channel(channel.channel_id)
+                if not self._is_next(batch):
+                    return
+                self.note_messages(channel.channel_id)
+                self._warn_of_limits(channel.channel_id)
+                yield
+            if self._is_next(batch):
+                was_behind = len(self._entries) > BEHIND_MAX
+                self._answer(self._entries.popleft())
+                if was_behind:
+                    self.batches.kick_soon()
+                yield
+        except Exception as error:  # noqa: BLE001  no caller handles errors, so the node exits and reports it
+            self.on_fatal(error)
+
+    def _is_next(self, batch: AppliedBatch) -> bool:
+        return bool(self._entries) and self._entries[0] is batch
+
+    def _warn_of_limits(self, channel_id: int) -> None:
+        """Log a warning if the channel has started to lose messages to its limits.
+
+        A channel that is arriving from another cluster group starts at the donor's first sequence, which is not a loss.
+        """
+        state, warnings = self.store.state, self.sweeper.limit_warnings
+        channel = state.channels_by_id.get(channel_id)
+        if channel is None:
+            return
+        if channel.name in state.arriving:
+            warnings.note_first_seq(channel)
+        elif (warning := warnings.appended(channel)) is not None:
+            logger.warning("%s", warning)
+
+    def note_messages(self, channel_id: int) -> None:
+        """Report that a channel has new messages to the retention task and to the mirror that copies it to JetStream.
+
+        The mirror is not notified while the channel is still being moved here from another Raft cluster.
+        """
+        self.sweeper.note_messages(channel_id)
+        state = self.store.state
+        channel = state.channels_by_id.get(channel_id)
+        if self.on_messages is not None and channel is not None and channel.name not in state.arriving:
+            self.on_messages(channel_id)
+
+    def _answer(self, batch: AppliedBatch) -> None:
+        if batch.progress:
+            self.engine.progress_applied(batch.progress)
+        if self.engine.has_progress:
+            self.batches.want_progress()
+        trace = self.engine.context.trace
+        if trace is not None:
+            trace.acknowledged(batch.acks)
+        self.outbox.parts += batch.acks
+        self.outbox.flush()

@@ -1,0 +1,244 @@
+"""Constructs and connects the components that run while a node is the leader, in dependency order."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from raft.node.proposals import Outcome
+from server.broker.delivery.context import Context
+from server.broker.delivery.dead_letter_channels import DeadLetterChannels
+from server.broker.delivery.dispatcher import Dispatcher
+from server.broker.delivery.engine import Engine
+from server.broker.delivery.port import Port
+from server.broker.delivery.probes import Probes
+from server.broker.delivery.scheduler import Scheduler
+from server.broker.delivery.watchdog import Watchdog
+from server.broker.heartbeats.schedule import Heartbeats
+from server.broker.heartbeats.sender import HeartbeatSender
+from server.broker.ingest.batches import Batches
+from server.broker.ingest.core import Core
+from server.broker.ingest.lease_gate import LeaseGate
+from server.broker.ingest.proposer import Proposer
+from server.broker.requests.awaiting_connect import EarlyRequests
+from server.broker.requests.channels import Channels
+from server.broker.requests.clients import Clients
+from server.broker.requests.disconnects import Disconnects
+from server.broker.requests.partition import Partition
+from server.broker.requests.publish import PublishGate
+from server.broker.requests.refusal_log import RefusedRequests
+from server.broker.requests.subscriptions import Subscriptions
+from server.broker.requests.unapplied import Unapplied
+from server.broker.retention.limit_warnings import LimitWarnings
+from server.broker.retention.sweeper import Sweeper
+from server.cluster.partitioning.missed_connects import MissedConnects
+from server.cluster.partitioning.ownership import Ownership
+from server.config.model import Options
+from server.extensions.data_api.context import DataContext
+from server.extensions.data_api.requests import DataRequests
+from server.extensions.data_api.verbs import all_verbs
+from server.extensions.jetstream.mirrors import Mirrors
+from server.extensions.moves.context import MoveContext as MovingParts
+from server.extensions.moves.context import SubjectListener
+from server.extensions.moves.service import Moves
+from server.nats.connection import NatsConnection
+from server.nats.lobby import Lobby
+from server.nats.outbox import Outbox
+from server.nats.requests import Requests
+from server.node.leader.applied import AppliedEntries
+from server.node.leader.backpressure import FlowControl
+from server.protocol.subjects import Subjects
+from store.constants import FILE_MESSAGE_OVERHEAD
+from store.errors import CorruptionError
+from store.machine.state import ClientSubjects
+from store.store import Store
+
+
+@dataclass(frozen=True, slots=True)
+class NodeServices:
+    """The long-lived resources and callbacks that the broker uses whenever this node is the leader."""
+
+    options: Options
+    core: Core
+    store: Store
+    connection: NatsConnection
+    outbox: Outbox
+    loop: asyncio.AbstractEventLoop
+    propose: Callable[[Sequence[bytes], Callable[[Outcome], None], object], int]
+    is_confirmed: Callable[[], bool]
+    """Returns whether the leader's lease is valid (B401). It is called in every loop iteration, so it must be cheap."""
+    wall_ns: Callable[[], int]
+    monotonic_ns: Callable[[], int]
+    on_fatal: Callable[[BaseException], None]
+    on_unreadable: Callable[[CorruptionError], None]
+    """Called on every failed attempt to read a message from the store (B238)."""
+    refusal: str = ""
+    """The error with which a new leader refuses publishes because storage is nearly full, or "" to accept them."""
+    mirrors: Mirrors | None = None
+    """The service that copies messages between channels and JetStream streams, if that is configured."""
+    missed: MissedConnects | None = None
+    """A record of clients' connect requests, so that the leader can register clients whose request it missed.
+
+    With partitioning, another cluster group may have answered such a request.
+    """
+    lobby: Lobby | None = None
+    """The temporary NATS connection that holds the client requests that arrived while the server was starting."""
+    limit_warnings: LimitWarnings = field(default_factory=LimitWarnings)
+    """Ensures that each channel limit warning is logged once per process, across leaderships (O215)."""
+    is_clustered: bool = False
+    """True if other nodes share this cluster ID, in which case the duplicate server check is skipped (B146)."""
+
+
+class Components:
+    """Constructs and wires together the broker objects that exist while this node is the leader. It has no logic."""
+
+    def __init__(
+        self,
+        ports: NodeServices,
+        lease: LeaseGate,
+        listener: SubjectListener,
+        *,
+        finish_iteration: Callable[[], None],
+        on_lost: Callable[[], None],
+    ) -> None:
+        """Construct all components.
+
+        `finish_iteration` sends the responses and proposes the operations that were produced outside a socket read.
+        `on_lost` ends the leadership.
+        """
+        options, store, core, outbox, loop = ports.options, ports.store, ports.core, ports.outbox, ports.loop
+        state, wall_ns, monotonic_ns = store.state, ports.wall_ns, ports.monotonic_ns
+        self.subjects = Subjects(options.cluster_id, options.discover_prefix)
+        former = state.former_subjects
+        self.served: list[Subjects | ClientSubjects] = [self.subjects] if former is None else [self.subjects, former]
+        """The sets of NATS subjects on which this server accepts client requests.
+
+        The first is its own. After a data import, the second is that of the previous server, whose clients still use it
+        (B12).
+        """
+        self.refused = RefusedRequests(state.channels, monotonic_ns)
+        self.unapplied = Unapplied(state)
+        self.batches = Batches(core, loop)
+        heartbeats = Heartbeats(options.hb_interval_ns, options.hb_fail_count)
+        port = Port(ports.connection, outbox, self.batches, lease)
+        scheduler: Scheduler[Dispatcher] = Scheduler(port, loop, monotonic_ns)
+        self.requests = Requests(outbox, loop, lease.confirm)
+        probes = Probes(
+            port=port,
+            alarms=scheduler.alarms,
+            monotonic_ns=monotonic_ns,
+            inbox_prefix=self.requests.inbox_prefix,
+            timeout_ns=options.hb_timeout_ns,
+            is_failing=heartbeats.is_failing,
+            on_answer=heartbeats.probe_answered,
+        )
+        self.requests.on_unmatched = probes.handle
+        self.delivery = Context(
+            store=store,
+            port=port,
+            scheduler=scheduler,
+            probes=probes,
+            monotonic_ns=monotonic_ns,
+            wall_ns=wall_ns,
+            max_payload=ports.connection.max_payload,
+            on_unreadable=ports.on_unreadable,
+            read_max_bytes=options.file.read_buffer_size,
+        )
+        self.engine = probes.dispatchers = Engine(self.delivery, core)
+        self.channels = Channels(
+            state=state,
+            core=core,
+            batches=self.batches,
+            rules=options.limits.rules(),
+            max_channels=options.limits.max_channels,
+            message_overhead=FILE_MESSAGE_OVERHEAD if options.store == "FILE" else 0,
+            on_removed=self.engine.forget,
+            refused=self.refused,
+            group=options.cluster_group,
+        )
+        self.delivery.limits_of = self.channels.limits_of
+        self.sweeper = Sweeper(
+            store=store,
+            limit_warnings=ports.limit_warnings,
+            batches=self.batches,
+            loop=loop,
+            wall_ns=wall_ns,
+            monotonic_ns=monotonic_ns,
+            limits_of=self.channels.limits_of,
+            find=self.channels.get,
+            delete=self.channels.delete,
+            has_subscribers=self.unapplied.has_online,
+            confirm=lease.confirm,
+        )
+        prefixes = [one.publish_prefix for one in self.served]
+        self.gate = PublishGate(state, core, self.channels, prefixes, self.unapplied, self.refused, ports.refusal)
+        self.flow = FlowControl(ports.connection, lease, self.batches, self.gate, loop, monotonic_ns)
+        self.partition: Partition | None = None
+        self.early: EarlyRequests | None = None
+        if options.partitioning:
+            self.early = EarlyRequests(loop, monotonic_ns, finish_iteration, lease.confirm)
+            channels = Ownership(options.limits.channels, options.cluster_group, lambda: state.homes)
+            self.partition = Partition(channels, self.gate, self.early, core)
+        is_local = self.partition.has if self.partition is not None else bool  # `bool` accepts every non-empty name
+        self.delivery.dead_letter_channels = DeadLetterChannels(
+            core, self.batches, self.gate.storable, is_local, monotonic_ns
+        )
+        self.subscriptions = Subscriptions(
+            store, core, self.channels, self.batches, self.engine, outbox, self.refused, self.unapplied, self.sweeper,
+            wall_ns, options.replace_durable, self.partition,
+        )  # fmt: skip
+        self.departures = Disconnects(
+            state, core, self.batches, heartbeats, self.subscriptions, self.engine, self.unapplied, monotonic_ns
+        )
+        self.prober = HeartbeatSender(
+            heartbeats=heartbeats,
+            state=state,
+            requests=self.requests,
+            loop=loop,
+            monotonic_ns=monotonic_ns,
+            timeout_s=options.hb_timeout_ns / 1e9,
+            on_timed_out=self.departures.time_out,
+            on_ended=lambda client_id, is_answered: probes.heartbeat_ended(client_id, is_answered=is_answered),
+            confirm=lease.confirm,
+        )
+        self.clients = Clients(
+            state, core, self.batches, outbox, self.requests, self.prober, self.departures, self.subjects,
+            self.refused, self.unapplied, self.early, ports.missed,
+        )  # fmt: skip
+        if self.partition is not None:
+            self.partition.connect_if_missed = self.clients.connect_if_missed
+        self.applied = AppliedEntries(
+            store, self.engine, self.sweeper, self.batches, outbox, ports.on_fatal,
+            None if ports.mirrors is None else ports.mirrors.note,
+        )  # fmt: skip
+        self.moves: Moves | None = None
+        if self.partition is not None and options.cluster_group:
+            moving = MovingParts(
+                options.cluster_id, options.cluster_group, store, core, self.channels, self.batches, self.engine,
+                self.partition, self.subscriptions, self.clients, self.departures, self.prober, self.requests, outbox,
+                loop, monotonic_ns, finish_iteration, listener, ports.connection.barrier, self.applied.note_messages,
+            )  # fmt: skip
+            self.moves = Moves(moving)
+        self.data_requests: DataRequests | None = None
+        """The handler of the data API. None unless `allow_data_requests` is set."""
+        if options.allow_data_requests:
+            parts = DataContext(
+                store, core, self.channels, self.batches, self.engine, self.unapplied, self.subscriptions,
+                self.departures, self.clients, self.sweeper, self.gate, wall_ns, monotonic_ns, ports.mirrors,
+                self.moves, options.logtime_utc,
+            )  # fmt: skip
+            self.data_requests = DataRequests(options.cluster_id, outbox, all_verbs(parts), parts)
+        self.watchdog = Watchdog(self.engine, loop, is_behind=lambda: self.applied.is_busy)
+        self.proposer = Proposer(
+            batches=self.batches,
+            propose=ports.propose,
+            must_wait=self.applied.is_behind,
+            take_progress=self.engine.take_progress,
+            wall_ns=wall_ns,
+            on_created=self.channels.created,
+            on_applied=self.applied.add,
+            on_refused=self.applied.refuse,
+            on_lost=on_lost,
+            on_fatal=ports.on_fatal,
+            on_backlog_changed=self.flow.update,
+            confirm=lease.confirm,
+        )

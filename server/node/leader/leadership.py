@@ -1,0 +1,392 @@
+"""Starts, suspends and stops the broker for one period as Raft leader. A process may have many such leaderships.
+
+`begin` first writes to the Raft log the cluster identity, the channel limits and the bound on how far deliveries may
+run ahead of the log, and checks for another server with the same cluster ID. It then accepts publishes, rebuilds the
+subscriptions' delivery state from the store, and subscribes to the other request subjects last (B134).
+
+`end` may be called at any time. It first unsubscribes and cancels the timers (B396), then drops unsent messages, and
+then refuses the outstanding requests (B400, B402). The publish parser, the NATS connection, its output buffer and the
+store outlive the leadership, and `end` leaves none of its state in them (B395).
+
+While the leader lease has lapsed, the leadership is *suspended*, and neither sends nor reads (B401).
+"""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import chain
+from typing import Final
+
+from server.broker.heartbeats.duplicate_server import refuse_second_server
+from server.broker.ingest import trace
+from server.broker.ingest.callbacks import Observer, admit_nothing, handle_nothing
+from server.broker.ingest.lease_gate import LeaseGate
+from server.broker.ingest.proposer import MESSAGE_MAX_BYTES
+from server.broker.ingest.trace import Trace
+from server.config.model import StoreLimits
+from server.errors import NatsUnavailableError
+from server.extensions.jetstream.status import MirrorOrSource
+from server.node.leader import held_requests, preamble
+from server.node.leader.components import Components, NodeServices
+from server.node.leader.listener import Listener
+from server.runtime.time_slices import run_in_slices, run_slice, schedule_in_slices
+from store.entries.operations import CleanStop
+
+__all__ = ["SECOND_SERVER_PROBE_S", "Leadership", "NodeServices"]
+
+SECOND_SERVER_PROBE_S: Final = 0.25
+"""The time to wait for an answer from another server with the same cluster ID, in seconds (B146)."""
+
+MISSED_WAIT_S: Final = 0.25
+"""The delay in seconds before a leader registers the clients whose connect requests it missed.
+
+A separate NATS connection records all connect requests. The delay starts when the leader subscribes or reconnects, and
+gives requests that are still in transit time to arrive on that connection.
+"""
+
+
+class Leadership:
+    """Starts, suspends and stops the broker components together, for one period in which this node is the leader."""
+
+    def __init__(self, ports: NodeServices) -> None:
+        self._ports = ports
+        core, state = ports.core, ports.store.state
+        self.lease = LeaseGate(ports.is_confirmed, ports.loop, self._on_suspended, self._on_resumed)
+        self.listener = Listener(ports.connection, self.lease.confirm)
+        self.components = Components(
+            ports, self.lease, self.listener, finish_iteration=self.finish_iteration, on_lost=self.end
+        )
+        self.is_serving = False
+        """Whether this leader serves clients: NATS has confirmed its subscriptions, and it has not begun to stop."""
+        self._is_delivering = False
+        self._is_over = False
+        self._beginning: asyncio.Task[None] | None = None
+        """The task that is running `begin`, if any."""
+        self._is_preamble_applied = False
+        """True once the log entries that a new leader writes first are applied, so that it may propose others."""
+        self._new_limits: StoreLimits | None = None
+        """Channel limits from a configuration reload that happened while this node was still taking over as leader.
+
+        They are applied once the entries that a new leader writes first have been applied.
+        """
+        self._connected = asyncio.Event()
+        self._buffered_frames: list[bytes] = []
+        """Outgoing NATS messages that are buffered from a lapse of the leader lease until its renewal."""
+        core.reset_leadership(
+            (self.components.partition or self.components.gate).admit, self.listener.handle, self.components.refused
+        )
+        newest_ns = max((one.last_timestamp_ns for one in state.channels.values()), default=0)
+        core.last_timestamp_ns = max(core.last_timestamp_ns, newest_ns)
+        core.wall_ns = ports.wall_ns
+        self.adopt_trace()
+        self._adopt_max_payload()
+
+    # ---- begin and end
+
+    async def begin(self) -> None:
+        """Start serving as the leader. `end` cancels this coroutine at any point.
+
+        Raises:
+            AnotherServerError: Another server with the same cluster ID responds (B146).
+
+        """
+        self._beginning = asyncio.current_task()
+        try:
+            await self._begin()
+        finally:
+            self._beginning = None
+
+    async def _begin(self) -> None:
+        ports, components, channels = self._ports, self.components, self.components.channels
+        state, options = ports.store.state, ports.options
+        await self._run_in_slices(channels.recover())
+        if components.partition is not None:
+            components.partition.warn_of_others(channels.by_name.keys() - channels.deleting)
+        await preamble.write(
+            state, channels, components.batches, options.cluster_id,
+            is_clustered=ports.is_clustered, run_in_slices=self._run_in_slices, stop_if_over=self._stop_if_over,
+        )  # fmt: skip
+        components.subscriptions.ack_inbox_prefix = f"_INBOX.{state.ack_inbox_token}"
+        self._is_preamble_applied = True
+        if self._new_limits is not None:
+            self.adopt_limits(self._new_limits)
+        await self._run_in_slices(components.sweeper.recover())
+        await components.proposer.drain()  # messages that expired during downtime must not be delivered (B328)
+        self._stop_if_over()
+        self.listener.listen(components.requests.subject, components.requests.handle)
+        if not (ports.is_clustered or options.partitioning or options.ft_group):
+            await refuse_second_server(
+                components.requests,
+                ports.outbox,
+                cluster_id=options.cluster_id,
+                connect_subject=components.subjects.connect,
+                timeout_s=SECOND_SERVER_PROBE_S,
+                lobby=ports.lobby,
+            )
+            self._stop_if_over()
+        if components.moves is not None:
+            await self._run_in_slices(components.moves.donor.recover())
+        held = [] if ports.lobby is None else await ports.lobby.take_publishes()
+        self._stop_if_over()
+        self.listener.open_publishes(ports.core, components)
+        held_requests.serve_publishes(held, ports.core)
+        await self._run_in_slices(components.engine.recover(channels.get))  # slow, so publishes are accepted first
+        if components.moves is not None:  # only now, or a move could release a channel during its recovery
+            self.listener.listen(components.moves.subject, components.moves.handle)
+        self.listener.open(ports.core, components)
+        self._is_delivering = True
+        if ports.lobby is not None:
+            held_requests.serve_connects(ports.lobby, self.listener, components.clients.connect, self.finish_iteration)
+        components.engine.resume_all()  # do not wait for the PONG, which is slow with many publishers
+        await self._until_listening()
+        self._stop_if_over()
+        await self._run_in_slices(components.clients.connect_missed())
+        await self._run_in_slices(components.prober.recover(components.unapplied.client))
+        if components.moves is not None:
+            await self._run_in_slices(components.moves.recipient.recover())
+        self.is_serving = True
+        self._connect_missed_soon()
+        components.watchdog.start()
+        if ports.mirrors is not None:
+            ports.mirrors.start_leading(
+                ports.store, channels.limits_of, ports.core, components.batches, components.gate.storable
+            )
+
+    async def _run_in_slices(self, steps: Iterator[None]) -> None:
+        await run_in_slices(steps, self._ports.monotonic_ns)
+        self._stop_if_over()
+
+    def _stop_if_over(self) -> None:
+        """Abort the leader's startup (`begin`) with CancelledError if this node is no longer the leader.
+
+        Leadership can be lost while the startup is waiting, or as a result of one of its steps. The startup must then
+        stop modifying objects that outlive the leadership.
+        """
+        if self._is_over:
+            raise asyncio.CancelledError
+
+    async def _until_listening(self) -> None:
+        """Wait until NATS has confirmed all of this node's subscriptions, retrying after each reconnect."""
+        while True:
+            self._connected.clear()
+            try:
+                await self._ports.connection.barrier()
+            except NatsUnavailableError:
+                await self._connected.wait()
+            else:
+                return
+
+    def end(self) -> None:
+        """End the leadership immediately and permanently. Further calls do nothing.
+
+        From now on, only refusals and responses to committed entries are sent. Requests that were already proposed are
+        answered when Raft reports their outcome.
+        """
+        if self._is_over:
+            return
+        self._is_over = True
+        self.is_serving = self._is_delivering = False
+        if self._beginning is not None:
+            self._beginning.cancel()
+        ports, components, core = self._ports, self.components, self._ports.core
+        if ports.mirrors is not None:
+            ports.mirrors.stop_leading()
+        if components.moves is not None:
+            components.moves.stop()
+        self.listener.end()
+        self.lease.end()
+        components.prober.stop_all()
+        components.watchdog.stop()
+        components.sweeper.stop()
+        components.engine.stop_all()
+        components.requests.cancel_all()
+        if components.early is not None:
+            components.early.stop()
+        self._buffered_frames.clear()
+        ports.outbox.take()
+        components.applied.end()
+        components.clients.refuse_probing()
+        components.departures.abort()
+        components.proposer.stop()
+        core.forget_lines()  # a read that is still being parsed could use the cached protocol lines
+        core.reset_leadership(admit_nothing, handle_nothing, Observer())
+        components.flow.end()
+        schedule_in_slices(
+            chain(components.engine.discard_state(), components.channels.clear_in_steps()),
+            ports.loop,
+            ports.monotonic_ns,
+        )
+
+    async def stop(self) -> None:
+        """Stop serving gracefully, committing all queued operations and the final deliveries and acks (O234).
+
+        Requests that arrive before NATS has processed the unsubscribes are still served, and none arrive after that.
+        """
+        components = self.components
+        self.is_serving = self._is_delivering = False
+        self.listener.stop()
+        with suppress(NatsUnavailableError):  # without a connection, no more requests can arrive anyway
+            await self._ports.connection.barrier()
+        components.prober.pause()
+        components.watchdog.stop()
+        if components.moves is not None:
+            components.moves.stop()
+        components.requests.cancel_all()
+        components.clients.refuse_probing()
+        components.sweeper.stop()
+        await run_in_slices(components.departures.steps, self._ports.monotonic_ns)
+        await components.proposer.drain()
+        components.delivery.scheduler.run()  # a last time slice, for the entry that was just applied
+        components.engine.stop_all()
+        await components.proposer.drain()  # commit the progress of the final deliveries
+        components.batches.add(CleanStop())
+        await components.proposer.drain()
+        components.applied.end()
+        if self._is_over:  # the leadership ended during a wait, so the steps above had no effect
+            return
+        components.prober.stop_all()
+        components.proposer.stop()
+        if components.early is not None:
+            components.early.stop()
+        self._ports.outbox.flush()
+
+    def jetstream(self) -> Sequence[MirrorOrSource]:
+        """Return the status of the mirrors and sources that connect channels to JetStream streams."""
+        return () if self._ports.mirrors is None else self._ports.mirrors.mirrors_and_sources()
+
+    # ---- suspension while the lease has lapsed
+
+    def suspend(self) -> None:
+        """Suspend all sending and reading, because the lease has lapsed and another node may be the leader (B401)."""
+        self.lease.suspend()
+
+    def resume(self) -> None:
+        """Resume sending and reading, because the lease was renewed."""
+        self.lease.resume()
+
+    def _on_suspended(self) -> None:
+        """React to a lapsed leader lease: buffer unsent NATS messages, and pause Raft proposals and reads from NATS.
+
+        Message delivery and timers need no action here, because they check the lease themselves.
+        """
+        self._buffered_frames += self._ports.outbox.take()
+        self.components.proposer.suspend()
+        self.components.flow.update()
+
+    def _on_resumed(self) -> None:
+        """Resume after the leader lease was renewed: send the buffered NATS messages, then handle queued requests."""
+        components = self.components
+        components.flow.update()
+        components.proposer.resume()
+        components.prober.resume()
+        components.requests.resume()
+        components.sweeper.resume()
+        if components.early is not None:
+            components.early.resume()
+        self._ports.outbox.parts += self._buffered_frames
+        self._buffered_frames = []
+        self._catch_up()
+
+    def _catch_up(self) -> None:
+        """Handle the requests that were queued while the leader lease had lapsed, one time slice per loop iteration."""
+        if not run_slice(self.listener.catch_up(), self._ports.monotonic_ns):
+            self._ports.loop.call_soon(self._catch_up)
+        self.finish_iteration()
+        self.on_writable()
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether requests queued while the leader lease had lapsed are still being handled, so reads should wait."""
+        return self.lease.is_open and self.listener.has_waiting
+
+    # ---- notifications from the node
+
+    def finish_iteration(self) -> None:
+        """Do the work that is batched until all data from one read of the NATS socket has been processed.
+
+        This resumes delivery to subscribers that sent acks, proposes the queued operations to Raft, and sends the
+        replies.
+        """
+        if not self.lease.confirm():
+            return
+        core, outbox, components = self._ports.core, self._ports.outbox, self.components
+        if core.replies:
+            outbox.parts += core.replies
+            core.replies = []
+        if core.touched:
+            components.engine.take_acks(core.touched)
+        components.proposer.kick()
+        if components.engine.has_progress:
+            components.batches.want_progress()
+        self.lease.confirm()  # proposing may have outlasted the lease, and then nothing may be sent
+        outbox.flush()
+        components.batches.confirm_received()
+
+    def on_connected(self) -> None:
+        """Resume delivery after the connection to NATS was restored."""
+        self._connected.set()
+        self.components.delivery.probes.reconnected_ns = self._ports.monotonic_ns()
+        self._adopt_max_payload()
+        self.on_writable()
+        self._connect_missed_soon()
+
+    def _connect_missed_soon(self) -> None:
+        """Schedule the registration of clients whose connect requests this leader missed.
+
+        A request is missed if it is sent before this node's subscriptions have reached all NATS servers.
+        """
+        if self.components.clients.missed is not None:
+            self._ports.loop.call_later(MISSED_WAIT_S, self._connect_missed)
+
+    def _connect_missed(self) -> None:
+        if not self.is_serving:
+            return
+        wait_s = MISSED_WAIT_S
+        if self.lease.confirm():
+            if run_slice(self.components.clients.connect_missed(), self._ports.monotonic_ns):
+                self.finish_iteration()
+                return
+            wait_s = 0.0
+        self._ports.loop.call_later(wait_s, self._connect_missed)
+
+    def _adopt_max_payload(self) -> None:
+        """Limit the size of a publish to the smallest of NATS's max_payload and the log's and store's size limits."""
+        allowed = self._ports.connection.max_payload
+        self.components.delivery.max_payload = allowed
+        self._ports.core.max_payload = min(allowed, MESSAGE_MAX_BYTES, self._ports.store.message_max_bytes)
+
+    def on_writable(self) -> None:
+        """Resume delivering messages to subscribers, because the NATS connection's write buffer has drained."""
+        if self._is_delivering:
+            self.components.engine.resume_all()
+
+    def on_durable(self) -> None:
+        """Resume proposing Raft entries, which pauses while too much applied data is not yet written to the store."""
+        self.components.proposer.kick()
+
+    def refuse_publishes(self, refusal: str) -> None:
+        """Refuse publishes with the error `refusal` while storage is nearly full, or accept them again if it is "".
+
+        Acks, deletes and closes are still processed.
+        """
+        self.components.gate.refuse(refusal)
+
+    def adopt_trace(self) -> None:
+        """Turn protocol tracing on or off to match the current log configuration (O218)."""
+        delivery, refused = self.components.delivery, self.components.refused
+        if self._is_over or trace.is_enabled() == (delivery.trace is not None):
+            return
+        delivery.trace = Trace(self._ports.store.state.subscriptions, refused) if delivery.trace is None else None
+        self._ports.core.observe(delivery.trace or refused, is_traced=delivery.trace is not None)
+
+    def adopt_limits(self, limits: StoreLimits) -> None:
+        """Apply reloaded channel limits (O227), or save them until the new leader's initial log entries are applied."""
+        if not self._is_preamble_applied:
+            self._new_limits = limits
+        elif not self._is_over:
+            channels = self.components.channels
+            channels.rules, channels.max_channels = limits.rules(), limits.max_channels
+            steps = chain(
+                channels.adopt_limits(), self.components.engine.adopt_limits(), self.components.sweeper.adopt_limits()
+            )
+            schedule_in_slices(steps, self._ports.loop, self._ports.monotonic_ns)

@@ -1,0 +1,141 @@
+"""Subscribes to the client subjects and routes requests to their handlers.
+
+Requests are queued while the leader's lease has lapsed (B401).
+"""
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+
+from server.broker.ingest.core import Core
+from server.nats.connection import NatsConnection
+from server.nats.message import Message
+from server.node.leader.components import Components
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class Listener:
+    """The NATS subscriptions on which this node receives client requests while it is the leader, and their handlers."""
+
+    connection: NatsConnection
+    confirm: Callable[[], bool]
+    """Returns whether the leader lease is still valid. If it is not, client requests are queued until it is renewed."""
+    connect_sid: int = 0
+    """The ID of the NATS subscription for connect requests. It is set by `open`."""
+    _sids: dict[int, None] = field(default_factory=dict)
+    _handlers: dict[int, Callable[[Message], None]] = field(default_factory=dict)
+    _waiting: deque[Message] = field(default_factory=deque)
+
+    def listen(self, subject: str, handler: Callable[[Message], None]) -> int:
+        """Subscribe to `subject`, pass its messages to `handler`, and return the NATS subscription ID."""
+        sid = self.subscribe(subject)
+        self._handlers[sid] = handler
+        return sid
+
+    def assign(self, sid: int, handler: Callable[[Message], None]) -> None:
+        """Pass the messages of the NATS subscription `sid` to `handler` from now on."""
+        self._handlers[sid] = handler
+
+    def open_publishes(self, core: Core, components: Components) -> None:
+        """Subscribe to the subjects on which clients publish."""
+        if components.partition is None:
+            publishes = {f"{one.publish_prefix}.>" for one in components.served}
+            core.publish_sids = frozenset(map(self.subscribe, publishes))
+        else:
+            core.publish_sids = components.partition.open(self.subscribe)
+
+    def open(self, core: Core, components: Components) -> None:
+        """Subscribe to the NATS subjects on which clients send acks and requests.
+
+        Acks come first and connect requests last (B80, B134). Each subject gets exactly one NATS subscription.
+        """
+        subjects, subscriptions, clients = components.subjects, components.subscriptions, components.clients
+        prefix = f"{subscriptions.ack_inbox_prefix}."
+        known = (*core.ack_subjects, *core.forwarded_acks)
+        imported = [one.decode() for one in known if not one.startswith(prefix.encode())]
+        core.ack_sids = frozenset(map(self.subscribe, (f"{prefix}*", *imported)))
+        if components.partition is not None:
+            self._handlers |= dict.fromkeys(core.ack_sids, components.partition.acked)
+        handlers: dict[str, Callable[[Message], None]] = {}
+        for one in components.served:
+            handlers |= {
+                one.subscribe: subscriptions.subscribe,
+                one.unsubscribe: subscriptions.unsubscribe,
+                one.close_subscription: subscriptions.close,
+                one.close: clients.close,
+                f"{one.connect}.pings": clients.ping,
+            }
+        if components.data_requests is not None:
+            handlers[components.data_requests.subjects] = components.data_requests.handle
+        handlers |= dict.fromkeys((one.connect for one in components.served), clients.connect)
+        sids = {subject: self.listen(subject, handler) for subject, handler in handlers.items()}
+        self.connect_sid = sids[subjects.connect]
+        logger.debug("Discover subject: %s", subjects.connect)
+        if components.partition is None:
+            logger.debug("Publish subject: %s", subjects.publish)
+        else:
+            logger.debug("Publish subjects root: %s", subjects.publish_prefix)
+        logger.debug("Subscribe subject: %s", subjects.subscribe)
+        logger.debug("Subscription Close subject: %s", subjects.close_subscription)
+        logger.debug("Unsubscribe subject: %s", subjects.unsubscribe)
+        logger.debug("Close subject: %s", subjects.close)
+
+    def subscribe(self, subject: str) -> int:
+        """Subscribe to `subject` for as long as this node is the leader, and return the NATS subscription ID.
+
+        No handler is registered. This suits publishes and acks, which the NATS protocol parser handles itself.
+        """
+        sid = self.connection.subscribe(subject)
+        self._sids[sid] = None
+        return sid
+
+    def unsubscribe(self, sid: int) -> None:
+        """Cancel the NATS subscription `sid`, and ignore any of its messages that still arrive."""
+        self._handlers.pop(sid, None)
+        if sid in self._sids:  # otherwise `stop` has already unsubscribed
+            del self._sids[sid]
+            self.connection.unsubscribe(sid)
+
+    def stop(self) -> None:
+        """Cancel all NATS subscriptions. Messages that are already in transit are still handled."""
+        for sid in self._sids:
+            self.connection.unsubscribe(sid)
+        self._sids.clear()
+
+    def end(self) -> None:
+        """Unsubscribe, and drop the queued requests unanswered, because another leader may have received them too."""
+        self.stop()
+        self._waiting.clear()
+
+    def handle(self, message: Message) -> None:
+        """Handle a client request, or queue it if the leader lease has expired or earlier requests are still queued."""
+        if message.sid not in self._handlers:
+            return
+        if self._waiting or not self.confirm():
+            self._waiting.append(message)
+            return
+        self._serve(message)
+
+    @property
+    def has_waiting(self) -> bool:
+        """Whether client requests that arrived while the leader lease had expired are still queued."""
+        return bool(self._waiting)
+
+    def catch_up(self) -> Iterator[None]:
+        """Handle the requests that were queued while the leader lease had lapsed, in order, yielding after each.
+
+        This stops if the lease lapses again.
+        """
+        while self._waiting and self.confirm():
+            self._serve(self._waiting.popleft())
+            yield
+
+    def _serve(self, message: Message) -> None:
+        """Call the request's handler and log any exception, so that a handler bug cannot let a client stop the node."""
+        try:
+            self._handlers[message.sid](message)
+        except Exception:
+            logger.exception("request failed: subject=%s size=%d", message.subject, len(message.payload))

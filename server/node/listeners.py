@@ -1,0 +1,142 @@
+"""Opens the client port and the monitoring port in an order that lets early clients wait (O611, O612).
+
+The order is: bind the monitoring port, start the NATS server, open the lobby (a NATS connection that buffers early
+client requests), listen on the monitoring port. The module takes plain values instead of `Options`, because it may run
+before pydantic is imported (O610).
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from server.errors import ChildError
+from server.monitoring.http.listener import MonitoringPort, MonitorPortError
+from server.nats.address import Address
+from server.nats.embedded.command import ChildConfig
+from server.nats.embedded.supervisor import Supervisor
+from server.nats.lobby import Lobby
+from server.runtime.logs import output
+
+logger = logging.getLogger(__name__)
+
+HOLD_MAX_S: Final = 1.0
+"""The longest time that a startup step may keep the monitoring port from answering HTTP requests, in seconds.
+
+If a step such as recovery takes longer, monitoring starts without waiting, to answer health checks (O612).
+"""
+
+
+class Listeners:
+    """Starts and stops a node's network listeners: the embedded NATS server and the monitoring socket.
+
+    It also opens the lobby, a NATS connection that buffers client requests until the server is ready.
+
+    Call `start_child` or `use_external`, and then `opened`, `report`, `started` and `stop`. `attach` must precede
+    `report`.
+    """
+
+    def __init__(self, lobby: Lobby | None, monitoring: MonitoringPort | None) -> None:
+        self.lobby = lobby
+        self.monitoring = monitoring
+        self.child: Supervisor | None = None
+        """The supervisor of the embedded NATS server, or None if the NATS server is external."""
+        self._loop = asyncio.get_running_loop()
+        self._starting: asyncio.Task[object] | None = None
+        self._lobby_tried: asyncio.Future[None] = self._loop.create_future()
+        self._abandoned: asyncio.Future[None] = self._loop.create_future()
+        self._on_fatal: Callable[[ChildError], None] | None = None
+        self._buffered_lines: list[tuple[str, str]] | None = []
+        """The NATS server's log lines as (level, text), buffered until `report` because logging may not be set up."""
+
+    def start_child(self, config: ChildConfig, program: Path) -> None:
+        """Start the embedded NATS server in the background."""
+        self.child = Supervisor(
+            config,
+            program=program,
+            on_line=self._relay,
+            on_exit=lambda text: logger.error("NATS server: %s", text),
+            on_fatal=self._fail,
+        )
+        self._begin(
+            self.child.start(self._abandoned, lambda port: self._open_lobby(Address(config.connect_host, port)))
+        )
+
+    def use_external(self, address: Address) -> None:
+        """Connect to an external NATS server in the background, to hold client requests until this server is ready."""
+        self._begin(self._open_lobby(address))
+
+    async def opened(self, timeout_s: float | None = None) -> None:
+        """Wait until early client requests are being buffered or startup has failed, but no longer than `timeout_s`."""
+        assert self._starting is not None
+        await asyncio.wait((self._starting, self._lobby_tried), timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+
+    def attach(self, status: asyncio.Future[int], on_fatal: Callable[[ChildError], None]) -> None:
+        """Report fatal errors to `on_fatal`, and abandon the NATS server's startup once the exit `status` is set."""
+        status.add_done_callback(lambda _status: self._abandoned.set_result(None))
+        self._on_fatal = on_fatal
+
+    def report(self) -> None:
+        """Log the monitoring port and the buffered output of the embedded NATS server, once logging is set up (O204).
+
+        This also starts listening on the monitoring port. Raises ChildStartError or MonitorPortError.
+        """
+        try:
+            if self._starting is not None and self._starting.done():
+                self._starting.result()
+            self._open_monitoring()  # even without a lobby: health checks need answers while NATS recovers
+            if self.monitoring is not None:
+                output.log_child_line("INF", self.monitoring.startup_log_line)
+        finally:
+            for level, text in self._buffered_lines or ():
+                output.log_child_line(level, text)
+            self._buffered_lines = None
+
+    async def started(self) -> None:
+        """Wait until NATS accepts connections or a shutdown has been requested. Raises ChildStartError."""
+        assert self._starting is not None
+        await asyncio.wait((self._starting, self._abandoned), return_when=asyncio.FIRST_COMPLETED)
+        if self._starting.done():
+            self._starting.result()
+
+    async def stop(self) -> None:
+        """Stop the embedded NATS server and close the sockets. Idempotent."""
+        if self._starting is not None:
+            self._starting.cancel()
+            await asyncio.gather(self._starting, return_exceptions=True)
+        if self.monitoring is not None:
+            self.monitoring.socket.close()
+        if self.lobby is not None:
+            self.lobby.abort()
+        if self.child is not None:
+            await self.child.stop()
+
+    def _begin(self, start: Coroutine[object, object, object]) -> None:
+        self._starting = self._loop.create_task(start, name="start of NATS")
+        if self.lobby is None:
+            self._open_monitoring()
+
+    async def _open_lobby(self, address: Address) -> None:
+        if self.lobby is not None:
+            await self.lobby.open(address)
+            if self.lobby.is_open:
+                with suppress(MonitorPortError):  # `report` retries, and raises the error
+                    self._open_monitoring()
+        self._lobby_tried.set_result(None)
+
+    def _open_monitoring(self) -> None:
+        """Listen on the monitoring socket, so that the kernel queues HTTP connections until they are accepted."""
+        if self.monitoring is not None and not self.monitoring.is_listening:
+            self.monitoring.listen()
+
+    def _relay(self, level: str, text: str) -> None:
+        if self._buffered_lines is None:
+            output.log_child_line(level, text)
+        else:
+            self._buffered_lines.append((level, text))
+
+    def _fail(self, error: ChildError) -> None:
+        assert self._on_fatal is not None, "the supervisor stops restarting the NATS server only long after `attach`"
+        self._on_fatal(error)

@@ -1,0 +1,214 @@
+"""Supplies monitoring with the status and statistics of this node's components.
+
+This module implements the `MonitoringSource` protocol of `server/monitoring/source.py`. `Server` sets each attribute
+when the component starts. The code here only reads the components.
+"""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+from raft.engine import Role
+from raft.node import RaftNode
+from server.broker.delivery.engine import DeliveryStatistics
+from server.clock import now_ns
+from server.cluster.ft.group import FtGroup
+from server.config.model import Options
+from server.monitoring.losses import NO_DISPATCHERS, Dispatchers
+from server.monitoring.source import (
+    ROLES,
+    Health,
+    Internals,
+    ServerState,
+    ServerSummary,
+    StorageStatistics,
+    Traffic,
+)
+from server.node.leader.leadership import Leadership
+from server.node.nats_access import NatsAccess
+from server.node.routing import ClientRouter
+from server.node.shutdown import Shutdown
+from server.runtime.loop_load import LoopLoad
+from server.runtime.loop_timing import TimedSelector
+from server.storage.opening import Data
+from store.files.system import free_bytes
+from store.machine.state import State
+
+LAG_SAMPLE_INTERVAL_S: Final = 1.0
+"""The interval between two samples of the event loop's lag and load, in seconds."""
+
+
+@dataclass(slots=True)
+class NodeMonitoringSource:
+    """Monitoring's read-only view of this node. The attribute for a component is None until the component starts."""
+
+    server_id: str
+    options: Callable[[], Options]
+    """Returns the current options, which a reload may replace."""
+    shutdown: Shutdown
+    loop: asyncio.AbstractEventLoop
+    selector: TimedSelector
+    nats: NatsAccess | None = None
+    router: ClientRouter | None = None
+    ft_group: FtGroup | None = None
+    """The fault tolerance group (an active server and its standbys), or None if this server is not in one."""
+    data: Data | None = None
+    raft: RaftNode | None = None
+    started_ns: int = 0
+    _is_caught_up: bool = False
+    _lag_ns: int = 0
+    _load: LoopLoad = field(default_factory=LoopLoad)
+    _timer: asyncio.TimerHandle | None = None
+
+    def start(self, started_ns: int) -> None:
+        """Record the server's start time, and start sampling the event loop."""
+        self.started_ns = started_ns
+        self._sample(self.loop.time())
+
+    def stop(self) -> None:
+        """Stop sampling the event loop."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def server(self) -> ServerSummary:
+        """Return the server's IDs, state, Raft role and start time."""
+        is_clustered = self.options().cluster is not None
+        role = ""
+        if is_clustered and self.raft is not None:
+            role = ROLES[self.raft.role]
+        return ServerSummary(
+            server_id=self.server_id,
+            state=self._state(is_clustered=is_clustered),
+            role=role,
+            node_id=self.data.node_id if is_clustered and self.data is not None else "",
+            now_ns=now_ns(),
+            started_ns=self.started_ns,
+        )
+
+    def state(self) -> State | None:
+        """Return the replicated state, or None until the store has been recovered."""
+        return None if self.data is None else self.data.store.state
+
+    def dispatchers(self) -> Dispatchers:
+        """Return the dispatchers, each of which delivers messages to one subscription or queue group.
+
+        There are none unless this node is the leader.
+        """
+        return NO_DISPATCHERS if self._leadership is None else self._leadership.components.engine.dispatchers
+
+    def traffic(self) -> Traffic:
+        """Return the counts of messages and bytes received and sent since startup."""
+        return Traffic() if self.router is None else self.router.traffic()
+
+    def internals(self) -> Internals:
+        """Return the statistics of Raft, delivery, storage, NATS, JetStream and the event loop."""
+        leadership = self._leadership
+        child = None if self.nats is None else self.nats.child
+        return Internals(
+            raft=None if self.raft is None else self.raft.statistics(),
+            delivery=None if leadership is None else _delivery(leadership),
+            storage=self._storage(),
+            child=None if child is None else child.statistics(),
+            is_nats_connected=self._is_connected(),
+            nats_reconnects=0 if self.router is None else max(self.router.connects - 1, 0),
+            silent_subscriptions=0 if self.router is None else self.router.silent_subscriptions,
+            last_loop_lag_ns=self._lag_ns,
+            longest_iteration_s=self.selector.longest_s,
+            loop_load=self._load.share,
+            is_caught_up=self._has_caught_up(),
+            jetstream=() if leadership is None else leadership.jetstream(),
+        )
+
+    def health(self) -> Health:
+        """Return the conditions from which the health check endpoints compute their responses."""
+        raft = None if self.raft is None else self.raft.statistics()
+        is_leading = self._leadership is not None and self._leadership.is_serving
+        return Health(
+            is_failed=self.shutdown.is_fatal or self.shutdown.is_stopping,
+            is_recovered=self.data is not None,
+            is_serving=is_leading and raft is not None and not raft.is_suspended,
+            is_clustered=self.options().cluster is not None,
+            is_leader_known=(raft is not None and raft.leader_id is not None and not raft.is_suspended)
+            or (self._is_standby() and self.ft_group is not None and self.ft_group.has_active),
+            lag_entries=0 if raft is None else max(raft.commit_index - raft.last_applied, 0),
+            is_nats_connected=self._is_connected(),
+            nats_refusal="" if self.nats is None else self.nats.refusal,
+            is_standby=self._is_standby(),
+            is_member=raft is None or raft.is_member,
+            store_error="" if self.data is None else self.data.store.write_error,
+            space_shortage="" if self.router is None else self.router.shortage,
+        )
+
+    @property
+    def _leadership(self) -> Leadership | None:
+        return None if self.router is None else self.router.leadership
+
+    def _is_standby(self) -> bool:
+        return self.ft_group is not None and self.data is None
+
+    def _is_connected(self) -> bool:
+        """Return whether this node is connected to NATS. A standby has only its connection for FT heartbeats."""
+        if self.ft_group is not None and self.data is None:
+            return self.ft_group.connection.is_connected
+        return self.router is not None and self.router.connection.is_connected
+
+    def _has_caught_up(self) -> bool:
+        """Return whether this node has, at any time since startup, applied all that its leader had committed."""
+        if not self._is_caught_up and self.raft is not None:
+            raft = self.raft.statistics()
+            # A new leader learns the commit index only when its first entry is committed, and then starts serving.
+            knows_commit_index = raft.is_serving if raft.role is Role.LEADER else raft.leader_id is not None
+            self._is_caught_up = knows_commit_index and raft.last_applied >= raft.commit_index > 0
+        return self._is_caught_up
+
+    def _state(self, *, is_clustered: bool) -> ServerState:
+        if self.shutdown.is_fatal:
+            return ServerState.FAILED
+        if self.shutdown.is_stopping:
+            return ServerState.SHUTDOWN
+        if self.ft_group is not None:
+            return ServerState.FT_STANDBY if self.data is None else ServerState.FT_ACTIVE
+        return ServerState.CLUSTERED if is_clustered else ServerState.STANDALONE
+
+    def _storage(self) -> StorageStatistics | None:
+        data = self.data
+        if data is None or self.shutdown.is_stopping or self.shutdown.is_fatal:
+            return None
+        written = data.writer.statistics()
+        file_bytes, map_bytes = data.store.sizes()
+        return StorageStatistics(
+            durable_index=data.store.durable_index(),
+            pending_bytes=data.store.pending_bytes,
+            file_bytes=file_bytes if data.directory is not None else 0,
+            map_bytes=map_bytes,
+            disk_free_bytes=-1 if data.directory is None else free_bytes(str(data.directory)),
+            is_disk_low=self.router is not None and bool(self.router.refusal),
+            journal_first_index=data.log.first_index,
+            journal_bytes=written.disk_bytes,
+            journal_sync_count=written.writes,
+            journal_sync_ns=round(written.write_s * 1e9),
+        )
+
+    def _sample(self, due_s: float) -> None:
+        now_s = self.loop.time()
+        self._lag_ns = max(0, round((now_s - due_s) * 1e9))
+        self._load.sample(now_s, self.selector.busy_s)
+        self._timer = self.loop.call_at(now_s + LAG_SAMPLE_INTERVAL_S, self._sample, now_s + LAG_SAMPLE_INTERVAL_S)
+
+
+def _delivery(leadership: Leadership) -> DeliveryStatistics:
+    """Return the leader's delivery statistics for monitoring (O311).
+
+    The pending, stalled and waiting counts may lag. They come from the last complete pass of a background check for
+    stuck delivery, which visits a bounded number of subscriptions and queue groups at a time.
+    """
+    watchdog, context = leadership.components.watchdog, leadership.components.delivery
+    return DeliveryStatistics(
+        subscriptions=leadership.components.engine.subscription_count,
+        pending=watchdog.pending,
+        delivered=context.delivered,
+        redelivered=context.redelivered,
+        stalled=watchdog.stalled,
+        waiting=watchdog.waiting,
+    )

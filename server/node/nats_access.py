@@ -1,0 +1,53 @@
+"""Tracks this node's NATS server, embedded or external, and all of the node's connections to it."""
+
+from collections.abc import Callable
+
+from server.config.model import Options
+from server.nats.connection import ConnectOptions, NatsConnection
+from server.nats.dial import Security
+from server.nats.embedded.supervisor import Supervisor
+from server.node.component_options import security
+from server.node.shutdown import Shutdown
+
+
+class NatsAccess:
+    """Supplies the settings for new NATS connections, and applies changes to all existing ones."""
+
+    def __init__(self, options: Callable[[], Options], shutdown: Shutdown) -> None:
+        """Start without connections. `options` is a function that returns the options currently in effect."""
+        self._options = options
+        self._shutdown = shutdown
+        self.connections: list[NatsConnection] = []
+        self.child: Supervisor | None = None
+        """The supervisor of the embedded NATS server, or None if the NATS server is external."""
+
+    def dialling(self) -> ConnectOptions:
+        """Return the settings for a new connection. The embedded NATS server, if there is one, must have started.
+
+        Raises OptionError if a credentials, key or certificate file cannot be used.
+        """
+        options = self._options()
+        return {
+            "servers": options.nats_urls if self.child is None else (self.child.url,),
+            "security": security(options),
+            "follows_announced": self.child is None,
+            "on_closed": self._shutdown.connection_closed,
+        }
+
+    @property
+    def refusal(self) -> str:
+        """The error with which the NATS server is rejecting one of the connections, or an empty string."""
+        return next((connection.refusal for connection in self.connections if connection.refusal), "")
+
+    def set_security(self, identity: Security) -> None:
+        """Give every connection new credentials after a reload has changed the embedded NATS server's settings.
+
+        The NATS server closes connections that are no longer authorized, which may include these.
+        """
+        for connection in self.connections:
+            connection.set_security(identity)
+
+    def shorten_timeouts(self) -> None:
+        """Shorten the timeouts of all connections, so that an unresponsive NATS server does not delay the shutdown."""
+        for connection in self.connections:
+            connection.shorten_timeouts()

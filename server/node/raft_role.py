@@ -1,0 +1,281 @@
+"""Runs this node's Raft member, and reacts when it gains or loses leadership or its lease lapses or is renewed."""
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Callable
+from typing import Any, Final
+
+from raft.journal.sizing import trailing_bounds_for
+from raft.journal.trailing import TrailingBounds
+from raft.membership import GENESIS_BYTES, Configuration, Member
+from raft.node import NodeEvents, RaftNode
+from server.broker.ingest.commit_gate import CommitGate
+from server.broker.retention.limit_warnings import LimitWarnings
+from server.clock import monotonic_ns, now_ns
+from server.cluster.ft.group import FtGroup
+from server.cluster.node import ClusterNode
+from server.cluster.partitioning.exchange import Exchange
+from server.cluster.step_down import TRANSFER_TIMEOUT_S, StepDown
+from server.config.model import Options
+from server.errors import NatsUnavailableError
+from server.extensions.jetstream.mirrors import Mirrors
+from server.nats.lobby import Lobby
+from server.node import banner
+from server.node.leader.leadership import Leadership, NodeServices
+from server.node.reload_plan import ReloadPlan
+from server.node.routing import ClientRouter
+from server.node.shutdown import Shutdown
+from server.node.space_guard import SpaceGuard
+from server.storage.damage_advice import advice_on
+from server.storage.opening import Data
+from store.errors import CorruptionError
+from store.files.volume import read_volume
+
+logger = logging.getLogger(__name__)
+
+STOP_MAX_S: Final = 10.0
+"""The timeout for stopping a leadership cleanly, in seconds. A hung NATS server or disk must not block the exit."""
+
+STOP_CLUSTERED_MAX_S: Final = 3.0
+"""The timeout for stopping a leadership cleanly in a cluster, in seconds.
+
+It is shorter than `STOP_MAX_S` because the other nodes may be stopping too, and then nothing can be committed.
+"""
+
+
+class RaftRole:
+    """Owns the Raft node, and creates a `Leadership` whenever the node is elected.
+
+    If `cluster` is None, the node is a cluster of one that no other node can join.
+    """
+
+    def __init__(
+        self,
+        options: Callable[[], Options],
+        data: Data,
+        cluster: ClusterNode | None,
+        group: FtGroup | None,
+        router: ClientRouter,
+        shutdown: Shutdown,
+        mirrors: Mirrors | None = None,
+        exchange: Exchange | None = None,
+    ) -> None:
+        """Set up the Raft node and its leadership callbacks. `options` returns the current server options."""
+        self._exchange = exchange
+        self._mirrors = mirrors
+        self._options = options
+        self._data = data
+        self._cluster = cluster
+        self._ft_group = group
+        self._router = router
+        self._shutdown = shutdown
+        self._loop = loop = asyncio.get_running_loop()
+        self._limit_warnings = LimitWarnings()
+        self._is_damage_logged = False
+        self._lobby: Lobby | None = None
+        self._promotion: asyncio.Task[None] | None = None
+        self._started: asyncio.Future[None] = loop.create_future()
+        """Completes when startup has succeeded or failed.
+
+        On a standalone server, startup includes becoming the leader and starting to serve clients.
+        """
+        clustering, trailing = options().cluster, None
+        if clustering is not None and data.journal_directory is not None:
+            wanted = TrailingBounds(entries_max=clustering.trailing_logs)
+            trailing = trailing_bounds_for(read_volume(data.journal_directory), wanted)
+        self.raft = RaftNode(
+            member=Member(data.node_id, data.incarnation),
+            log=data.log,
+            writer=data.writer,
+            state_machine=data.store,
+            events=NodeEvents(
+                leading=self._on_leading,
+                lost=self._on_lost,
+                fatal=shutdown.fail,
+                suspended=self._suspend,
+                resumed=self._resume,
+                removed=lambda: shutdown.request(0),
+                link_changed=self._link_changed,
+            ),
+            network=None if cluster is None else cluster.network,
+            snapshots=None if cluster is None else cluster.snapshots,
+            trailing=trailing,
+            timing=None if clustering is None else clustering.timing(),
+        )
+        self._space = SpaceGuard(data, self.raft, router, loop, options())
+        self._gate = CommitGate(self.raft.propose, data.store.durable_index, self.raft.fail)
+        self.step_down = StepDown(self.raft, loop, end_leadership=self._end_leadership, on_fatal=shutdown.fail)
+        self._apply_limits()
+
+    @property
+    def has_started(self) -> bool:
+        """Whether startup has succeeded."""
+        return self._started.done() and self._started.exception() is None
+
+    async def start(self, lobby: Lobby | None) -> None:
+        """Start the Raft node.
+
+        A standalone server then waits until it serves clients or a shutdown has been requested, and raises the error
+        that prevents it from serving.
+        """
+        self._space.start()
+        if self._cluster is not None:
+            self.raft.start()
+            self._cluster.start(self.raft, self.step_down.request)
+            self._started.set_result(None)  # startup does not wait for leadership; a failed promotion is fatal (O424)
+            return
+        self._lobby = lobby
+        if self.raft.is_new:
+            self.raft.form(Configuration.of(secrets.token_bytes(GENESIS_BYTES), [self.raft.member]))
+        else:
+            self.raft.start()
+        first: list[asyncio.Future[Any]] = [self._started, self._shutdown.status]
+        await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
+        if self._started.done():
+            self._started.result()
+
+    async def stop(self) -> None:
+        """Finish the client requests in progress, transfer leadership and close the Raft node."""
+        self._space.stop()
+        await self.step_down.stop()
+        await self._end_leadership()
+        if self._cluster is not None:
+            await self._cluster.stop()
+        if not self._shutdown.is_fatal:
+            if self._cluster is not None:
+                await self.raft.transfer(TRANSFER_TIMEOUT_S)
+            await self.raft.close()
+
+    def durable(self, index: int) -> None:
+        """Trim the Raft log and let waiting proposals proceed, now that the store has written entries up to `index`."""
+        self.raft.trim(index)
+        self._gate.report_durable()
+        if self._router.leadership is not None:
+            self._router.leadership.on_durable()
+
+    def apply_reload(self, plan: ReloadPlan) -> None:
+        """Apply the limits and log levels that a reload has changed."""
+        leadership = self._router.leadership
+        if plan.changes_limits:
+            self._apply_limits()
+            if leadership is not None:
+                leadership.adopt_limits(plan.options.limits)
+        if plan.changes_levels and leadership is not None:
+            leadership.adopt_trace()
+
+    def _apply_limits(self) -> None:
+        """Pass the configured channel limits to the cluster and archiving components, which followers also run."""
+        if self._cluster is not None:
+            self._cluster.adopt_limits(self._options().limits)
+        if self._data.archiving is not None:
+            self._data.archiving.adopt_limits(self._options())
+
+    def _link_changed(self) -> None:
+        if self._cluster is not None:
+            self._cluster.link_changed()
+            self._space.update()
+
+    def _on_leading(self, term: int) -> None:
+        """Start the broker, because this node is now the leader and has applied every entry committed before `term`."""
+        if self._cluster is not None:
+            logger.info("server became leader, performing leader promotion actions term=%d", term)
+            self._cluster.on_leadership_gained()
+        self._promotion = self._loop.create_task(self._promote(term))
+
+    async def _promote(self, term: int) -> None:
+        store = self._data.store
+        try:
+            self._space.leading()
+            self._router.leadership = leadership = Leadership(
+                NodeServices(
+                    options=self._options(),
+                    core=self._router.core,
+                    store=store,
+                    connection=self._router.connection,
+                    outbox=self._router.outbox,
+                    loop=self._loop,
+                    propose=self._gate.propose if store.is_commit_point else self.raft.propose,
+                    limit_warnings=self._limit_warnings,
+                    mirrors=self._mirrors,
+                    lobby=self._lobby,
+                    missed=None if self._exchange is None else self._exchange.missed,
+                    is_clustered=self._cluster is not None,
+                    is_confirmed=lambda: (
+                        self.raft.is_confirmed and (self._ft_group is None or self._ft_group.is_certain)
+                    ),
+                    wall_ns=now_ns,
+                    monotonic_ns=monotonic_ns,
+                    on_fatal=self.raft.fail,
+                    on_unreadable=self._on_unreadable,
+                    refusal=self._router.refusal,
+                )
+            )
+            await leadership.begin()
+            if self._lobby is not None:
+                await self._lobby.close()
+            await self._router.connection.wait_permitted()  # a subscription that NATS denies leaves clients unserved
+        except Exception as error:  # noqa: BLE001  any error in this task stops the node and is logged
+            if self._started.done():
+                self._shutdown.fail(error)
+            else:
+                self._started.set_exception(error)
+            return
+        if not self._started.done():
+            self._started.set_result(None)
+        if self._cluster is not None:
+            if self._exchange is not None:
+                # When the other servers started, there may have been no leader here to report a channel conflict.
+                self._exchange.send_again_soon()
+            logger.info("finished leader promotion actions term=%d", term)
+        logger.info("%s", banner.READY_LINE)
+
+    def _on_lost(self) -> None:
+        """Stop serving clients because this node is no longer the leader, before any other callback can run (B396)."""
+        if self._cluster is not None:
+            logger.info("server lost leadership, performing leader stepdown actions")
+            self._cluster.on_leadership_lost()
+        if self._promotion is not None:
+            self._promotion.cancel()
+        self._router.end_leadership()
+        self._gate.abandon()
+        if self._cluster is not None:
+            logger.info("finished leader stepdown actions")
+
+    def _suspend(self) -> None:
+        """Stop sending replies and deliveries, because no quorum has renewed the leader's lease in time (B401)."""
+        if self._router.leadership is not None:
+            self._router.leadership.suspend()
+
+    def _resume(self) -> None:
+        """Resume sending replies and deliveries, because a quorum has renewed the leader's lease."""
+        if self._router.leadership is not None:
+            self._router.leadership.resume()
+            if self._exchange is not None:
+                self._exchange.send_again_soon()  # requests during the suspension went unanswered
+
+    def _on_unreadable(self, error: CorruptionError) -> None:
+        """Handle a corrupt stored message: step down in a cluster, or log recovery advice once if standalone."""
+        if self._cluster is not None:
+            self.step_down.begin()
+        elif not self._is_damage_logged and (advice := advice_on(error, self._options())):
+            self._is_damage_logged = True
+            logger.error("unreadable messages are blocking their subscribers: %s", advice)
+
+    async def _end_leadership(self) -> None:
+        """End the leadership, first finishing the client requests in progress if entries can still be committed."""
+        if self._promotion is not None:
+            self._promotion.cancel()
+            await asyncio.wait([self._promotion])
+        leadership, store = self._router.leadership, self._data.store
+        if leadership is None or self._shutdown.is_fatal:
+            return
+        if (store.is_commit_point and store.write_error) or not self.raft.is_confirmed:
+            leadership.end()  # nothing can be committed
+            return
+        try:
+            async with asyncio.timeout(STOP_MAX_S if self._cluster is None else STOP_CLUSTERED_MAX_S):
+                await leadership.stop()
+        except (TimeoutError, NatsUnavailableError) as error:
+            logger.warning("leadership did not stop cleanly: %r", error)
+            leadership.end()

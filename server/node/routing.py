@@ -1,0 +1,128 @@
+"""Passes client traffic to the broker while this node is the leader, and reports NATS reconnects and writability."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import replace
+
+from server.broker.ingest.callbacks import admit_nothing, handle_nothing
+from server.broker.ingest.core import WORK_BUDGET, Core
+from server.clock import now_ns
+from server.monitoring.source import Traffic
+from server.nats.connection import DEFAULT_MAX_PAYLOAD, ConnectOptions, NatsConnection
+from server.nats.outbox import Outbox
+from server.node.leader.leadership import Leadership
+
+logger = logging.getLogger(__name__)
+
+
+class ClientRouter:
+    """Owns the NATS connection for client traffic, which stays open whether or not this node is the leader."""
+
+    def __init__(
+        self,
+        dialling: ConnectOptions,
+        *,
+        cluster_id: str,
+        server_id: str,
+        loop: asyncio.AbstractEventLoop,
+        on_fatal: Callable[[BaseException], None],
+    ) -> None:
+        """Create the NATS connection for client traffic, without connecting.
+
+        `on_fatal` must also stop the Raft node, because a node that cannot serve must not remain the leader.
+        """
+        self._on_fatal = on_fatal
+        self.leadership: Leadership | None = None
+        """The components that serve clients while this node is the leader, or None if it is not the leader."""
+        self.refusal = ""
+        """The error with which publishes are refused while a disk or the store is nearly full. Otherwise empty."""
+        self.shortage = ""
+        """The description, for operators, of the lack of storage space that is affecting this node. Otherwise empty."""
+        self.connects = 0
+        self._earlier_traffic = Traffic()
+        """The client traffic counters accumulated during this process's earlier terms as leader."""
+        self._earlier_silent = 0
+        self.core = Core(admit_nothing, handle_nothing, DEFAULT_MAX_PAYLOAD)
+        self.core.work_budget = WORK_BUDGET
+        self.connection = NatsConnection(
+            name=f"_NSS-{cluster_id}-general",
+            on_data=self._received,
+            on_connected=self._connected,
+            on_disconnected=lambda _reason: None,
+            on_writable=self._writable,
+            reply_probe_subject=f"_INBOX.{server_id}",
+            **dialling,
+        )
+        self.outbox = Outbox(self.connection.write, loop)
+
+    def end_leadership(self) -> None:
+        """Stop serving clients as the leader, if this node was, and add that term's traffic counters to the totals."""
+        if self.leadership is not None:
+            self.leadership.end()
+            self._earlier_traffic, self._earlier_silent = self.traffic(), self.silent_subscriptions
+            self.leadership = None
+
+    def refuse_publishes(self, refusal: str, shortage: str) -> None:
+        """Refuse all publishes with the error `refusal` because storage is nearly full, or accept them if it is empty.
+
+        The setting persists across leader changes. `shortage` describes the lack of storage space for operators.
+        """
+        self.refusal, self.shortage = refusal, shortage
+        if self.leadership is not None:
+            self.leadership.refuse_publishes(refusal)
+
+    def is_confirmed_leader(self) -> bool:
+        """Return whether this node is the leader and holds its lease. A leader without one may have stale state."""
+        return self.leadership is not None and self.leadership.lease.confirm()
+
+    @property
+    def silent_subscriptions(self) -> int:
+        """The number of times that delivery to a subscription was found stuck (a bug) since the process started."""
+        return self._earlier_silent + (0 if self.leadership is None else self.leadership.components.watchdog.found)
+
+    def traffic(self) -> Traffic:
+        """Return the client messages and bytes received and sent during all of this process's terms as leader."""
+        past = replace(self._earlier_traffic, in_msgs=self.core.received_count, in_bytes=self.core.received_bytes)
+        if self.leadership is None:
+            return past
+        sent = self.leadership.components.delivery
+        return replace(
+            past,
+            out_msgs=past.out_msgs + sent.delivered + sent.redelivered,
+            out_bytes=past.out_bytes + sent.sent_bytes,
+            redelivered_msgs=past.redelivered_msgs + sent.redelivered,
+            lost_msgs=past.lost_msgs + sent.lost,
+            dead_letters=past.dead_letters + sent.dead_letters,
+            dropped_msgs=past.dropped_msgs + sent.dropped,
+        )
+
+    def _received(self, data: bytes) -> bool:
+        """Process the bytes of one socket read, or those left over from the last call. Return True if work remains.
+
+        A ProtocolError propagates to the connection, which then reconnects.
+        """
+        core = self.core
+        core.feed(data, now_ns())
+        if core.control:
+            lines, core.control = core.control, []
+            for line in lines:
+                self.connection.on_control(line)
+        if self.leadership is not None:
+            try:
+                self.leadership.finish_iteration()
+            except Exception as error:
+                logger.exception("failed to process client traffic")
+                self._on_fatal(error)
+        return core.work_left <= 0 or (self.leadership is not None and self.leadership.is_catching_up)
+
+    def _connected(self) -> None:
+        self.connects += 1
+        self.core.reset_connection()
+        self.core.forget_lines()
+        if self.leadership is not None:
+            self.leadership.on_connected()
+
+    def _writable(self) -> None:
+        if self.leadership is not None:
+            self.leadership.on_writable()

@@ -1,0 +1,218 @@
+"""Reacts to low disk space on this node or other cluster members.
+
+Depending on which nodes are affected, it refuses publishes, pauses replication or shrinks the Raft log and the store.
+"""
+
+import asyncio
+import logging
+from typing import Final
+
+from raft.engine import Role
+from raft.membership import Member
+from raft.node import RaftNode
+from raft.peers.frame import NodeInfo
+from raft.space import (
+    PLENTY_MIB,
+    SpaceLevel,
+    can_commit_without_full_members,
+    members_blocking_publishes,
+    quorum_headroom_mib,
+)
+from server.config.model import Options
+from server.config.units import quote
+from server.node.routing import ClientRouter
+from server.protocol import responses
+from server.storage.compaction import Compactor
+from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace, Usage
+from server.storage.opening import Data
+
+logger = logging.getLogger(__name__)
+
+IDLE_ROUNDS: Final = 10
+"""Number of consecutive free-space checks with no write to the Raft log after which its unused files are deleted."""
+
+UNAPPLIED_COUNTED_MAX: Final = 4096
+"""The maximum number of unapplied log entries whose sizes are summed to estimate the disk space still needed.
+
+This bounds the cost of a free-space check while the node is catching up.
+"""
+
+QUORUM_RESERVE_BYTES: Final = 16 * 1024 * 1024
+"""The free disk space that each follower is assumed to keep unused as a safety margin, in bytes.
+
+Followers do not report their margin. This value only determines the hysteresis of the leader's low-space check and the
+frequency of its measurements.
+"""
+
+
+class SpaceGuard:
+    """Protects a node from a full disk: refuses publishes, pauses replication or shrinks the Raft log (O600-O603)."""
+
+    def __init__(
+        self, data: Data, raft: RaftNode, router: ClientRouter, loop: asyncio.AbstractEventLoop, options: Options
+    ) -> None:
+        self._data = data
+        self._raft = raft
+        self._router = router
+        self._loop = loop
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_first_round_over = False
+        """False until the first periodic check of free disk space.
+
+        Until then, a node whose disk is full assumes that cluster members that have not reported yet have free space.
+        """
+        self._is_paused = False
+        self._blocking: list[str] = []
+        """The IDs of the other cluster members whose low disk space makes this leader refuse publishes."""
+        self._last_lsn = data.log.lsn
+        self._idle_rounds = 0
+        self._storage_space = StorageSpace(
+            store_directory=None if options.store == "SQL" else data.directory,
+            journal_directory=data.journal_directory,
+            usage=Usage(
+                store_free=data.store.free_bytes,
+                reusable=data.store.reusable_bytes,
+                waiting=self._waiting_bytes,
+                unstored=self._unstored_bytes,
+                message_max=lambda: router.core.max_payload,
+                is_follower=lambda: raft.role is not Role.LEADER,
+            ),
+            loop=loop,
+            on_change=self.update,
+        )
+        self._quorum = DiskWatch(self._quorum_space, loop, lambda _before, _space: self.update())
+        self._compactor = Compactor(data.store, options.file, loop, self._storage_space)
+        self._archive_watch: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        """Measure free disk space now, and then periodically. Call this before the Raft node starts."""
+        self._storage_space.start()
+        self._quorum.start()
+        self._compactor.start()
+        if (archiving := self._data.archiving) is not None:
+            self._archive_watch = self._loop.create_task(archiving.watch(self._data.store, self._storage_space))
+        self._timer = self._loop.call_later(MEASURE_INTERVAL_S, self._tick)
+
+    def stop(self) -> None:
+        """Stop the measurements and the background compaction."""
+        self._storage_space.stop()
+        self._quorum.stop()
+        self._compactor.stop()
+        if self._archive_watch is not None:
+            self._archive_watch.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def leading(self) -> None:
+        """Check the followers' free disk space before this newly elected leader accepts its first publish."""
+        self._quorum.measure_now()
+        self.update()
+
+    def update(self) -> None:
+        """Decide whether to refuse publishes or pause replication.
+
+        Call this when a member's free space, the set of reachable members or this node's role may have changed.
+        """
+        raft, own = self._raft, self._storage_space
+        configuration, is_leader = raft.configuration, raft.role is Role.LEADER
+        levels = {member: info.space for member, info in self._infos().items()} | {raft.member: own.level}
+        blocking: list[str] = []
+        is_paused = False
+        if configuration is not None and is_leader and own.level is SpaceLevel.OK:
+            if self._quorum.level is not SpaceLevel.OK:  # the waiting publishes will use up their headroom
+                headrooms = self._headrooms()
+                least = quorum_headroom_mib(configuration, headrooms)
+                levels |= {member: SpaceLevel.LOW for member, mib in headrooms.items() if 0 < mib <= least}
+            blocking = members_blocking_publishes(configuration, levels)
+        elif configuration is not None and not is_leader and own.level is SpaceLevel.FULL:
+            if not self._is_first_round_over:
+                levels = dict.fromkeys(configuration.members, SpaceLevel.OK) | levels
+            is_paused = can_commit_without_full_members(configuration, levels)
+        self._log_changes(blocking, is_paused=is_paused, is_accepting=is_leader and not own.refusal)
+        self._blocking, self._is_paused = blocking, is_paused
+        raft.set_space(own.level, own.headroom_mib, claim_space=self._claim_space)
+        refusal = responses.LOW_DISK_SPACE if blocking else own.refusal
+        self._router.refuse_publishes(refusal, self._shortage(is_leader=is_leader))
+
+    def _claim_space(self, size: int) -> bool:
+        return not self._is_paused and self._storage_space.claim(size)
+
+    def _shortage(self, *, is_leader: bool) -> str:
+        """Describe where disk space is low and with what effect, or return "" if there is enough.
+
+        The description appears in `/healthz`, `stan-admin status` and the web console.
+        """
+        own = self._storage_space.shortage
+        if self._blocking:
+            return f"publishes are refused: no quorum has free space, disk space is low on {_quoted(self._blocking)}"
+        if not own:
+            return ""
+        if self._is_paused:
+            return f"replication to this node is paused: {own}"
+        return f"publishes are refused{'' if is_leader else ' if this node becomes leader'}: {own}"
+
+    def _log_changes(self, blocking: list[str], *, is_paused: bool, is_accepting: bool) -> None:
+        if blocking and not self._blocking:
+            logger.error("no quorum has free space, publishes are refused: disk space is low on %s", _quoted(blocking))
+        elif self._blocking and not blocking and is_accepting:
+            logger.info("a quorum of nodes has free disk space again, publishes are accepted")
+        if is_paused and not self._is_paused:
+            logger.error("replication to this node is paused: %s", self._storage_space.shortage)
+        elif self._is_paused and not is_paused:
+            logger.info("replication to this node resumes: the pause for low disk space has ended")
+
+    def _tick(self) -> None:
+        self._timer = self._loop.call_later(MEASURE_INTERVAL_S, self._tick)
+        self._is_first_round_over = True
+        self.update()
+        log = self._data.log
+        self._idle_rounds = self._idle_rounds + 1 if log.lsn == self._last_lsn else 0
+        if self._storage_space.level is not SpaceLevel.OK or self._idle_rounds >= IDLE_ROUNDS:
+            self._raft.write_trim()
+            self._data.writer.shrink()
+        self._last_lsn = log.lsn
+
+    def _infos(self) -> dict[Member, NodeInfo]:
+        """Return the status, including free disk space, that each reachable cluster member has reported.
+
+        A member that needs a snapshot is omitted if it reports enough space. The snapshot may never fit on its disk, so
+        it must not count towards a quorum with free space.
+        """
+        behind = {
+            peer.node_id for peer in self._raft.statistics().peers if peer.next_index <= self._data.log.first_index
+        }
+        return {
+            member: info
+            for member, info in self._raft.peer_infos().items()
+            if member.node_id not in behind or info.space is not SpaceLevel.OK
+        }
+
+    def _headrooms(self) -> dict[Member, int]:
+        """Return the disk space that each reachable cluster member has left above its reserve, in MiB (0 if plenty).
+
+        This node counts as having plenty, because its own space is monitored separately.
+        """
+        return {member: info.headroom_mib for member, info in self._infos().items()} | {self._raft.member: 0}
+
+    def _quorum_space(self) -> Space:
+        """Estimate the disk space that a quorum of nodes will have left once the waiting publishes are written.
+
+        The followers' reports do not include these publishes, because they have not received them yet.
+        """
+        configuration, mib = self._raft.configuration, PLENTY_MIB
+        if configuration is not None and self._raft.role is Role.LEADER:
+            mib = quorum_headroom_mib(configuration, self._headrooms())
+        return Space(QUORUM_RESERVE_BYTES + (mib << 20) - 2 * self._waiting_bytes(), QUORUM_RESERVE_BYTES)
+
+    def _waiting_bytes(self) -> int:
+        leadership = self._router.leadership
+        return 0 if leadership is None else leadership.components.batches.waiting_bytes
+
+    def _unstored_bytes(self) -> int:
+        log, store = self._data.log, self._data.store
+        first = max(store.last_applied()[0] + 1 - log.first_index, 0)
+        return store.pending_bytes + sum(len(entry.command) for entry in log[first : first + UNAPPLIED_COUNTED_MAX])
+
+
+def _quoted(node_ids: list[str]) -> str:
+    return ", ".join(map(quote, node_ids))

@@ -1,1 +1,0 @@
-"""The process, its event loop, and the system around it."""

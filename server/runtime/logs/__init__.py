@@ -1,0 +1,1 @@
+"""Log formatting and log destinations: stderr, files and syslog."""

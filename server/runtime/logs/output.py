@@ -1,0 +1,331 @@
+"""Configures the format, the levels and the destination of log lines (O88-O91, O190-O197, O226).
+
+A line is either `[pid] 2006/01/02 15:04:05.000000 [INF] STREAM: text` or a JSON object. Lines from the embedded NATS
+server have no `STREAM: ` prefix. A single handler on the root logger writes everything to one destination. Modules in
+`server`, `raft` and `store` log through `logging.getLogger(__name__)`. Other libraries are logged at WARNING and above.
+
+The caller writes lines to stderr or a file synchronously, so the log is complete after a crash. A log file on a hung
+disk therefore blocks the whole server. A pipe or terminal that is not being read (`pipe.py`) and a syslog receiver
+(`syslog.py`) never block it.
+"""
+
+import io
+import json
+import logging
+import os
+import sys
+from collections import OrderedDict
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from server.runtime.logs.pipe import PipeHandler
+from server.runtime.logs.rotation import LogFile
+from server.runtime.logs.syslog import (
+    SyslogHandler,
+    local,
+    parse_remote,
+)
+
+TRACE: Final = 5
+"""The log level for per-message lines, below DEBUG. Call `logger.isEnabledFor(TRACE)` once per batch."""
+
+CHILD_LOGGER: Final = "nats-server"
+"""The name of the logger for the embedded NATS server's output, whose own options set its verbosity (O197)."""
+
+RAFT_LOGGER: Final = "raft"
+ENGINE_LOGGER: Final = "raft.engine"
+"""The name of the logger for Raft internals, such as elections and role changes."""
+
+_OWN_LOGGERS: Final = ("server", "raft", "store")
+
+_LABELS: Final = {
+    logging.CRITICAL: ("FTL", "31", "fatal"),
+    logging.ERROR: ("ERR", "31", "error"),
+    logging.WARNING: ("WRN", "0;93", "warning"),
+    logging.INFO: ("INF", "32", "info"),
+    logging.DEBUG: ("DBG", "36", "debug"),
+    TRACE: ("TRC", "33", "trace"),
+}
+"""The label (O190), the ANSI colour (O192) and the JSON name of each log level."""
+
+_LEVELS: Final = {label: level for level, (label, _, _) in _LABELS.items()}
+
+# Log lines contain text from clients, so a control character must neither break the line nor reach a terminal.
+_CONTROLS: Final = {code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0))} | {
+    ord("\n"): "\\n",
+    ord("\r"): "\\r",
+    ord("\t"): "\\t",
+}
+_CONTROLS_EXCEPT_NEWLINE: Final = {code: text for code, text in _CONTROLS.items() if code != ord("\n")}
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogOptions:
+    """The operator's logging settings."""
+
+    stan_debug: bool = False
+    stan_trace: bool = False
+    """Whether trace lines are logged. This does not enable debug lines, which need `stan_debug` (O197)."""
+    raft_logging: bool = False
+    """Whether Raft internals are logged. If False, Raft logs only the events that concern an operator (O429)."""
+    log_file: str = ""
+    """The path of the log file.
+
+    The destination is the first one set of: log file, remote syslog, syslog, stderr (O193).
+    """
+    size_limit_bytes: int = 0
+    """The size at which the log file is rotated, or 0 for no limit (O194)."""
+    files_max: int = 0
+    """The number of log files to keep, including the current one, or 0 to keep all."""
+    remote_syslog: str = ""
+    syslog: bool = False
+    logtime: bool = True
+    """Whether lines have a timestamp. Syslog messages always have their own."""
+    logtime_utc: bool = False
+    is_json: bool = False
+    """Whether each line is a JSON object. Syslog supports only plain text."""
+
+
+class RepeatedLine:
+    """A log message that expands to one line for each of `values`. All the lines are written in one call."""
+
+    __slots__ = ("texts",)
+
+    def __init__(self, text: str, values: Iterable[str]) -> None:
+        self.texts = [text % thing for thing in values]
+
+    def __str__(self) -> str:
+        return "\n".join(self.texts)
+
+
+def _texts(record: logging.LogRecord) -> list[str]:
+    return record.msg.texts if isinstance(record.msg, RepeatedLine) else [record.getMessage()]
+
+
+class TextFormatter(logging.Formatter):
+    """Formats a record as `STREAM: text`, followed by any traceback. Lines from the NATS server have no prefix."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the formatted record, without a trailing newline."""
+        head = self._head(record) + ("" if record.name == CHILD_LOGGER else "STREAM: ")
+        text = "\n".join([head + one.translate(_CONTROLS) for one in _texts(record)])
+        if record.exc_info:
+            text = f"{text}\n{self.formatException(record.exc_info).translate(_CONTROLS_EXCEPT_NEWLINE)}"
+        return text
+
+    def _head(self, _record: logging.LogRecord) -> str:
+        """Return the prefix for each line of the record."""
+        return ""
+
+
+class LineFormatter(TextFormatter):
+    """Formats a record as a human-readable line with the PID, the time and the level (O190)."""
+
+    def __init__(self, *, pid: int, logtime: bool, is_utc: bool = False, colours: bool = False) -> None:
+        super().__init__()
+        self._pid = pid
+        self._logtime = logtime
+        self._is_utc = is_utc
+        self._colours = colours
+
+    def _head(self, record: logging.LogRecord) -> str:
+        label, colour, _ = _label(record.levelno)
+        if self._colours:
+            label = f"\x1b[{colour}m{label}\x1b[0m"
+        moment = ""
+        if self._logtime:
+            moment = f"{_timestamp(record.created, is_utc=self._is_utc):%Y/%m/%d %H:%M:%S.%f} "
+        return f"[{self._pid}] {moment}[{label}] "
+
+
+class JsonFormatter(logging.Formatter):
+    """Formats a record as one JSON object in ASCII.
+
+    | key | value |
+    |---|---|
+    | `time` | RFC 3339 with microseconds and zone; absent without `logtime` |
+    | `level` | `info`, `warning`, `error`, `fatal`, `debug`, `trace` |
+    | `source` | `stream`, or `nats` for lines from the embedded NATS server |
+    | `pid` | this process's PID, an integer |
+    | `message` | the unescaped message, without `STREAM: ` |
+    | `exception` | the traceback, with newlines; absent if there is no exception |
+    """
+
+    def __init__(self, *, pid: int, logtime: bool, is_utc: bool = False) -> None:
+        super().__init__()
+        self._pid = pid
+        self._logtime = logtime
+        self._is_utc = is_utc
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the JSON object, without a trailing newline."""
+        entry: dict[str, str | int] = {}
+        if self._logtime:
+            moment = _timestamp(record.created, is_utc=self._is_utc).isoformat(timespec="microseconds")
+            entry["time"] = moment.replace("+00:00", "Z")
+        entry["level"] = _label(record.levelno)[2]
+        entry["source"] = "nats" if record.name == CHILD_LOGGER else "stream"
+        entry["pid"] = self._pid
+        if record.exc_info:
+            entry["exception"] = _unicode(self.formatException(record.exc_info))
+        return "\n".join([json.dumps({**entry, "message": _unicode(text)}) for text in _texts(record)])
+
+
+class RateLimit:
+    """Admits one log line per key and interval, and counts the lines that it suppresses.
+
+    At most `keys_max` keys are tracked. The least recently admitted key is evicted first, which can admit a line early
+    but never suppresses one wrongly.
+    """
+
+    __slots__ = ("_admitted", "_interval_ns", "_keys_max")
+
+    def __init__(self, interval_ns: int, keys_max: int = 1024) -> None:
+        self._interval_ns = interval_ns
+        self._keys_max = keys_max
+        self._admitted: OrderedDict[str, tuple[int, int]] = OrderedDict()  # key -> admitted at, suppressed since
+
+    def admit(self, key: str, now_ns: int) -> int | None:
+        """Decide whether a rate-limited log line with `key` may be written at the monotonic time `now_ns`.
+
+        Return None if it must be suppressed, or else the number of lines suppressed for `key` since the last one
+        written.
+        """
+        admitted_ns, suppressed = self._admitted.get(key, (None, 0))
+        if admitted_ns is not None and now_ns - admitted_ns < self._interval_ns:
+            self._admitted[key] = (admitted_ns, suppressed + 1)
+            return None
+        self._admitted[key] = (now_ns, 0)
+        self._admitted.move_to_end(key)
+        if len(self._admitted) > self._keys_max:
+            self._admitted.popitem(last=False)
+        return suppressed
+
+
+def set_up(options: LogOptions) -> None:
+    """Send all log lines of this process to the destination in `options`, replacing any earlier setup.
+
+    Raises OSError if the log file cannot be opened, and LogTargetError if the syslog receiver cannot be used. The
+    earlier setup then remains in effect. Option validation must already have rejected JSON output to syslog.
+    """
+    handler = _target(options)
+    tear_down()
+    root = logging.getLogger()
+    root.addHandler(handler)
+    root.setLevel(logging.WARNING)
+    logging.getLogger(CHILD_LOGGER).setLevel(TRACE)
+    set_levels(options)
+
+
+def set_levels(options: LogOptions) -> None:
+    """Apply the debug, trace and Raft logging switches in `options`. The destination and the format do not change.
+
+    Lines from the embedded NATS server are never filtered, because its own switches select them (O197).
+    """
+    level = TRACE if options.stan_trace else logging.DEBUG if options.stan_debug else logging.INFO
+    for name in _OWN_LOGGERS:
+        logging.getLogger(name).setLevel(level)
+    logging.getLogger(RAFT_LOGGER).setLevel(level if options.raft_logging else max(level, logging.INFO))
+    logging.getLogger(ENGINE_LOGGER).setLevel(logging.NOTSET if options.raft_logging else logging.WARNING)
+    for handler in _installed():
+        handler.removeFilter(_is_not_own_debug)
+        if not options.stan_debug:
+            handler.addFilter(_is_not_own_debug)
+
+
+def tear_down() -> None:
+    """Remove the handler that `set_up` installed, and close its log file or connection."""
+    for handler in _installed():
+        logging.getLogger().removeHandler(handler)
+        handler.close()
+
+
+def reopen() -> None:
+    """Reopen the log file by name and log the result. This supports external log rotation by renaming (O226)."""
+    log_files = [handler for handler in _installed() if isinstance(handler, LogFile)]
+    if not log_files:
+        logger.info("File log re-open ignored, not a file logger")
+    for log_file in log_files:
+        try:
+            log_file.reopen()
+        except OSError as error:
+            reason = f"{log_file.path}: {error.strerror}"
+            logger.error("File log re-open failed, still using the old file: %s", reason)  # noqa: TRY400  not a bug
+        else:
+            logger.info("File log re-opened")
+
+
+def log_child_line(level: str, text: str) -> None:
+    """Log a line from the embedded NATS server with this process's PID and the current time (O117).
+
+    `level` is a label such as `WRN`. An unknown label is treated as `INF`.
+    """
+    logging.getLogger(CHILD_LOGGER).log(_LEVELS.get(level, logging.INFO), "%s", text)
+
+
+def _target(options: LogOptions) -> logging.Handler:
+    """Create the handler for the destination in `options`. Raises OSError or LogTargetError."""
+    if options.log_file:
+        target = _file(options)
+    elif options.remote_syslog or options.syslog:
+        assert not options.is_json
+        receiver = parse_remote(options.remote_syslog) if options.remote_syslog else local()
+        target = SyslogHandler(receiver, is_utc=options.logtime_utc)
+        target.setFormatter(TextFormatter())
+        return target
+    else:
+        target = _stderr()
+    pid, logtime, is_utc = os.getpid(), options.logtime, options.logtime_utc
+    if options.is_json:
+        target.setFormatter(JsonFormatter(pid=pid, logtime=logtime, is_utc=is_utc))
+    else:
+        colours = not options.log_file and sys.stderr is not None and sys.stderr.isatty()
+        target.setFormatter(LineFormatter(pid=pid, logtime=logtime, is_utc=is_utc, colours=colours))
+    return target
+
+
+def _file(options: LogOptions) -> logging.Handler:
+    """Create the handler for the log file, which may also be a pipe or a device. Raises OSError."""
+    path = Path(options.log_file)
+    if path.exists() and not path.is_file():  # /dev/stdout, a named pipe
+        with path.open("ab", buffering=0) as stream:
+            return PipeHandler(stream.fileno())
+    return LogFile(options.log_file, size_limit_bytes=options.size_limit_bytes, files_max=options.files_max)
+
+
+def _stderr() -> logging.Handler:
+    if sys.stderr is None:  # closed by the parent process
+        return logging.NullHandler()
+    try:
+        return PipeHandler(sys.stderr.fileno())
+    except io.UnsupportedOperation:  # replaced by an object in memory
+        return logging.StreamHandler(sys.stderr)
+
+
+def _installed() -> list[logging.Handler]:
+    ours = (TextFormatter, JsonFormatter)
+    return [handler for handler in logging.getLogger().handlers if isinstance(handler.formatter, ours)]
+
+
+def _label(level: int) -> tuple[str, str, str]:
+    """Return the label, the colour and the JSON name of the highest known level that does not exceed `level`."""
+    return next((label for bound, label in _LABELS.items() if level >= bound), _LABELS[TRACE])
+
+
+def _timestamp(created_s: float, *, is_utc: bool) -> datetime:
+    moment = datetime.fromtimestamp(created_s, tz=UTC)
+    return moment if is_utc else moment.astimezone()
+
+
+def _unicode(text: str) -> str:
+    """Escape the surrogates that stand for invalid UTF-8 bytes, because JSON does not allow them."""
+    return text.encode("utf-8", "backslashreplace").decode()
+
+
+def _is_not_own_debug(record: logging.LogRecord) -> bool:
+    return record.levelno != logging.DEBUG or record.name == CHILD_LOGGER

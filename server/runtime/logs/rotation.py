@@ -1,0 +1,249 @@
+"""Writes log lines to a file, and rotates the file when it grows too large or reopens it on request (O194, O226).
+
+A line is never split across files. A rotated file keeps its name, with a timestamp appended. If the path no longer
+refers to the open file, the operator has moved it, so the path is reopened and nothing is renamed.
+
+A file is open at all times. If a new file cannot be opened, the old one remains in use.
+"""
+
+import logging
+import os
+import re
+import stat
+from collections.abc import Callable
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from server import clock
+from server.runtime.logs.pipe import write_stderr
+
+LOG_FILE_MODE: Final = 0o640
+"""The permissions of a new log file, before the umask. Source: O194."""
+
+_SECOND_NS: Final = 1_000_000_000
+_STAMP: Final = re.compile(r"\.[0-9]{4}(?:\.[0-9]{2}){5}\.[0-9]{9}")
+"""The timestamp suffix of a rotated log file. Files without this suffix are never removed."""
+
+
+class LogFile(logging.Handler):
+    """A log handler that appends to the file at `path`, and rotates it by size.
+
+    The file is rotated when it exceeds `size_limit_bytes` (0 means never). `files_max` files are kept, including the
+    current one (0 means all). `now_ns` supplies the timestamps for rotated files. Raises OSError if the file cannot be
+    opened.
+    """
+
+    def __init__(
+        self,
+        path: str,
+        *,
+        size_limit_bytes: int = 0,
+        files_max: int = 0,
+        now_ns: Callable[[], int] = clock.now_ns,
+    ) -> None:
+        descriptor = _open(path)
+        super().__init__()
+        self.path = path
+        self._descriptor = -1
+        self._size_limit_bytes = size_limit_bytes
+        self._files_max = files_max
+        self._now_ns = now_ns
+        self._lost_count = 0
+        self._is_torn = False
+        self._use(descriptor)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Write a line. Never raises.
+
+        Lines that cannot be written are counted. The first of them, and any fatal ones, are written to stderr.
+        """
+        try:
+            line = self._line(record)
+            if self._lost_count:
+                lost = _record(logging.WARNING, "%d earlier log lines could not be written", self._lost_count)
+                line = self._line(lost) + line
+            try:
+                self._append(line)
+            except OSError as error:
+                self._count_lost(error, line, record.levelno)
+                return
+            self._lost_count = 0
+            if self._rotate_at_bytes and self._size_bytes > self._rotate_at_bytes:
+                self._rotate()
+        except Exception:  # noqa: BLE001  a logging error must not reach the caller
+            self.handleError(record)
+
+    def reopen(self) -> None:
+        """Switch to the file that `path` refers to now. Raises OSError, in which case the old file remains in use."""
+        self.acquire()
+        try:
+            self._switch_to(_open(self.path))
+        finally:
+            self.release()
+
+    def close(self) -> None:
+        """Close the file. The handler must not be used afterwards."""
+        self.acquire()
+        try:
+            # Invalidate the descriptor, because its number may be reused and a late line would go to another file.
+            if self._descriptor >= 0:
+                os.close(self._descriptor)
+                self._descriptor = -1
+        finally:
+            self.release()
+        super().close()
+
+    def _use(self, descriptor: int) -> None:
+        status = os.fstat(descriptor)
+        self._descriptor = descriptor
+        self._size_bytes = status.st_size
+        # Pipes and devices are not renamed.
+        self._rotate_at_bytes = self._size_limit_bytes if stat.S_ISREG(status.st_mode) else 0
+        self._is_torn = False
+
+    def _switch_to(self, descriptor: int) -> None:
+        old = self._descriptor
+        self._use(descriptor)
+        os.close(old)
+
+    def _line(self, record: logging.LogRecord) -> bytes:
+        return f"{self.format(record)}\n".encode("utf-8", "backslashreplace")
+
+    def _append(self, line: bytes) -> None:
+        """Append `line`, or raise OSError. After a partial write, the next line starts with a newline."""
+        rest = memoryview(b"\n" + line if self._is_torn else line)
+        while rest:
+            written = os.write(self._descriptor, rest)
+            self._size_bytes += written
+            rest = rest[written:]
+            self._is_torn = bool(rest)
+
+    def _log_directly(self, level: int, text: str, *values: object) -> None:
+        """Write a message from this handler, bypassing the logger to avoid recursion.
+
+        Never raises, so that the operation being reported continues.
+        """
+        line = self._line(_record(level, text, *values))
+        try:
+            self._append(line)
+        except OSError as error:
+            self._count_lost(error, line, level)
+
+    def _count_lost(self, error: OSError, line: bytes, level: int) -> None:
+        """Count a line that could not be written, and copy it to stderr if it is the first one or is fatal."""
+        self._lost_count += 1
+        if self._lost_count == 1:
+            reason = f"{self.path}: {error.strerror}"
+            write_stderr(
+                self._line(_record(logging.ERROR, "Cannot write to the log file, dropping lines: %s", reason)) + line
+            )
+        elif level >= logging.CRITICAL:
+            write_stderr(line)
+
+    def _rotate(self) -> None:
+        self._size_bytes = os.fstat(self._descriptor).st_size  # another process may have truncated the file
+        if self._size_bytes <= self._rotate_at_bytes:
+            return
+        # Rename the target of a symbolic link rather than the link, which may be /dev/stdout.
+        target = Path(self.path)
+        if target.is_symlink():
+            target = target.resolve()
+        try:
+            backup = self._rename_and_reopen(target) if self._is_current(target) else None
+            if backup is None:
+                self._reopen_moved()
+                return
+        except OSError as error:
+            # Doubling the threshold keeps the number of retries and error lines low, however small the limit is.
+            self._rotate_at_bytes = 2 * self._size_bytes
+            reason = f"{error.strerror}, next attempt at {self._rotate_at_bytes} bytes"
+            self._log_directly(
+                logging.ERROR, "Log rotation failed, still using the old file: %s: %s", self.path, reason
+            )
+            return
+        self._log_directly(logging.INFO, 'Rotated log, backup saved as "%s"', backup)
+        if self._files_max:
+            self._remove_old(target)
+
+    def _is_current(self, target: Path) -> bool:
+        """Return whether `target` is the file that is currently open."""
+        try:
+            return os.path.samestat(target.lstat(), os.fstat(self._descriptor))
+        except FileNotFoundError:
+            return False
+
+    def _reopen_moved(self) -> None:
+        """Reopen `path` after another process has renamed or removed the file without sending SIGUSR1.
+
+        Raises OSError.
+        """
+        self._switch_to(_open(self.path))
+        # If the path can be opened but never matches the open file, avoid a retry after every line.
+        if self._size_bytes > self._rotate_at_bytes:
+            self._rotate_at_bytes = 2 * self._size_bytes
+        self._log_directly(logging.INFO, "File log re-opened: the old file was moved or removed")
+
+    def _rename_and_reopen(self, target: Path) -> str | None:
+        """Rename the current file, open a new one, and return the backup's name.
+
+        Returns None if another process has moved the file first. Raises OSError, in which case the old file has its
+        name back or, failing that, logging continues into the backup.
+        """
+        stamp_ns = self._now_ns()
+        while os.path.lexists(backup := f"{target}{_stamp(stamp_ns)}"):  # renaming would replace it
+            stamp_ns += 1
+        try:
+            target.rename(backup)
+        except FileNotFoundError:
+            return None
+        try:
+            descriptor = _open(str(target))
+        except OSError:
+            Path(backup).rename(target)
+            raise
+        self._switch_to(descriptor)
+        return backup
+
+    def _remove_old(self, target: Path) -> None:
+        """Remove the oldest backups, so that at most `files_max` log files remain.
+
+        Backups are ordered by modification time, because their names repeat an hour when daylight saving time ends.
+        """
+        try:
+            with os.scandir(target.parent) as entries:
+                found = [(entry.stat().st_mtime_ns, entry.name) for entry in entries if _is_backup(entry, target.name)]
+        except OSError as error:
+            self._log_directly(logging.ERROR, "Cannot list old log files: %s: %s", target.parent, error.strerror)
+            return
+        for _, name in sorted(found)[: max(len(found) - (self._files_max - 1), 0)]:
+            backup = target.with_name(name)
+            try:
+                backup.unlink()
+            except OSError as error:
+                self._log_directly(logging.ERROR, "Cannot remove old log file: %s: %s", backup, error.strerror)
+            else:
+                self._log_directly(logging.INFO, 'Purged log file "%s"', backup)
+
+
+def _is_backup(entry: os.DirEntry[str], name: str) -> bool:
+    return (
+        entry.name.startswith(name)
+        and _STAMP.fullmatch(entry.name, len(name)) is not None
+        and entry.is_file(follow_symlinks=False)
+    )
+
+
+def _stamp(now_ns: int) -> str:
+    """Return the timestamp suffix for a rotated log file. It is in local time, as in the original Go server."""
+    seconds, rest_ns = divmod(now_ns, _SECOND_NS)
+    moment = datetime.fromtimestamp(seconds, tz=UTC).astimezone()
+    return f".{moment:%Y.%m.%d.%H.%M.%S}.{rest_ns:09d}"
+
+
+def _record(level: int, text: str, *values: object) -> logging.LogRecord:
+    return logging.LogRecord(__name__, level, __file__, 0, text, values, None)
+
+
+def _open(path: str) -> int:
+    return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, LOG_FILE_MODE)

@@ -1,0 +1,65 @@
+"""Reaps orphaned zombie processes when the server runs as PID 1 of a container.
+
+The kernel makes PID 1 the parent of every process whose parent has exited. When such a process exits, it remains a
+zombie until PID 1 waits for it. Here, orphans are the processes around a nats-server that has exited, and those left by
+`docker exec`.
+
+The server's own children must be left to the code that started them, which waits for them promptly. A zombie is
+therefore treated as an orphan only if it is found by two consecutive checks.
+"""
+
+import asyncio
+import logging
+import os
+import sys
+from typing import Final
+
+logger = logging.getLogger(__name__)
+
+INIT_PID: Final = 1
+
+CHECK_INTERVAL_S: Final = 5.0
+"""The interval between two checks for zombies, in seconds.
+
+It is much longer than the event loop takes to wait for one of the server's own children.
+"""
+
+
+class OrphanReaper:
+    """Periodically reaps orphaned zombie processes. Use it only from the thread that runs `loop`."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._seen = 0
+        """The PID of the zombie that the last check found, or 0 if it found none."""
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Check for zombies now, and then every `CHECK_INTERVAL_S`."""
+        self._timer = self._loop.call_later(CHECK_INTERVAL_S, self.start)
+        self._check()
+
+    def stop(self) -> None:
+        """Stop checking. Idempotent."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _check(self) -> None:
+        zombie = _find_zombie()
+        if zombie and zombie == self._seen:
+            os.waitpid(zombie, 0)  # does not block, because the process has exited
+            logger.debug("reaped orphaned process pid=%d", zombie)
+            zombie = _find_zombie()
+        self._seen = zombie
+
+
+def _find_zombie() -> int:
+    """Return the PID of a zombie child without reaping it, or 0 if there is none."""
+    if sys.platform == "win32":
+        return 0
+    try:
+        found = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except ChildProcessError:
+        return 0
+    return found.si_pid if found is not None else 0

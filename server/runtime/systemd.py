@@ -1,0 +1,136 @@
+"""Sends state changes and watchdog pings to systemd or a compatible service manager, one datagram per event.
+
+Source: sd_notify(3), sd_watchdog_enabled(3). Nothing is sent unless `NOTIFY_SOCKET` is set. No call blocks or raises,
+because an unresponsive service manager must not affect the server.
+"""
+
+import asyncio
+import logging
+import os
+import re
+import socket
+import sys
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Final, Self
+
+from server.clock import monotonic_ns
+
+logger = logging.getLogger(__name__)
+
+SOCKET_VARIABLE: Final = "NOTIFY_SOCKET"
+"""The environment variable with the notification socket: a path, or `@` followed by an abstract socket name."""
+WATCHDOG_VARIABLE: Final = "WATCHDOG_USEC"
+"""The environment variable with the watchdog timeout, in microseconds."""
+WATCHDOG_PID_VARIABLE: Final = "WATCHDOG_PID"
+"""The environment variable with the PID of the process that must send the watchdog pings."""
+
+VARIABLES: Final = (SOCKET_VARIABLE, WATCHDOG_VARIABLE, WATCHDOG_PID_VARIABLE)
+"""The systemd environment variables. They apply to this process only, so child processes must not inherit them."""
+
+
+class Notifier:
+    """The sd_notify socket to the service manager. Create it with `from_environment`, and `close` it at exit."""
+
+    __slots__ = ("_address", "_socket", "watchdog_interval_s")
+
+    watchdog_interval_s: float | None
+    """The interval between watchdog pings in seconds, which is half of the timeout. None if the watchdog is off."""
+
+    def __init__(self, address: str, *, watchdog_interval_s: float | None = None) -> None:
+        self._address = b"\0" + os.fsencode(address[1:]) if address.startswith("@") else os.fsencode(address)
+        self._socket: socket.socket | None = None
+        self.watchdog_interval_s = None
+        if sys.platform == "win32" or not address.startswith(("/", "@")):
+            return
+        try:
+            # The socket stays open, so that a server that has run out of descriptors can still send pings.
+            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        except OSError as error:
+            logger.warning("cannot create the sd_notify socket: %s; systemd will not be notified", error.strerror)
+            return
+        self._socket.setblocking(False)
+        self.watchdog_interval_s = watchdog_interval_s
+
+    @classmethod
+    def from_environment(cls, environ: Mapping[str, str], *, pid: int | None = None) -> Self:
+        """Create a notifier from the systemd variables in `environ`. `pid` defaults to this process's PID."""
+        interval_s = _watchdog_interval_s(environ, os.getpid() if pid is None else pid)
+        return cls(environ.get(SOCKET_VARIABLE, ""), watchdog_interval_s=interval_s)
+
+    def ready(self) -> None:
+        """Report that startup or a reload is complete."""
+        self._send("READY=1")
+
+    def reloading(self) -> None:
+        """Report that a reload has started. `ready` reports its completion."""
+        self._send("RELOADING=1", f"MONOTONIC_USEC={monotonic_ns() // 1000}")
+
+    def stopping(self) -> None:
+        """Report that the shutdown has started."""
+        self._send("STOPPING=1")
+
+    def watchdog(self) -> None:
+        """Send a watchdog ping."""
+        self._send("WATCHDOG=1")
+
+    def close(self) -> None:
+        """Close the socket. Later notifications are dropped. Idempotent."""
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
+
+    def _send(self, *assignments: str) -> None:
+        if self._socket is None:
+            return
+        try:
+            self._socket.sendto("\n".join(assignments).encode(errors="replace"), self._address)
+        except OSError as error:
+            logger.debug("sd_notify %s failed: %s", assignments[0], error.strerror or error)
+
+
+@dataclass(slots=True)
+class SystemdWatchdog:
+    """Sends watchdog pings while the server is healthy. Stop it when the shutdown starts.
+
+    The pings are sent from the event loop, so they also cease if the loop hangs.
+    """
+
+    notifier: Notifier
+    loop: asyncio.AbstractEventLoop
+    is_healthy: Callable[[], bool]
+    _was_healthy: bool = True
+    _timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Send a ping now and then at every interval. Does nothing if the watchdog is off."""
+        interval_s = self.notifier.watchdog_interval_s
+        if interval_s is not None:
+            # Schedule first, so that an exception in the check does not end the pings.
+            self._timer = self.loop.call_later(interval_s, self.start)
+            self._check()
+
+    def stop(self) -> None:
+        """Stop sending pings."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _check(self) -> None:
+        is_healthy = self.is_healthy()
+        if is_healthy:
+            self.notifier.watchdog()
+        if is_healthy != self._was_healthy:
+            self._was_healthy = is_healthy
+            if is_healthy:
+                logger.info("healthy again: resuming systemd watchdog pings")
+            else:
+                logger.error("not healthy: suspending systemd watchdog pings until the server recovers")
+
+
+def _watchdog_interval_s(environ: Mapping[str, str], pid: int) -> float | None:
+    if environ.get(WATCHDOG_PID_VARIABLE, str(pid)) != str(pid):
+        return None
+    if not re.fullmatch("[0-9]{1,19}", environ.get(WATCHDOG_VARIABLE, "")):
+        return None
+    return int(environ[WATCHDOG_VARIABLE]) / 2 / 1_000_000 or None

@@ -1,1 +1,0 @@
-"""Finds out whether clients still live, by heartbeats, and whether another server has our cluster ID."""

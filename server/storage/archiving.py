@@ -1,0 +1,108 @@
+"""Sets up the archiving of messages that limits remove, connecting the store's archiver to the script (O551)."""
+
+import asyncio
+import logging
+import os
+from dataclasses import dataclass
+from functools import lru_cache
+from pathlib import Path
+from typing import Final, Self
+
+from server.config.model import Options
+from server.storage.archive_scripts import ArchiveScripts
+from server.storage.disk_watch import StorageSpace
+from store.archive.files import DIRECTORY, archived_bytes, part_bytes, unfinished_slices
+from store.archive.slices import BoundsOf
+from store.lmdb.archiver import Archiver
+from store.store import Store
+
+logger = logging.getLogger(__name__)
+
+CHECK_S: Final = 1.0
+"""The interval between checks of the free disk space, in seconds."""
+
+SPLITTING_CHECK_S: Final = 0.05
+"""The interval at which archiving is resumed while an archive file is being written in several parts, in seconds.
+
+It is short because each part waits for the archive script to process an earlier one.
+"""
+
+DRAIN_INTERVAL_S: Final = 10.0
+"""Minimum seconds between two attempts to free a nearly full disk by archiving removed messages early.
+
+Each attempt calls the operator's archive script for every channel. The minimum does not apply once publishes are
+refused.
+"""
+
+BOUNDS_MAX: Final = 64 * 1024
+"""The number of channels for which the size and age limits of archive files are cached.
+
+The cache needs a limit because channels are created and deleted for as long as the server runs.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Archiving:
+    """The components that archive the messages that limits remove from a FILE store.
+
+    `archiver` writes the messages to files, and `scripts` runs the operator's archive script on each file.
+    """
+
+    archiver: Archiver
+    scripts: ArchiveScripts
+    directory: Path
+
+    @classmethod
+    def of(cls, options: Options, directory: Path, *, is_encrypted: bool) -> Self | None:
+        """Set up archiving for the data in `directory`, or return None if it is not configured. Raises OSError.
+
+        If `is_encrypted` is true, the archived payloads are encrypted (O553).
+        """
+        script = options.file.slice_archive_script
+        if options.store != "FILE" or not script:
+            return None
+        scripts = ArchiveScripts(script, os.environ, unfinished_slices(directory))
+        payloads = options.encryption.payload_cipher() if is_encrypted else None
+        return cls(Archiver(directory, _bounds_of(options), scripts.call, payloads), scripts, directory)
+
+    def adopt_limits(self, options: Options) -> None:
+        """Update the size and age limits of archive files after the channel limits have been reloaded."""
+        self.archiver.bounds_of = _bounds_of(options)
+
+    async def watch(self, store: Store, storage_space: StorageSpace) -> None:
+        """Archive removed messages early to free their space while the disk is nearly full (O606, O607).
+
+        This runs until it is cancelled.
+        """
+        loop = asyncio.get_running_loop()
+        drain_s, has_warned = 0.0, False
+        while True:
+            check_s = loop.time() + CHECK_S
+            while loop.time() < check_s:
+                await asyncio.sleep(SPLITTING_CHECK_S if self.archiver.is_splitting else CHECK_S / 4)
+                store.resume_work()
+            try:
+                if storage_space.refusal or (loop.time() >= drain_s and storage_space.is_nearly_full()):
+                    drain_s = loop.time() + DRAIN_INTERVAL_S
+                    self.archiver.drain(store.state)
+                    store.resume_work()
+            except OSError as error:
+                logger.warning("the archive's disk space cannot be measured: %s", error)
+            has_warned = bool(storage_space.refusal) and (has_warned or await asyncio.to_thread(self._warn_of_files))
+
+    def _warn_of_files(self) -> bool:
+        """Warn if archive files are accumulating because the script does not remove them. Return whether they are."""
+        size = archived_bytes(self.directory)
+        if size <= 2 * part_bytes(self.directory):
+            return False
+        logger.warning(
+            "archive files take disk space until the archive script moves or removes them: directory=%s bytes=%d",
+            self.directory / DIRECTORY, size,
+        )  # fmt: skip
+        return True
+
+
+def _bounds_of(options: Options) -> BoundsOf:
+    """Return a cached function that maps a channel name to the size and age limits of its archive files."""
+    rules = options.limits.rules()
+    return lru_cache(BOUNDS_MAX)(lambda name: options.file.unit_bounds(rules.limits_of(name)))

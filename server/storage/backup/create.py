@@ -1,0 +1,128 @@
+"""Creates a backup of a node's data directory, whether or not its server is running.
+
+Rules:
+- Entries are acknowledged once they are in the journal, and the store is written later. The backup therefore reads the
+  journal's last index first, and copies the store only when the store has reached that index. Otherwise it fails.
+- Uncommitted entries may be truncated from the journal. The backup then waits only for the new, lower last index.
+- A follower may lack entries that other nodes have acknowledged. The backup waits for entries in transit. A follower
+  that is disconnected from the cluster can only be detected by querying the leader, so the caller may pass the nodes'
+  monitoring URLs.
+- The copy is checked in the same way as by `verify` before it is renamed to the backup's name.
+"""
+
+import time
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from raft.journal.tail import read_last_index
+from server.clock import now_ns
+from server.config.units import SECOND_NS
+from server.errors import DataError, UnavailableError
+from server.storage.backup.commit_index import committed_index
+from server.storage.backup.directory import DataPaths, find_data_paths
+from server.storage.backup.file import seal
+from server.storage.backup.format import Manifest
+from server.storage.backup.report import Report, report
+from store.files.directory import is_in_use
+from store.files.system import sync_directory
+from store.files.temporary import TemporaryDirectory
+from store.lmdb.check import check_file, check_structure
+from store.lmdb.environment import DATA_FILE
+from store.lmdb.live import copy_live, read_applied
+
+DIRECTORY_PREFIX: Final = ".stan-backup-"
+"""The name prefix of the temporary directories in which backups are written."""
+
+POLL_S: Final = 0.05
+"""The interval between reads of the store's applied index, in seconds."""
+
+JOURNAL_INTERVAL_S: Final = 1.0
+"""The interval between checks of whether the journal was truncated, in seconds. Each reads up to two files."""
+
+REPLICATION_WAIT_S: Final = 1.0
+"""Seconds that a backup of a follower waits for log entries that are still on their way from the leader.
+
+It is longer than a leader keeps serving without responses from its followers.
+"""
+
+
+def make_backup(directory: Path, file: Path, *, wait_s: float, monitoring_urls: Sequence[str] = ()) -> Report:
+    """Write a backup of the data directory to `file`, replacing any existing file, and return a summary. Blocks.
+
+    `wait_s` is the timeout for the store to catch up with the entries that were acknowledged before the call.
+
+    Raises DataError, UnavailableError, StoreError, RaftError, OSError. In that case `file` is unchanged.
+    """
+    created = current_timestamp()
+    paths = find_data_paths(directory)
+    _check_length(paths)
+    wanted = committed_index(monitoring_urls) if monitoring_urls else 0
+    _await_entries(paths, wanted, wait_s)
+    return write_backup(paths.store, file, created)
+
+
+def current_timestamp() -> str:
+    """Return the current time in the manifest's format: RFC 3339, in UTC and whole seconds."""
+    return datetime.fromtimestamp(now_ns() // SECOND_NS, tz=UTC).isoformat().replace("+00:00", "Z")
+
+
+def write_backup(store: Path, file: Path, created: str) -> Report:
+    """Copy the LMDB environment in `store`, verify the copy, and turn it into the backup `file`.
+
+    Raises the same exceptions as `make_backup`.
+    """
+    with TemporaryDirectory(DIRECTORY_PREFIX, file.parent) as temporary:  # on the file system of `file`, for the rename
+        copy = temporary / DATA_FILE
+        copy_live(store, temporary)
+        checked = check_file(copy)
+        if not checked.state.cluster_id:
+            raise DataError(f'"{store.parent}" contains no data yet: its server has never been ready')
+        manifest = Manifest(
+            cluster_id=checked.identity.cluster_id,
+            node_id=checked.identity.node_id,
+            index=checked.index,
+            term=checked.term,
+            created=created,
+            data_bytes=copy.stat().st_size,
+        )
+        seal(copy, manifest)
+        copy.rename(file)
+        sync_directory(file.parent)
+    return report(str(file), checked, created=created)
+
+
+def _check_length(paths: DataPaths) -> None:
+    """Check that the LMDB file is not truncated, because reading past its end would kill the process.
+
+    The check is skipped if a server is running, because the server performed it at startup.
+    """
+    if not is_in_use(paths.path):
+        check_structure(paths.store / DATA_FILE)
+
+
+def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
+    """Wait until the store has every entry that was acknowledged before the call."""
+    if paths.is_clustered and not wanted and is_in_use(paths.path):
+        time.sleep(REPLICATION_WAIT_S)
+    last_index = read_last_index(paths.journal)
+    checked_s = time.monotonic()
+    deadline_s = checked_s + wait_s
+    while (applied := read_applied(paths.store)[1]) < max(wanted, last_index):
+        now_s = time.monotonic()
+        missing = f'"{paths.path}" has entry {applied} in its store and needs entry {max(wanted, last_index)}'
+        if not is_in_use(paths.path):
+            raise DataError(
+                f"{missing}, which its server had not stored when it stopped: start the server and retry when it is"
+                " ready, or back up another node of the cluster; if no other node is left, use --survivor"
+            )
+        if now_s > deadline_s:
+            raise UnavailableError(
+                f"{missing}, which was not committed within {wait_s:g} s: no quorum is reachable, or"
+                " the node is far behind; back up another node"
+            )
+        if now_s > checked_s + JOURNAL_INTERVAL_S:
+            last_index = min(last_index, read_last_index(paths.journal))
+            checked_s = time.monotonic()
+        time.sleep(POLL_S)

@@ -1,0 +1,210 @@
+"""Encrypts or decrypts all data in the data directory or database of a stopped server.
+
+The rules for databases are in `store/sql/conversion.py`. For data directories:
+- The data gets a new data key. When the command finishes, no older key is needed, and the directory's files contain no
+  byte of the previous data.
+- If the command is interrupted at any point, a server can still start on the directory, and running the command again
+  resumes the work.
+- The journal keeps only the entries that the store lacks. Other nodes that need older entries receive a snapshot.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from raft.journal.alignment import align_journal
+from raft.journal.files import SPARE_SUFFIX, UNSYNCED_FILE, open_journal
+from raft.journal.identity import read_identity
+from raft.snapshot.files import SnapshotFiles
+from server.config.sql import SqlOptions
+from server.errors import DataError
+from server.storage.backup.directory import find_data_paths
+from server.storage.database import close_locked, open_locked
+from store.encryption.key_file import read_key_file, write_key_file
+from store.encryption.keyring import Keyring, open_keyring, stored_keyring
+from store.encryption.operator_key import OperatorKey
+from store.files.directory import SNAPSHOT_DIRECTORY, DataDirectory
+from store.lmdb import layout
+from store.lmdb.check import check_structure
+from store.lmdb.conversion import compact, convert
+from store.lmdb.environment import (
+    DATA_FILE,
+    Environment,
+    StoreIdentity,
+    open_environment,
+    put_keys,
+    read_meta,
+    read_store_identity,
+)
+from store.lmdb.records import decode_applied
+from store.lmdb.stored import PLAIN_ID
+from store.sql.conversion import convert as convert_tables
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reencrypted:
+    """The result of encrypting or decrypting a data directory or database."""
+
+    path: str
+    """The data directory, or the location of the database."""
+    cipher: str | None
+    """The name of the cipher that now encrypts all data, or None if the data is not encrypted."""
+    store_bytes: int | None = None
+    """The size of the LMDB data file afterwards, in bytes. None for a database or a dry run."""
+
+
+def reencrypt(
+    directory: Path,
+    operator_key: OperatorKey,
+    on_progress: Callable[[int, int], None] = lambda _done, _total: None,
+    *,
+    dry_run: bool = False,
+) -> Reencrypted:
+    """Encrypt all data in `directory` with a new data key, or decrypt it if `operator_key.must_encrypt` is false.
+
+    `on_progress` is called with the bytes processed and the total. A dry run stops after the checks. Blocks.
+
+    Raises EncryptionKeyError before anything is modified. Also raises DataError, StoreError, RaftError, OSError.
+    """
+    paths = find_data_paths(directory)
+    lock = DataDirectory(directory)
+    try:
+        data_file = paths.store / DATA_FILE
+        check_structure(data_file)
+        identity, applied = read_store_identity(paths.store), read_meta(paths.store, layout.APPLIED_KEY)
+        index, term = (0, 0) if applied is None else decode_applied(applied)
+        if identity is None or not index:
+            raise DataError(
+                f'"{directory}" contains no data yet, so there is nothing to encrypt or decrypt: start its server once,'
+                " stop it when it is ready, and run this command again"
+            )
+        stored_keyring(read_meta(paths.store, layout.KEYS_KEY), operator_key)
+        stored_keyring(read_key_file(paths.journal), operator_key)  # check both keys before modifying anything
+        if dry_run:
+            return Reencrypted(path=str(directory), cipher=_cipher_name(operator_key))
+        _reencrypt_journal(paths.journal, operator_key, index, term)
+        _reencrypt_store(paths.store, identity, operator_key, on_progress)
+        if (directory / SNAPSHOT_DIRECTORY).exists():
+            SnapshotFiles(directory / SNAPSHOT_DIRECTORY)  # deletes snapshots left by a killed server
+        return Reencrypted(path=str(directory), cipher=_cipher_name(operator_key), store_bytes=data_file.stat().st_size)
+    finally:
+        lock.unlock()
+
+
+def reencrypt_database(
+    options: SqlOptions,
+    operator_key: OperatorKey,
+    on_progress: Callable[[int, int], None] = lambda _done, _total: None,
+    *,
+    dry_run: bool = False,
+) -> Reencrypted:
+    """Encrypt or decrypt all messages in an SQL database.
+
+    The arguments and exceptions are those of `reencrypt`, and this also raises OptionError.
+    """
+    database, keeper, found = open_locked(options, lambda _error: None)  # each transaction checks the lock itself
+    try:
+        if found is None or found.identity is None:
+            raise DataError(
+                f"{database.place} has not been used by this server yet: start the server on it, and stop it when it"
+                " is ready. Then run this command again"
+            )
+        if found.is_clustered and operator_key.must_encrypt is False:
+            raise DataError(
+                f"{database.place} belongs to a clustered node, whose log is also encrypted, so it cannot be"
+                " decrypted in place: restart the node without a key, with empty tables and directories"
+            )
+        if not dry_run:
+            convert_tables(database, keeper.lock_row, operator_key, on_progress)
+        return Reencrypted(path=database.place, cipher=_cipher_name(operator_key))
+    finally:
+        close_locked(database, keeper)
+
+
+def _cipher_name(operator_key: OperatorKey) -> str | None:
+    return None if operator_key.must_encrypt is False else operator_key.cipher.name
+
+
+def _reencrypt_store(
+    directory: Path, identity: StoreIdentity, operator_key: OperatorKey, on_progress: Callable[[int, int], None]
+) -> None:
+    """Rewrite every block with the new key or as plaintext, then compact the file to erase the old pages."""
+    environment = open_environment(directory, identity, is_synced=True, operator_key=operator_key)
+    try:
+        total, done = (directory / DATA_FILE).stat().st_size, 0
+
+        def add_progress(size: int) -> None:
+            nonlocal done
+            done += size
+            on_progress(min(done, total), total)
+
+        keyring = environment.keyring
+        if keyring is not None and keyring.is_sealing:
+            keyring = keyring.renewed()
+            _store_keys(environment, keyring)
+            convert(replace(environment, keyring=keyring), keyring, {keyring.newest_id}, add_progress)
+            keyring = keyring.reduced(is_renewing=True)
+        else:
+            convert(environment, None, {PLAIN_ID}, add_progress)
+            keyring = None
+        _store_keys(environment, keyring)
+    finally:
+        environment.close()
+    compact(directory, is_synced=True)
+    if keyring is not None:
+        environment = open_environment(directory, identity, is_synced=True, operator_key=operator_key)
+        _store_keys(environment, keyring.reduced())
+        environment.close()
+    on_progress(total, total)
+
+
+def _store_keys(environment: Environment, keyring: Keyring | None) -> None:
+    with environment.handle.begin(write=True) as transaction:
+        put_keys(transaction, environment.databases[layout.META], keyring)
+
+
+def _reencrypt_journal(directory: Path, operator_key: OperatorKey, index: int, term: int) -> None:
+    """Rewrite the on-disk Raft log with the new key or as plaintext, and delete its old files.
+
+    Only the entries after entry `index` of `term`, which the store has not applied, are retained.
+    """
+    identity = read_identity(directory)
+    if identity is None:
+        raise DataError(f'"{directory}" contains no journal')
+    keyring = open_keyring(read_key_file(directory), operator_key)
+    if keyring is not None and keyring.is_sealing:
+        keyring = keyring.renewed()
+        write_key_file(directory, keyring)
+    _delete_spares(directory)
+    opened = open_journal(
+        directory,
+        cluster_id=identity.cluster_id,
+        node_id=identity.node_id,
+        new_incarnation=identity.incarnation,
+        is_synced=not (directory / UNSYNCED_FILE).exists(),
+        cipher=keyring,
+    )
+    try:
+        log = opened.log
+        align_journal(log, index, term, can_fetch=False)
+        missing = [entry for entry in log if entry.index > index]
+        if len(log):
+            log.reset(index, term, term)  # the previous entry's term is never compared
+            for entry in missing:
+                log.add(*entry)
+            group = log.take()
+            assert group is not None
+            opened.files.roll()
+            opened.files.write(group)
+            opened.files.sync()
+            opened.files.recycle()
+    finally:
+        opened.files.close()
+    _delete_spares(directory)
+    write_key_file(directory, keyring.reduced() if keyring is not None and keyring.is_sealing else None)
+
+
+def _delete_spares(directory: Path) -> None:
+    """Delete the Raft log files that were set aside for reuse, because they still contain old log entries."""
+    for file in directory.glob(f"*{SPARE_SUFFIX}"):
+        file.unlink()

@@ -1,0 +1,110 @@
+"""Restores a backup into a data directory for a standalone server or for the only member of a new cluster."""
+
+import shutil
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from server.storage.backup.file import read_backup
+from server.storage.new_directory import Clustered, NewDirectory, NewNode, create_journal
+from store.encryption.keyring import open_keyring
+from store.encryption.operator_key import OperatorKey
+from store.files.directory import LOCK_FILE, STORE_DIRECTORY
+from store.lmdb.environment import DATA_FILE, StoreIdentity
+from store.lmdb.snapshot import prepare_copy
+
+STAGING_SUFFIX: Final = ".restoring"
+"""The suffix of a restore's staging directories. If a restore is killed, the next one removes them."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Restored:
+    """The result of a restore: the new node, and the point in time of its state."""
+
+    path: str
+    cluster_id: str
+    node_id: str
+    log_path: str | None
+    """The value to pass as -cluster_log_path, or None for a standalone node."""
+    index: int
+    created: str
+    """The time at which the backup started, in RFC 3339 format and UTC."""
+
+
+def restore(
+    file: Path,
+    directory: Path,
+    clustered: Clustered | None = None,
+    operator_key: OperatorKey | None = None,
+    *,
+    dry_run: bool = False,
+) -> Restored:
+    """Create the data directory of a new node from the backup `file`. `directory` must be absent or empty. Blocks.
+
+    `operator_key` is needed for encrypted data. A dry run checks the target and the file's checksum, but not the key.
+
+    Raises BackupError, DataError, OptionError, StoreError, RaftError, OSError. In that case the partial result is
+    removed.
+    """
+    target = NewDirectory.at(directory, STAGING_SUFFIX)
+    manifest = read_backup(file)  # verify the backup before creating anything
+    node = NewNode.of(manifest.cluster_id, manifest.node_id, target.directory, clustered)
+    restored = Restored(
+        path=str(target.directory),
+        cluster_id=manifest.cluster_id,
+        node_id=node.member.node_id,
+        log_path=None if node.log_path is None else str(node.log_path),
+        index=manifest.index,
+        created=manifest.created,
+    )
+    if dry_run:
+        return restored
+    with ExitStack() as undo:
+
+        def remove(path: Path) -> None:
+            undo.callback(shutil.rmtree, path, ignore_errors=True)
+
+        lock = target.lock()
+        undo.callback(lock.unlock)
+        remove(target.staging)
+        _clear(target.staging)
+        remove(target.staged_journal(node))
+        _populate(file, target, node, operator_key)
+        target.finish(node, remove)
+        undo.pop_all()
+        lock.unlock()
+    return restored
+
+
+def _clear(staging: Path) -> None:
+    """Remove the files that a killed restore left in `staging`. The caller must hold the directory's lock."""
+    for entry in staging.iterdir():
+        if entry.is_dir():
+            shutil.rmtree(entry)
+        elif entry.name != LOCK_FILE:
+            entry.unlink()
+    (staging / STORE_DIRECTORY).mkdir(mode=0o700)
+
+
+def _populate(file: Path, target: NewDirectory, node: NewNode, operator_key: OperatorKey | None) -> None:
+    """Durably create the store and the journal from the backup `file`, in their staging directories."""
+    copy = target.staging / "copy"
+    copy.mkdir(mode=0o700)
+    with (copy / DATA_FILE).open("xb") as output:
+        (copy / DATA_FILE).chmod(0o600)
+        read_backup(file, output)
+    member = node.member
+    prepared = prepare_copy(
+        copy,
+        StoreIdentity(node.cluster_id, member.node_id, member.incarnation),
+        is_synced=True,
+        keyring_of=lambda wrapped: open_keyring(wrapped, operator_key),
+    )
+    try:
+        prepared.begin_cluster(node.configuration())
+        create_journal(target.staged_journal(node), node, prepared.index, prepared.term)
+        prepared.install(target.staging / STORE_DIRECTORY).close()
+    except BaseException:
+        prepared.discard()
+        raise

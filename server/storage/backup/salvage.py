@@ -1,0 +1,168 @@
+"""Backs up everything on the last surviving node of a cluster, after the other nodes' disks have been lost.
+
+Rules:
+- The node's store holds only committed entries. Its journal may hold more: recently acknowledged entries, and entries
+  that were never acknowledged. The two cannot be distinguished without the other nodes, so all are included, and the
+  report counts them.
+- The entries are applied by the state machine in log order, as on any node, but to a copy of the store. The node's own
+  files are not modified.
+- Unreadable data is skipped, and each loss is logged.
+"""
+
+import shutil
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from raft.engine import CONFIGURATION, NO_OP
+from raft.errors import JournalInUseError
+from raft.journal import identity as journal_identity
+from raft.journal.log import LogEntry
+from raft.journal.repair import read_entries_after
+from raft.state_machine import CommittedEntry
+from server.errors import DataError
+from server.storage.backup.create import DIRECTORY_PREFIX, current_timestamp, write_backup
+from server.storage.backup.directory import DataPaths, find_data_paths
+from server.storage.backup.report import Report
+from store.encryption.key_file import read_key_file
+from store.encryption.keyring import Keyring, stored_keyring
+from store.encryption.operator_key import OperatorKey
+from store.errors import DirectoryInUseError
+from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory, hold_shared_lock
+from store.files.temporary import TemporaryDirectory
+from store.lmdb import layout
+from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
+from store.lmdb.repair import repair_store
+from store.machine.state import Block
+from store.store import open_store
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SurvivorReport(Report):
+    """A backup report that also counts the included entries that are not known to be committed.
+
+    These entries may or may not have been acknowledged to clients.
+    """
+
+    uncertain_from_index: int | None
+    """The index of the first entry that is not known to be committed, or None if there is no such entry."""
+    uncertain_entries: int
+    uncertain_messages: int
+
+
+def back_up_survivor(
+    directory: Path, file: Path, *, log_path: Path | None = None, operator_key: OperatorKey | None = None
+) -> SurvivorReport:
+    """Write all readable data of the stopped node in `directory` to the backup `file`, and return a summary. Blocks.
+
+    `log_path` is the location of the node's Raft log if it has moved. `operator_key` is needed for encrypted data.
+
+    Raises DataError, StoreError, RaftError, OSError. In that case `file` is unchanged.
+    """
+    created = current_timestamp()
+    paths = find_data_paths(directory, log_path)
+    with _lock_stopped_node(paths), TemporaryDirectory(DIRECTORY_PREFIX, file.parent) as temporary:
+        copy = temporary / STORE_DIRECTORY
+        copy.mkdir()
+        shutil.copyfile(paths.store / DATA_FILE, copy / DATA_FILE)
+        applied = repair_store(copy, operator_key)
+        identity = read_store_identity(copy)
+        if applied is None or identity is None:
+            raise DataError(f'"{directory}" contains no data yet: its server has never been ready')
+        _check_journal(paths.journal, identity)
+        keyring = _journal_keyring(copy, paths.journal, operator_key)
+        index, term = applied
+        entries = list(consistent_prefix(read_entries_after(paths.journal, index, keyring), term))
+        messages = _apply(temporary, identity, entries, operator_key)
+        backup = write_backup(copy, file, created)
+    return SurvivorReport(
+        **asdict(backup),
+        uncertain_from_index=index + 1 if entries else None,
+        uncertain_entries=len(entries),
+        uncertain_messages=messages,
+    )
+
+
+@contextmanager
+def _lock_stopped_node(paths: DataPaths) -> Iterator[None]:
+    """Prevent a server from starting on the store or journal during the `with` block, without modifying either.
+
+    Raises DirectoryInUseError, JournalInUseError.
+    """
+    with (
+        hold_shared_lock(paths.path / LOCK_FILE) as is_store_free,
+        hold_shared_lock(paths.journal / journal_identity.LOCK_FILE) as is_journal_free,
+    ):
+        if not is_store_free:
+            raise DirectoryInUseError(str(paths.path))
+        if not is_journal_free:
+            raise JournalInUseError(paths.journal)
+        yield
+
+
+def _check_journal(directory: Path, store: StoreIdentity) -> None:
+    """Raise DataError if the journal in `directory` was not created together with the store.
+
+    It then belongs to another node, or to an earlier installation of this node.
+    """
+    found = journal_identity.read_identity(directory)
+    if found is not None and found.incarnation != store.incarnation:
+        raise DataError(
+            f'the log in "{directory}" does not belong to the store: expected incarnation {store.incarnation}, found'
+            f" {found.incarnation}; specify the correct log with --log-path"
+        )
+
+
+def _journal_keyring(store: Path, journal: Path, operator_key: OperatorKey | None) -> Keyring | None:
+    """Return the keyring that decrypts the journal, or None if it is not encrypted. Raises EncryptionKeyError.
+
+    If the store or the journal is encrypted, the data that is added to the store will be encrypted too.
+    """
+    keyring = stored_keyring(read_key_file(journal), operator_key)
+    if operator_key is not None and operator_key.must_encrypt is None:
+        operator_key.must_encrypt = keyring is not None or read_meta(store, layout.KEYS_KEY) is not None
+    return keyring
+
+
+def consistent_prefix(entries: Iterable[LogEntry], term: int) -> Iterator[LogEntry]:
+    """Yield the log `entries` up to the first one that cannot follow its predecessor in a valid Raft log.
+
+    `term` is the term of the entry before the first.
+
+    Every term starts with its leader's no-op. If the no-op is missing or the term decreases, the previous entry has
+    overwritten a conflicting one, and the remaining entries are stale.
+    """
+    for entry in entries:
+        if entry.term < term or (entry.term > term and entry.command[:1] != NO_OP):
+            return
+        term = entry.term
+        yield entry
+
+
+def _apply(
+    directory: Path, identity: StoreIdentity, entries: Sequence[LogEntry], operator_key: OperatorKey | None
+) -> int:
+    """Durably apply `entries` to the store in `directory`, and return the number of messages that they contained."""
+    if not entries:
+        return 0
+    store = open_store(
+        DataDirectory(directory),
+        cluster_id=identity.cluster_id,
+        node_id=identity.node_id,
+        incarnation=identity.incarnation,
+        post=lambda _: None,  # no callbacks are needed, because `close` waits for all writes
+        on_durable=lambda _: None,
+        on_fatal=lambda _: None,
+        operator_key=operator_key,
+    )
+    try:
+        results = store.apply(
+            [
+                CommittedEntry(index, term, memoryview(command)[1:], command[:1] == CONFIGURATION)
+                for command, index, term in entries
+            ]
+        )
+    finally:
+        store.close()
+    return sum(one.count for entry_results in results for one in entry_results if isinstance(one, Block))

@@ -1,0 +1,79 @@
+"""Verifies a backup, or the data directory of a stopped server: every record, every message and the journal."""
+
+from pathlib import Path
+
+from raft.errors import CorruptionError
+from raft.journal.files import recover
+from raft.journal.frame import journal_seed
+from raft.journal.identity import IDENTITY_FILE, read_identity
+from raft.journal.log import BASE_COMMAND
+from server.errors import BackupError, DataError
+from server.storage.backup.directory import find_data_paths
+from server.storage.backup.file import read_backup
+from server.storage.backup.report import Report, report
+from store.encryption.key_file import read_key_file
+from store.encryption.keyring import Keyring, stored_keyring
+from store.encryption.operator_key import OperatorKey
+from store.errors import DirectoryInUseError
+from store.files.directory import DataDirectory
+from store.lmdb.check import CheckedFile, check_file
+from store.lmdb.environment import DATA_FILE
+
+
+def verify(path: Path, operator_key: OperatorKey | None = None) -> Report:
+    """Verify the backup or data directory `path` without modifying it, and return a summary of its contents.
+
+    `operator_key` is needed for encrypted data. Raises BackupError, DataError, StoreError, RaftError, OSError.
+    """
+    return _verify_directory(path, operator_key) if path.is_dir() else _verify_backup(path, operator_key)
+
+
+def _verify_backup(path: Path, operator_key: OperatorKey | None) -> Report:
+    manifest = read_backup(path)
+    checked = check_file(path, lambda wrapped: stored_keyring(wrapped, operator_key))
+    for name, expected, found in (
+        ("cluster ID", manifest.cluster_id, checked.identity.cluster_id),
+        ("index", manifest.index, checked.index),
+        ("term", manifest.term, checked.term),
+    ):
+        if expected != found:
+            raise BackupError(str(path), f"{name} {expected}", str(found))
+    return report(str(path), checked, created=manifest.created)
+
+
+def _verify_directory(path: Path, operator_key: OperatorKey | None) -> Report:
+    paths = find_data_paths(path)
+    try:
+        lock = DataDirectory(path)
+    except DirectoryInUseError as error:
+        raise DataError(f"{error}: stop the server, or make a backup and verify that") from error
+    try:
+        checked = check_file(paths.store / DATA_FILE, lambda wrapped: stored_keyring(wrapped, operator_key))
+        keyring = stored_keyring(read_key_file(paths.journal), operator_key)
+        last_index = _verify_journal(paths.journal, checked, keyring)
+    finally:
+        lock.unlock()
+    return report(str(path), checked, created=None, journal_last_index=last_index)
+
+
+def _verify_journal(directory: Path, checked: CheckedFile, keyring: Keyring | None) -> int:
+    """Verify the journal in `directory` and return the index of its last entry.
+
+    Raises CorruptionError or DataError if it is damaged, belongs to another store, or starts after a gap.
+    """
+    identity = read_identity(directory)
+    if identity is None:
+        raise CorruptionError(directory / IDENTITY_FILE, 0, expected="the identity of a journal", found="no file")
+    if identity.incarnation != checked.identity.incarnation:
+        raise DataError(
+            f'the journal in "{directory}" does not belong to the store: expected incarnation'
+            f" {checked.identity.incarnation}, found {identity.incarnation}"
+        )
+    log = recover(directory, journal_seed(identity.incarnation), keyring).log
+    first = next((index for command, index, _ in log.entries if command != BASE_COMMAND), log.next_index)
+    if first > checked.index + 1:
+        raise DataError(
+            f'the journal in "{directory}" does not continue the store: expected entry {checked.index + 1}, found'
+            f" {first} as its first entry; a cluster member fetches the missing data from the others when it starts"
+        )
+    return log.next_index - 1

@@ -1,0 +1,102 @@
+"""Decides when to compact the store's file (O540-O543). `store/lmdb/compaction.py` performs the compaction."""
+
+import asyncio
+import math
+from dataclasses import dataclass, field
+from typing import Final
+
+from server.config.file_store import FileOptions
+from server.storage.disk_watch import StorageSpace
+from store.constants import PENDING_MAX_BYTES
+from store.lmdb.backend import Space
+from store.store import Store
+
+CHECK_S: Final = 1.0
+"""The interval between checks of whether a compaction is due, in seconds."""
+
+LOW_DISK_INTERVAL_S: Final = 3
+"""The upper limit on `--file_compact_interval` while disk space is low, in seconds."""
+
+RETRY_S: Final = 30
+"""The minimum delay before a failed compaction is retried, in seconds, unless messages were deleted in between."""
+
+WORKING_MAX_BYTES: Final = 4 * PENDING_MAX_BYTES
+"""The amount of unused space in the store's LMDB file that is normal under write traffic, in bytes.
+
+Up to this size, fragmentation alone does not trigger a compaction, since the file would grow back.
+
+LMDB reuses a page two commits after it was freed.
+"""
+
+
+def is_due(
+    space: Space, options: FileOptions, *, since_last_s: float, is_disk_low: bool, needs_free_pages: bool
+) -> bool:
+    """Return whether to compact now, `since_last_s` seconds after the previous compaction finished. Pure.
+
+    `needs_free_pages` means that the disk space held by the store's unused pages is needed. The fragmentation threshold
+    is then ignored, because compaction returns those pages to the file system even if the compacted copy does not fit.
+    """
+    interval_s = min(options.compact_interval_s, LOW_DISK_INTERVAL_S) if is_disk_low else options.compact_interval_s
+    if since_last_s < interval_s or space.file_bytes < options.compact_min_size:
+        return False
+    if needs_free_pages:
+        return True
+    share = options.compact_frag / 100
+    free_bytes = space.file_bytes - space.live_bytes
+    # A small store under heavy traffic is always mostly free pages, and would grow back to its size at once.
+    has_shrunk = space.peak_bytes - space.live_bytes >= share * max(space.peak_bytes, options.compact_min_size)
+    return free_bytes >= share * space.file_bytes and (has_shrunk or free_bytes > WORKING_MAX_BYTES)
+
+
+def repeats_failure(space: Space, attempted_bytes: int) -> bool:
+    """Return whether another compaction would probably fail like the last one. Pure.
+
+    That is assumed if the last one failed and less than 1 % of the data has been deleted since.
+
+    `attempted_bytes` is the size of the live data when that compaction started.
+    """
+    return space.has_failed and space.live_bytes >= attempted_bytes * 0.99
+
+
+@dataclass(slots=True)
+class Compactor:
+    """Checks the store periodically, and starts a compaction when one is due."""
+
+    store: Store
+    options: FileOptions
+    loop: asyncio.AbstractEventLoop
+    storage_space: StorageSpace
+    _last_s: float = field(default=-math.inf, init=False)
+    """The event loop time at which a compaction was last observed running, in seconds."""
+    _attempted_bytes: int = field(default=0, init=False)
+    _timer: asyncio.TimerHandle | None = field(default=None, init=False)
+
+    def start(self) -> None:
+        """Start the periodic checks, unless compaction is disabled."""
+        if self.options.compact_enabled:
+            self._timer = self.loop.call_later(CHECK_S, self._check)
+
+    def stop(self) -> None:
+        """Stop the periodic checks. A running compaction continues until the store is closed."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _check(self) -> None:
+        space, now = self.store.space(), self.loop.time()
+        if space is None:
+            return
+        self.start()
+        if space.is_compacting:
+            self._last_s = now
+        elif now - self._last_s < RETRY_S and repeats_failure(space, self._attempted_bytes):
+            return
+        elif is_due(
+            space,
+            self.options,
+            since_last_s=now - self._last_s,
+            is_disk_low=self.storage_space.is_nearly_full(),
+            needs_free_pages=self.storage_space.needs_free_pages(),
+        ):
+            self._last_s, self._attempted_bytes = now, space.live_bytes
+            self.store.compact(self.storage_space.resume_bytes())

@@ -1,0 +1,30 @@
+"""Provides recovery advice for errors about damaged data (O534, O556)."""
+
+from typing import Final
+
+import raft.errors
+import store.errors
+from server.config.model import Options
+
+REPAIR_ADVICE: Final = "start once with --file_truncate_bad_eof to drop the unreadable data"
+REPLACE_ADVICE: Final = "replace this node with an empty one"
+DATABASE_ADVICE: Final = "restore a backup of the database"
+RESTORE_ADVICE: Final = "this cannot be repaired: restore a backup, or start with an empty directory"
+
+
+def with_advice(error: BaseException, options: Options) -> str:
+    """Return the message of `error`, followed by recovery advice if it reports damaged data."""
+    advice = advice_on(error, options)
+    return f"{error}; {advice}" if advice else str(error)
+
+
+def advice_on(error: BaseException, options: Options) -> str:
+    """Return recovery advice if `error` reports damaged data, otherwise "". An unreachable database is not damage."""
+    is_damage = isinstance(error, (raft.errors.CorruptionError, store.errors.CorruptionError))
+    if not is_damage or isinstance(error, store.errors.UnreadableError) or options.store == "MEMORY":
+        return ""
+    if options.cluster is not None:
+        return REPLACE_ADVICE
+    if options.store == "SQL":
+        return DATABASE_ADVICE
+    return RESTORE_ADVICE if options.file.truncate_bad_eof else REPAIR_ADVICE

@@ -1,0 +1,212 @@
+"""Opens the database of a node that uses the SQL store.
+
+A standalone node keeps all its data in the database and nothing on disk. Its Raft log is in memory and starts after the
+last entry in the database. A clustered node keeps its log on disk and writes to the database asynchronously.
+"""
+
+import logging
+import secrets
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from raft.journal.log import Log
+from server.config.model import Options
+from server.config.sql import SqlOptions
+from server.errors import DataError
+from server.storage.cluster_record import read_record
+from server.storage.location import NOT_CLUSTERED_TEXT, NOT_STANDALONE_TEXT, missing_log_text, random_node_id
+from store.encryption.operator_key import OperatorKey
+from store.errors import IdentityError
+from store.lmdb.environment import StoreIdentity
+from store.sql.backend import SqlBackend
+from store.sql.database import Database
+from store.sql.keys import wrapped_keys
+from store.sql.lock_keeper import LockKeeper
+from store.sql.opening import StoredInfo, find
+from store.store import Store, open_store
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class SqlData:
+    """The in-memory Raft log and the open store of a standalone node with the SQL store."""
+
+    identity: StoreIdentity
+    is_new: bool
+    log: Log
+    store: Store
+
+
+@dataclass(frozen=True, slots=True)
+class LockedDatabase:
+    """A database together with the store lock that this server holds on it."""
+
+    database: Database
+    keeper: LockKeeper
+
+
+def connect(options: SqlOptions) -> Database:
+    """Connect to the configured database. Raises StoreError if it is unreachable (O565)."""
+    return Database.connect(
+        options.data_source(),
+        bulk_insert_limit=options.insert_rows_max,
+        max_open_conns=options.max_open_conns,
+    )
+
+
+def open_standalone(
+    options: Options,
+    *,
+    post: Callable[[Callable[[], None]], None],
+    on_durable: Callable[[int], None],
+    on_fatal: Callable[[BaseException], None],
+    operator_key: OperatorKey | None = None,
+    locked: LockedDatabase | None = None,
+) -> SqlData:
+    """Open the database of a standalone node. Its tables must exist. Raises StoreError, DataError.
+
+    `operator_key` is the key for encryption at rest, if there is one. `locked` is the database if the caller has
+    already locked it. The store takes ownership of it, and it is closed if this function raises.
+    """
+    if locked is None:
+        database, keeper, found = open_locked(options.sql, lambda error: post(lambda: on_fatal(error)))
+    else:
+        database, keeper, found = locked.database, locked.keeper, find(locked.database)
+    try:
+        _reject_clustered_original(found, database.place)
+        if found is not None and found.is_clustered:
+            raise DataError(NOT_STANDALONE_TEXT)  # noqa: TRY301
+        identity = _identity(found, options.cluster_id)
+    except BaseException:
+        close_locked(database, keeper)
+        raise
+    store = open_store(
+        None,
+        cluster_id=identity.cluster_id,
+        node_id=identity.node_id,
+        incarnation=identity.incarnation,
+        post=post,
+        on_durable=on_durable,
+        on_fatal=on_fatal,
+        database=SqlBackend(
+            database, identity, keeper, is_caching=not options.sql.no_caching, operator_key=operator_key
+        ),
+        is_commit_point=True,
+    )
+    return SqlData(identity, found is None, _log_after(*store.last_applied()), store)
+
+
+@dataclass(frozen=True, slots=True)
+class ClusteredDatabase:
+    """The locked database of a clustered node, and the directory that holds the node's files."""
+
+    options: Options
+    """The server's options, with the node ID filled in if none was configured."""
+    database: Database
+    keeper: LockKeeper
+    stored: StoreIdentity | None
+    """The identity of the node that owns the database, or None if the database is new."""
+    keys: bytes | None
+    """The wrapped encryption keys stored in the database, or None if it is not encrypted."""
+    directory: Path
+
+    def backend(self, node_id: str, incarnation: str, operator_key: OperatorKey | None) -> SqlBackend:
+        """Create the store's SQL backend, which takes ownership of the database."""
+        identity = StoreIdentity(self.options.cluster_id, node_id, incarnation)
+        is_caching = not self.options.sql.no_caching
+        return SqlBackend(
+            self.database,
+            identity,
+            self.keeper,
+            is_caching=is_caching,
+            is_clustered=True,
+            operator_key=operator_key,
+        )
+
+    def close(self) -> None:
+        """Unlock and close the database. Do not call this once a backend owns it. Repeated calls do nothing."""
+        close_locked(self.database, self.keeper)
+
+
+def open_clustered(options: Options, on_lost: Callable[[BaseException], None]) -> ClusteredDatabase:
+    """Open and lock the database of a clustered node. Raises StoreError, DataError.
+
+    Without --dir, the node's files are kept in the cluster log path (O569), the only directory that the original Go
+    server uses in this mode. `on_lost` is called from another thread if another server takes over the database.
+    """
+    cluster = options.cluster
+    assert cluster is not None
+    database, keeper, found = open_locked(options.sql, on_lost)
+    try:
+        _reject_clustered_original(found, database.place)
+        if found is not None and not found.is_clustered:
+            raise DataError(NOT_CLUSTERED_TEXT)  # noqa: TRY301
+        stored = None if found is None else found.identity
+        node_id = (cluster.node_id or random_node_id()) if stored is None else stored.node_id
+        directory = Path(options.dir) if options.dir else cluster.log_path_of(options.cluster_id, node_id)
+        if stored is not None and read_record(directory) is None:
+            raise DataError(missing_log_text(directory))  # noqa: TRY301
+    except BaseException:
+        close_locked(database, keeper)
+        raise
+    if not cluster.node_id:  # the default log path contains the node ID
+        options = options.model_copy(update={"cluster": cluster.model_copy(update={"node_id": node_id})})
+    keys = None if found is None else wrapped_keys(found.info)
+    return ClusteredDatabase(options, database, keeper, stored, keys, directory)
+
+
+def open_locked(
+    options: SqlOptions, on_lost: Callable[[BaseException], None]
+) -> tuple[Database, LockKeeper, StoredInfo | None]:
+    """Connect to the database and lock it. Return it with its lock and the record of the server that last wrote it."""
+    database = connect(options)
+    keeper = LockKeeper(database, on_lost)
+    try:
+        find(database)
+        keeper.take()
+        return database, keeper, find(database)
+    except BaseException:
+        close_locked(database, keeper)
+        raise
+
+
+def close_locked(database: Database, keeper: LockKeeper) -> None:
+    """Release the store lock and close the database."""
+    keeper.release()
+    database.close()
+
+
+def _reject_clustered_original(found: StoredInfo | None, place: str) -> None:
+    """Raise DataError if a clustered node of the original Go server wrote the database.
+
+    The database then holds only part of that node's data. Also log a warning if it is impossible to check whether the
+    Go server is still using the database.
+    """
+    if found is not None and found.blind_spot:
+        logger.warning("%s: cannot check whether the original server is still using it: %s", place, found.blind_spot)
+    if found is not None and found.identity is None and found.info.node_id:
+        raise DataError(
+            f'{place} belongs to the clustered node "{found.info.node_id}" of the original server, whose subscriptions'
+            " are in its replication log: import both with nats-streaming-server import stan-sql"
+        )
+
+
+def _identity(found: StoredInfo | None, cluster_id: str) -> StoreIdentity:
+    """Return the stored node identity, or a new one if this server has never used the database.
+
+    Raises IdentityError if the database belongs to a different cluster ID.
+    """
+    if found is not None and found.info.cluster_id != cluster_id:
+        raise IdentityError("cluster ID", cluster_id, found.info.cluster_id)
+    known = None if found is None else found.identity
+    return StoreIdentity(cluster_id, random_node_id(), secrets.token_hex(16)) if known is None else known
+
+
+def _log_after(index: int, term: int) -> Log:
+    """Return an empty log whose next entry is `index` + 1."""
+    log = Log(term=term)
+    if index > 1:  # entry 1 is the same in every log and is written again
+        log.reset(index, term, term)
+    return log

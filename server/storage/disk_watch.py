@@ -1,0 +1,288 @@
+"""Measures the free space on a node's volumes and in its store, and reports threshold crossings (O532, O600)."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from raft.space import SpaceLevel, headroom_mib
+from server.protocol import responses
+from store.files.volume import RESERVE_MAX_BYTES, Volume, read_volume
+
+logger = logging.getLogger(__name__)
+
+MEASURE_INTERVAL_S: Final = 1.0
+"""The maximum interval between two measurements of free disk space, in seconds."""
+
+WRITE_RATE_MAX_BYTES_S: Final = 1_000_000_000
+"""An upper bound on the publish rate, in bytes per second.
+
+The next measurement is scheduled before half of the available space could be used up at this rate.
+"""
+
+CLAIM_FACTOR: Final = 3
+"""The bytes of disk space that a follower sets aside for each byte of log entries that it accepts.
+
+Each entry is written to the journal and to the store. The third share is a margin for their overhead.
+"""
+
+SMALL_APPEND_BYTES: Final = 64 * 1024
+"""The size in bytes up to which a follower accepts replicated log entries even when its disk is full.
+
+Small entries, such as acks and deletions, fit in the preallocated journal and in the store's free pages.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Space:
+    """A measurement of free storage space: the bytes available, and how many of them (the reserve) must stay free."""
+
+    available_bytes: int
+    reserve_bytes: int
+
+    def level(self, before: SpaceLevel) -> SpaceLevel:
+        """Return whether free space is OK, LOW or FULL relative to the reserve, given the previous level `before`.
+
+        Returning to a better level requires an extra quarter of the reserve. This hysteresis prevents flapping.
+        """
+        quarter = self.reserve_bytes // 4
+        if self.available_bytes < (3 if before is SpaceLevel.FULL else 2) * quarter:
+            return SpaceLevel.FULL
+        return (
+            SpaceLevel.LOW if self.available_bytes < (4 if before is SpaceLevel.OK else 5) * quarter else SpaceLevel.OK
+        )
+
+
+def space_on(volume: Volume, *, promised_bytes: int, reusable_bytes: int, message_max_bytes: int) -> Space:
+    """Return the space left on `volume` after `promised_bytes` of accepted data have been written.
+
+    `reusable_bytes` is the size of the free pages of a store on the volume. They make up at most half of the result,
+    because the journal cannot use them, and neither can the store while a backup reads it or when they are too
+    fragmented.
+    """
+    free = volume.free_bytes - promised_bytes
+    # Two of the largest messages may be accepted between two measurements, and each is written twice.
+    for_messages = min(4 * message_max_bytes, volume.total_bytes // 4, RESERVE_MAX_BYTES)
+    return Space(max(free + min(reusable_bytes, free), 0), max(volume.reserve_bytes, for_messages))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Usage:
+    """Callbacks for the sizes that adjust a measurement of free disk space, such as data not yet written.
+
+    All sizes are in bytes.
+    """
+
+    store_free: Callable[[], int]
+    """Returns how much the store can still hold before it reaches its own size limit."""
+    reusable: Callable[[], int]
+    """Returns the size of the free pages in the store's file."""
+    waiting: Callable[[], int]
+    """Returns the size of the accepted publishes that are not yet in the journal or the store."""
+    unstored: Callable[[], int]
+    """Returns the size in bytes of the Raft log entries that are not yet written to the store's file or database."""
+    message_max: Callable[[], int]
+    is_follower: Callable[[], bool]
+    """Returns whether this node is a Raft follower, which keeps receiving data even when its disk space is low."""
+
+
+@dataclass(slots=True)
+class DiskWatch:
+    """Periodically measures the free space on one disk volume, or the space left below the store's size limit."""
+
+    measure: Callable[[], Space]
+    loop: asyncio.AbstractEventLoop
+    on_change: Callable[[SpaceLevel, Space], None]
+    """Called when the free disk space changes level (OK, LOW or FULL), or its reported headroom in MiB changes.
+
+    The headroom is the space above the minimum that must stay free. The callback receives the previous level and the
+    new measurement.
+    """
+    is_follower: Callable[[], bool] = lambda: False
+    level: SpaceLevel = SpaceLevel.OK
+    headroom_mib: int = 0
+    unclaimed_bytes: int = 0
+    """The disk space in bytes that a follower may still fill with replicated entries while the level is FULL.
+
+    It keeps the follower from running out of space between two measurements. Each measurement resets it to the
+    available space minus an eighth of the reserve (the amount that should stay free), and each accepted append reduces
+    it.
+    """
+    _timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Measure the free space now and schedule the next measurement, which comes sooner when little is left."""
+        pause_s = MEASURE_INTERVAL_S
+        try:
+            space = self.measure()
+            self.unclaimed_bytes = space.available_bytes - space.reserve_bytes // 8
+            before, now = (
+                self.level,
+                (space.level(self.level), headroom_mib(space.available_bytes - space.reserve_bytes)),
+            )
+            if now != (before, self.headroom_mib):
+                self.level, self.headroom_mib = now
+                self.on_change(before, space)
+            if self.level is SpaceLevel.OK or (self.level is SpaceLevel.LOW and self.is_follower()):
+                pause_s = min(MEASURE_INTERVAL_S, space.available_bytes / 2 / WRITE_RATE_MAX_BYTES_S)
+        finally:  # keep measuring after a failed measurement
+            self._timer = self.loop.call_later(pause_s, self.start)
+
+    def measure_now(self) -> None:
+        """Measure the free space immediately instead of waiting for the timer."""
+        self.stop()
+        self.start()
+
+    def stop(self) -> None:
+        """Cancel the next measurement."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+
+class StorageSpace:
+    """Monitors a node's free disk space, so that publishes can be refused before it runs out.
+
+    It covers the store's volume, the journal's volume and the space left below the store's own size limit.
+    """
+
+    def __init__(
+        self,
+        *,
+        store_directory: Path | None,
+        journal_directory: Path | None,
+        usage: Usage,
+        loop: asyncio.AbstractEventLoop,
+        on_change: Callable[[], None],
+    ) -> None:
+        """Set up one free space monitor for the store's size limit and one for each disk volume.
+
+        A directory is None if that component is not on disk. `on_change` is called when `level` or `headroom_mib` may
+        have changed.
+        """
+        self._usage = usage
+        self._store_directory = store_directory
+        self._on_change = on_change
+        reserve = RESERVE_MAX_BYTES
+        if store_directory is None:  # an in-memory store is still empty here, and its capacity may be small
+            reserve = min(reserve, usage.store_free() // 4)
+        store = DiskWatch(lambda: Space(usage.store_free(), reserve), loop, self._store_changed, usage.is_follower)
+        self._watches: dict[Path | None, DiskWatch] = {None: store}
+        """The space monitor for each directory. The key None stands for the store's own size limit."""
+        if store_directory and journal_directory and store_directory.stat().st_dev == journal_directory.stat().st_dev:
+            journal_directory = store_directory
+        for directory in filter(None, (store_directory, journal_directory)):
+            measure = partial(
+                self._measure,
+                directory,
+                has_store=directory == store_directory,
+                has_journal=directory == journal_directory,
+            )
+            changed = partial(self._disk_changed, directory)
+            self._watches[directory] = DiskWatch(measure, loop, changed, usage.is_follower)
+
+    @property
+    def level(self) -> SpaceLevel:
+        """The worst free space level (OK, LOW or FULL) among the store and the monitored volumes."""
+        return max(watch.level for watch in self._watches.values())
+
+    @property
+    def headroom_mib(self) -> int:
+        """The free disk space in MiB that is left before publishes are refused, or 0 if there is plenty.
+
+        This is the smallest value among the store's size limit and the monitored volumes.
+        """
+        return min((watch.headroom_mib for watch in self._watches.values() if watch.headroom_mib), default=0)
+
+    @property
+    def refusal(self) -> str:
+        """The error text returned to publishers while the disk or the store is nearly full, and "" otherwise."""
+        if self._watches[None].level is not SpaceLevel.OK:
+            return responses.FULL_STORE
+        return "" if self.level is SpaceLevel.OK else responses.LOW_DISK_SPACE
+
+    @property
+    def shortage(self) -> str:
+        """A message for operators that names the nearly full store or volumes, or "" if there is enough space."""
+        return " and ".join(
+            "the store is nearly full" if directory is None else f"disk space is low in {directory}"
+            for directory, watch in self._watches.items()
+            if watch.level is not SpaceLevel.OK
+        )
+
+    def claim(self, size: int) -> bool:
+        """Return whether a follower has the disk space to append `size` bytes of log entries, and if so set it aside.
+
+        A follower with a full disk must not accept a backlog that it cannot write.
+        """
+        needed = CLAIM_FACTOR * size
+        full = [watch for watch in self._watches.values() if watch.level is SpaceLevel.FULL]
+        if size > SMALL_APPEND_BYTES and any(watch.unclaimed_bytes < needed for watch in full):
+            return False
+        for watch in full:
+            watch.unclaimed_bytes -= needed
+        return True
+
+    def is_nearly_full(self) -> bool:
+        """Return whether disk space is so low that the store should return its free pages to the file system soon.
+
+        This can be true while publishes are still accepted, because the free pages count as available space.
+        """
+        if self._store_directory is None:
+            return bool(self.refusal)
+        return bool(self.refusal) or read_volume(self._store_directory).free_bytes < 2 * self.resume_bytes()
+
+    def needs_free_pages(self) -> bool:
+        """Return whether disk space is low, and returning the store file's unused pages to the file system would help.
+
+        It helps if the volume would move to a better free space level, such as from LOW to OK.
+        """
+        if self._store_directory is None:
+            return False
+        level, volume = self._watches[self._store_directory].level, read_volume(self._store_directory)
+        reusable = self._usage.reusable()
+        space = partial(space_on, promised_bytes=0, message_max_bytes=self._usage.message_max())
+        returned = space(replace(volume, free_bytes=volume.free_bytes + reusable), reusable_bytes=0)
+        return returned.level(level) < min(level, space(volume, reusable_bytes=reusable).level(level))
+
+    def resume_bytes(self) -> int:
+        """Return the free space that the store's volume needs before publishes are accepted again, in bytes."""
+        directory = self._store_directory
+        return (RESERVE_MAX_BYTES if directory is None else read_volume(directory).reserve_bytes) * 5 // 4
+
+    def start(self) -> None:
+        """Measure the free space now and then periodically."""
+        for watch in self._watches.values():
+            watch.start()
+
+    def stop(self) -> None:
+        for watch in self._watches.values():
+            watch.stop()
+
+    def _measure(self, directory: Path, *, has_store: bool, has_journal: bool) -> Space:
+        usage = self._usage
+        waiting = usage.waiting()
+        return space_on(
+            read_volume(directory),
+            promised_bytes=(waiting if has_journal else 0) + (waiting + usage.unstored() if has_store else 0),
+            reusable_bytes=usage.reusable() if has_store else 0,
+            message_max_bytes=usage.message_max(),
+        )
+
+    def _disk_changed(self, directory: Path, before: SpaceLevel, space: Space) -> None:
+        free, is_ok = space.available_bytes, self._watches[directory].level is SpaceLevel.OK
+        if before is SpaceLevel.OK and not is_ok:
+            logger.error("disk space is low, publishes are refused: directory=%s free=%d", directory, free)
+        elif before is not SpaceLevel.OK and is_ok:
+            logger.info("disk space is sufficient, publishes are accepted: directory=%s free=%d", directory, free)
+        self._on_change()
+
+    def _store_changed(self, before: SpaceLevel, space: Space) -> None:
+        is_ok = self._watches[None].level is SpaceLevel.OK
+        if before is SpaceLevel.OK and not is_ok:
+            logger.error("the store is nearly full, publishes are refused: free=%d", space.available_bytes)
+        elif before is not SpaceLevel.OK and is_ok:
+            logger.info("the store has free space again, publishes are accepted: free=%d", space.available_bytes)
+        self._on_change()

@@ -1,0 +1,66 @@
+"""Explains file permission errors by naming the file's owner and the user that the server runs as.
+
+Mounted volumes often belong to a different user.
+"""
+
+import errno
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from server.config.units import quote
+from server.errors import DataError
+
+_ACCESS_ERRNOS: Final = (errno.EACCES, errno.EPERM)
+
+
+@contextmanager
+def explain_access_errors() -> Iterator[None]:
+    """Convert an OSError about missing permissions or a read-only file system into a DataError with advice."""
+    try:
+        yield
+    except OSError as error:
+        if error.filename is None or error.errno not in (*_ACCESS_ERRNOS, errno.EROFS):
+            raise
+        file = Path(os.fsdecode(error.filename))
+        raise DataError(f"{quote(str(file))} cannot be written: {explain_os_error(error, file)}") from error
+
+
+def explain_os_error(error: OSError, file: Path) -> str:
+    """Return the message of `error`, which occurred at `file`, with advice for the operator if the cause is known."""
+    text = error.strerror or str(error)
+    if error.errno == errno.EROFS:
+        return f"{text}: mount the volume read-write"
+    if sys.platform == "win32" or error.errno not in _ACCESS_ERRNOS:
+        return text
+    blocker = _blocking_path(file)
+    status = blocker.stat()
+    return (
+        f"{text}: {quote(str(blocker))} belongs to user {status.st_uid} (mode {status.st_mode & 0o777:03o}),"
+        f" this server runs as user {os.getuid()}: change the owner or run the server as that user"
+    )
+
+
+def check_files(directory: Path) -> None:
+    """Raise PermissionError if a file in `directory` is not readable and writable.
+
+    LMDB's own error does not name the file.
+    """
+    for file in directory.iterdir():
+        if not os.access(file, os.R_OK | os.W_OK):
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(file))
+
+
+def _blocking_path(file: Path) -> Path:
+    """Return the path whose permissions deny access to `file`.
+
+    This is the outermost directory without search permission, otherwise `file` itself if it exists, otherwise its
+    nearest existing parent.
+    """
+    for directory in reversed(file.parents):
+        if not os.access(directory, os.X_OK):
+            return directory
+    return file if file.exists() else next(directory for directory in file.parents if directory.exists())

@@ -1,0 +1,199 @@
+"""Determines a node's ID and the location of its journal, and rejects a store and journal that do not match.
+
+This module only reads. A standalone node's journal is inside its data directory. A clustered node's journal is in the
+configured log path (O416), which the data directory records (`server.storage.cluster_record`). The record also shows
+that the store was clustered (O257). A store without its journal has lost acknowledged messages and is rejected (O409).
+"""
+
+import logging
+import secrets
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import raft.journal.identity as journal_identity
+from raft.journal.identity import read_identity
+from server.config.cluster import ClusterOptions
+from server.config.model import Options
+from server.config.units import quote
+from server.errors import DataError
+from server.storage.cluster_record import RECORD_FILE, ClusterRecord, read_record
+from store.errors import IdentityError
+from store.files.directory import DataDirectory
+from store.lmdb.environment import StoreIdentity
+
+logger = logging.getLogger(__name__)
+
+JOURNAL_DIRECTORY: Final = "journal"
+"""The subdirectory of the data directory that holds a standalone node's journal."""
+
+NOT_CLUSTERED_TEXT: Final = "stan: cannot restart server in clustered mode if it was not previously clustered"
+"""The original Go server's exact error message for a clustered start on standalone data (O257)."""
+
+NOT_STANDALONE_TEXT: Final = "stan: cannot restart server in standalone mode if it was previously clustered"
+"""The error message for a standalone start on data of a cluster that had, or may have had, other nodes (O257)."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DataLocation:
+    """A node's ID, the location of its journal, and which of its data already exists."""
+
+    node_id: str
+    journal_directory: Path
+    has_journal: bool
+    has_store: bool
+    record: ClusterRecord | None = None
+    """New content for the file that records the data directory's cluster, node ID and Raft log path.
+
+    It must be written once the journal is open. None means that no write is needed.
+    """
+    has_joined: bool = True
+    """Whether this node has ever joined its cluster with this journal. Only meaningful in clustered mode."""
+    was_clustered: bool = False
+    """Whether the server is starting in standalone mode on data that a clustered node wrote.
+
+    This is allowed only if that cluster had a single node.
+    """
+
+
+def find_location(directory: DataDirectory, options: Options, stored: StoreIdentity | None) -> DataLocation:
+    """Determine the node's ID and journal directory. `stored` is the identity in its store, if it has one.
+
+    Raises DataError, IdentityError, and any error from reading the files.
+    """
+    record = read_record(directory.path)
+    for known in (stored, record):
+        if known is not None:
+            _check_cluster_id(options.cluster_id, known.cluster_id)
+    if options.cluster is not None:
+        return _clustered(directory, options.cluster_id, options.cluster, stored, record)
+    if record is not None:
+        return _formerly_clustered(record, stored)
+    return _standalone(directory, options.cluster_id, stored)
+
+
+def random_node_id() -> str:
+    """Return a random node ID of 22 characters, which is stored at the first start (O41, O405)."""
+    return secrets.token_hex(11)
+
+
+def _standalone(directory: DataDirectory, cluster_id: str, stored: StoreIdentity | None) -> DataLocation:
+    journal = directory.path / JOURNAL_DIRECTORY
+    found = read_identity(journal)
+    if found is None and stored is not None:
+        raise DataError(
+            f'"{directory.path}" holds a store without its journal "{JOURNAL_DIRECTORY}": acknowledged messages may be'
+            " missing; restore the journal or use an empty directory"
+        )
+    if found is not None:
+        _check_cluster_id(cluster_id, found.cluster_id)
+        _check_same_identity(journal, found, stored)
+    return DataLocation(
+        node_id=random_node_id() if found is None else found.node_id,
+        journal_directory=journal,
+        has_journal=found is not None,
+        has_store=stored is not None,
+    )
+
+
+def _formerly_clustered(record: ClusterRecord, stored: StoreIdentity | None) -> DataLocation:
+    """Locate the journal (Raft log) when a server starts in standalone mode on data that a clustered node wrote.
+
+    The store must exist, because only the store shows whether the cluster had other nodes.
+    """
+    if stored is None:
+        raise DataError(NOT_STANDALONE_TEXT)
+    journal = record.journal_directory
+    found = read_identity(journal)
+    if found is None:
+        raise DataError(missing_log_text(record.log_path))
+    _check_same_identity(journal, found, stored)
+    return DataLocation(
+        node_id=stored.node_id, journal_directory=journal, has_journal=True, has_store=True, was_clustered=True
+    )
+
+
+def _clustered(
+    directory: DataDirectory,
+    cluster_id: str,
+    cluster: ClusterOptions,
+    stored: StoreIdentity | None,
+    record: ClusterRecord | None,
+) -> DataLocation:
+    if record is None and (stored is not None or read_identity(directory.path / JOURNAL_DIRECTORY) is not None):
+        raise DataError(NOT_CLUSTERED_TEXT)
+    node_id = _node_id(cluster_id, cluster, stored, record)
+    log_path = cluster.log_path_of(cluster_id, node_id)
+    journal = log_path / cluster_id
+    found = read_identity(journal)
+    wanted = ClusterRecord(
+        cluster_id=cluster_id,
+        node_id=node_id,
+        log_path=log_path.absolute(),
+        has_joined=found is not None and record is not None and record.has_joined,
+    )
+    if found is not None:
+        _check_cluster_id(cluster_id, found.cluster_id)
+        _check_same_identity(journal, found, stored)
+    elif stored is not None:
+        if record is not None and record.log_path != wanted.log_path:
+            logger.warning("the cluster log path has changed: it was %s", quote(str(record.log_path)))
+        elif record is not None:
+            logger.warning("the cluster log path was the same at the last start: is its volume mounted?")
+        raise DataError(missing_log_text(log_path))
+    elif record is not None and record != wanted and read_identity(record.journal_directory) is not None:
+        raise DataError(
+            f"cluster log path {quote(str(log_path))} is empty, but the node's replication log is in"
+            f" {quote(str(record.log_path))}: specify that path, or delete"
+            f" {quote(str(directory.path / RECORD_FILE))} to start as a new node"
+        )
+    return DataLocation(
+        node_id=node_id,
+        journal_directory=journal,
+        has_journal=found is not None,
+        has_store=stored is not None,
+        record=None if record == wanted else wanted,
+        has_joined=wanted.has_joined,
+    )
+
+
+def _node_id(
+    cluster_id: str, cluster: ClusterOptions, stored: StoreIdentity | None, record: ClusterRecord | None
+) -> str:
+    """Return the ID of a clustered node. An ID in the store takes precedence over the configured one (O405)."""
+    if stored is not None:
+        if cluster.node_id not in ("", stored.node_id):
+            logger.warning(
+                "node ID %s is stored, --cluster_node_id %s is ignored", quote(stored.node_id), quote(cluster.node_id)
+            )
+        return stored.node_id
+    if cluster.node_id:
+        return cluster.node_id
+    found = read_identity(Path(cluster.log_path) / cluster_id) if cluster.log_path else None
+    if found is not None:
+        return found.node_id
+    # The store was lost or not yet created. Reuse the recorded ID, because the default log path contains it.
+    return random_node_id() if record is None else record.node_id
+
+
+def _check_cluster_id(given: str, recovered: str) -> None:
+    if given != recovered:
+        raise IdentityError("cluster ID", given, recovered)
+
+
+def _check_same_identity(journal: Path, found: journal_identity.JournalIdentity, stored: StoreIdentity | None) -> None:
+    """Raise IdentityError unless the journal and the store were created together."""
+    if stored is None:
+        return
+    for field, given, recovered in (
+        ("cluster ID", found.cluster_id, stored.cluster_id),
+        ("node ID", found.node_id, stored.node_id),
+        ("incarnation", found.incarnation, stored.incarnation),
+    ):
+        if given != recovered:
+            raise IdentityError(f"{field} of the journal in {journal}", given, recovered)
+
+
+def missing_log_text(log_path: Path) -> str:
+    """Return the original Go server's exact error message for a store whose Raft log is missing (O409)."""
+    return f"streaming state was recovered but cluster log path {quote(str(log_path))} is empty"

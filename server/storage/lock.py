@@ -1,0 +1,100 @@
+"""Defines the store lock that the active server of an FT group holds, and implements it for files (O455).
+
+All methods block for as long as a network file system or database does not respond. Callers run them in threads that
+can be abandoned.
+"""
+
+from pathlib import Path
+from typing import Protocol
+
+from raft.errors import RaftError
+from raft.journal.identity import read_identity
+from server.config.model import Options
+from server.storage.file_access import explain_access_errors
+from server.storage.location import JOURNAL_DIRECTORY
+from store.errors import DirectoryInUseError
+from store.files.directory import DirectoryLock
+
+
+class StoreLock(Protocol):
+    """An exclusive lock on a store that several servers can reach."""
+
+    expires: bool
+    """Whether another server may take the lock if it is not renewed.
+
+    The next renewal detects such a loss. A lock that does not expire is held until this process exits.
+    """
+
+    def acquire(self) -> bool:
+        """Try to acquire the lock. Return False if another server holds it.
+
+        Raises ForeignDirectoryError if retrying is pointless. Any other exception may be temporary.
+        """
+        ...
+
+    def renew(self) -> None:
+        """Renew the lock.
+
+        Raises LockLostError if another server holds it or may hold it. Any other exception means that its state is
+        unknown.
+        """
+        ...
+
+    def release(self) -> None:
+        """Release the lock so that another server can acquire it."""
+        ...
+
+    def store_id(self) -> str | None:
+        """Return the ID that shows whether the servers of an FT group share the same store.
+
+        It is "" if there is no data, or None if the store has no ID.
+        """
+        ...
+
+
+class FileLock:
+    """The `StoreLock` of a data directory. It opens only the lock file and the journal's identity file."""
+
+    expires = False
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self.held: DirectoryLock | None = None
+        """The acquired lock. The code that opens the store takes it over and releases it when the store is closed."""
+
+    def acquire(self) -> bool:
+        try:
+            with explain_access_errors():
+                self.held = DirectoryLock(self._directory)
+        except DirectoryInUseError:
+            return False
+        return True
+
+    def renew(self) -> None:
+        assert self.held is not None
+        self.held.confirm()
+
+    def release(self) -> None:
+        assert self.held is not None
+        self.held.release()
+        self.held = None
+
+    def store_id(self) -> str | None:
+        """Return the random ID that the on-disk Raft log (the journal) got at creation, which identifies the data.
+
+        It is "" if there is no journal, or None if the journal's identity file is unreadable.
+        """
+        try:
+            identity = read_identity(self._directory / JOURNAL_DIRECTORY)
+        except RaftError:
+            return None  # the error is reported when the journal is opened
+        return "" if identity is None else identity.incarnation
+
+
+def store_lock(options: Options) -> StoreLock:
+    """Return the lock for the configured store, without opening or acquiring anything."""
+    if options.store == "SQL":
+        from server.storage.database_lock import DatabaseLock  # noqa: PLC0415  only the SQL store needs it
+
+        return DatabaseLock(options.sql)
+    return FileLock(Path(options.dir))

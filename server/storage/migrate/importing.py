@@ -1,0 +1,179 @@
+"""Imports the original Go server's data into a new data directory, or reports the result in a dry run.
+
+The data is written to a staging directory next to the target. An interrupted import leaves that directory behind, and
+the next import of the same source resumes in it. The store itself shows how far each channel has been copied.
+"""
+
+import json
+import shutil
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import Final
+
+from raft.membership import Member
+from server.errors import DataError
+from server.protocol.tokens import new_token
+from server.storage.location import random_node_id
+from server.storage.migrate.copying import Progress, copy_messages
+from server.storage.migrate.limits import check_limits
+from server.storage.migrate.report import ImportReport, LogReport, channel_reports
+from server.storage.migrate.source import OriginalData
+from server.storage.new_directory import Clustered, NewDirectory, NewNode, create_journal
+from store.entries.operations import InitCluster, Operation
+from store.files.directory import LOCK_FILE, STORE_DIRECTORY
+from store.lmdb.environment import StoreIdentity
+from store.machine.state import State
+from store.migrate.recovery import Change, Recovery
+from store.migrate.stored import subjects
+from store.migrate.survey import Survey
+from store.migrate.target import TERM, TargetStore
+
+STAGING_SUFFIX: Final = ".importing"
+"""The suffix of an import's staging directories."""
+
+PROGRESS_FILE: Final = "import.json"
+"""The file in the staging directory that records the source's fingerprint and the new node's identity."""
+
+
+def examine(found: AbstractContextManager[OriginalData], progress: Progress) -> ImportReport:
+    """Perform a dry run: read the whole source and return the report, without writing anything.
+
+    Raises DataError, StoreError, OSError.
+    """
+    with found as source:
+        survey = Survey()
+        copy_messages(source, survey, progress)
+        operations, changes = _remaining_operations(source, survey.state)
+        survey.apply(operations)
+        return _report(source, survey.state, changes, None)
+
+
+def import_data(
+    found: AbstractContextManager[OriginalData], target: Path, clustered: Clustered | None, progress: Progress
+) -> ImportReport:
+    """Import the source `found` into `target`, the data directory of a new node, which must be absent or empty.
+
+    Blocks. Raises DataError, OptionError, StoreError, RaftError, OSError. The next import then resumes the work.
+    """
+    destination = NewDirectory.at(target, STAGING_SUFFIX)
+    with found as source:
+        places = (source.place, *source.compared.values())
+        if any(destination.directory.is_relative_to(Path(place).resolve()) for place in places):
+            text = (
+                f'"{destination.directory}" is inside the source directory, which must stay unchanged:'
+                " choose another target"
+            )
+            raise DataError(text)
+        info = source.info
+        node = NewNode.of(info.cluster_id, info.node_id or random_node_id(), destination.directory, clustered)
+        lock = destination.lock()
+        try:
+            node = _resume_or_reset(destination, node, source.fingerprint)
+            changes, state, index = _populate_store(source, destination.staging / STORE_DIRECTORY, node, progress)
+            create_journal(destination.staged_journal(node), node, index, TERM)
+            (destination.staging / PROGRESS_FILE).unlink()
+            destination.finish(node, lambda _: None)
+        finally:
+            lock.unlock()
+        return _report(source, state, changes, (destination.directory, node))
+
+
+def _resume_or_reset(destination: NewDirectory, node: NewNode, fingerprint: str) -> NewNode:
+    """Resume an interrupted import of the same source, or else clear the staging directory to start again.
+
+    Returns the node identity to use: that of the interrupted import, or else `node`.
+    """
+    file = destination.staging / PROGRESS_FILE
+    wanted = {"source": fingerprint, "cluster_log_path": str(node.log_path)}
+    known = json.loads(file.read_bytes()) if file.exists() else {}
+    if wanted.items() <= known.items():
+        member = Member(known["node_id"], known["incarnation"])
+        return NewNode(cluster_id=node.cluster_id, member=member, journal=node.journal, log_path=node.log_path)
+    for entry in destination.staging.iterdir():
+        if entry.is_dir():
+            shutil.rmtree(entry)
+        elif entry.name != LOCK_FILE:
+            entry.unlink()
+    (destination.staging / STORE_DIRECTORY).mkdir(mode=0o700)
+    known = wanted | {"node_id": node.member.node_id, "incarnation": node.member.incarnation}
+    unfinished = file.with_suffix(".new")
+    unfinished.write_text(json.dumps(known))
+    unfinished.rename(file)
+    return node
+
+
+def _populate_store(
+    source: OriginalData, directory: Path, node: NewNode, progress: Progress
+) -> tuple[list[Change], State, int]:
+    """Write the original Go server's messages, clients and subscriptions to the new store in `directory`.
+
+    Returns the items that the import had to drop or alter, the resulting state, and the index of the last log entry.
+    """
+    member = node.member
+    target = TargetStore(directory, StoreIdentity(node.cluster_id, member.node_id, member.incarnation))
+    try:
+        state = target.state
+        copy_messages(source, target, progress)
+        operations, changes = _remaining_operations(source, state)
+        if not state.cluster_id:
+            state.former_subjects = subjects(source.info)
+            state.configuration = node.configuration()
+            target.finish(operations)
+        return changes, state, target.index
+    finally:
+        target.close()
+
+
+def _remaining_operations(source: OriginalData, state: State) -> tuple[list[Operation], list[Change]]:
+    """Return the operations that finish an import after the messages are copied, and the items dropped or altered.
+
+    The operations initialise the cluster and restore its clients and subscriptions.
+    """
+    recovery = Recovery(state, source.clients, source.changes)
+    init = InitCluster(source.info.cluster_id, new_token())
+    return [init, *recovery.operations(source.channels)], recovery.changes
+
+
+def _report(
+    source: OriginalData, state: State, changes: list[Change], created: tuple[Path, NewNode] | None
+) -> ImportReport:
+    channels = channel_reports(state)
+    directory, node = created if created is not None else (None, None)
+    warnings, start_options = check_limits(channels, source.byte_limits)
+    if source.is_encrypted:
+        label = "the new directory" if directory is None else str(directory)
+        warnings.append(
+            f"messages were encrypted, but {label} is not: run stan-admin encrypt --dir {directory or 'DIR'} before"
+            " starting the server"
+        )
+    return ImportReport(
+        source=source.place,
+        may_be_in_use=source.may_be_in_use,
+        path=None if directory is None else str(directory),
+        cluster_id=state.cluster_id,
+        log_end=_log_report(source),
+        node_id=None if node is None else node.member.node_id,
+        log_path=None if node is None or node.log_path is None else str(node.log_path),
+        clients=len(state.clients),
+        messages=sum(channel.messages for channel in channels),
+        message_bytes=sum(channel.message_bytes for channel in channels),
+        channels=channels,
+        changes=changes,
+        losses=source.losses,
+        start_options=start_options,
+        warnings=source.warnings + warnings,
+    )
+
+
+def _log_report(source: OriginalData) -> LogReport | None:
+    end = source.log_end
+    if end is None:
+        return None
+    rivals = end.possibly_ahead(source.compared)
+    return LogReport(
+        node_id=source.info.node_id,
+        term=end.term,
+        index=end.index,
+        is_latest=rivals is None,
+        not_compared=rivals or [],
+    )

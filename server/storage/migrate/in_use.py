@@ -1,0 +1,134 @@
+"""Detects whether the original Go server is still using the directory to be imported.
+
+That server always locks its Raft log, but locks its data directory only in an FT group (O459). Any other server is
+detected by the files that it holds open and by the changes that it makes during the import. On Linux, a file's owner
+and root can find out whether any process has the file open for writing, even one of another user or container.
+Otherwise only visible processes are detected.
+"""
+
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from server.errors import DataError
+from store.files.directory import FOREIGN_FILE
+from store.files.mounts import mount_of
+
+if sys.platform != "win32":
+    import fcntl
+
+LOCK_FILE: Final = ".rootdir.lck"
+CLIENTS_FILE: Final = "clients.dat"
+OPEN_FILES: Final = (FOREIGN_FILE, CLIENTS_FILE)
+"""The files that the original Go server keeps open while it runs, which reveal that its directory is in use."""
+
+PROCESSES: Final = Path("/proc")
+CHANGED_DETAIL: Final = ", which modified it during the import"
+
+
+@contextmanager
+def unused(directory: Path) -> Iterator[tuple[Callable[[], None], bool]]:
+    """Lock the original Go server's `directory` for an import, and raise DataError if a server is using it.
+
+    Yields a function and a flag. Call the function after reading everything: it raises DataError if any file has
+    changed. The flag is true if it is certain that no server is using the directory.
+    """
+    with locked(directory / LOCK_FILE, directory):
+        written = {_is_open_for_writing(directory / name) for name in OPEN_FILES if (directory / name).exists()}
+        is_certain = written == {False}
+        if not is_certain:
+            process = _find_writer(directory)
+            if process is not None:
+                raise in_use(directory, f" (process {process})")
+            if True in written:
+                raise in_use(directory, " (run by another user, or in another container)")
+        before = file_stamps(directory)
+
+        def confirm() -> None:
+            if file_stamps(directory) != before:
+                raise in_use(directory, CHANGED_DETAIL)
+
+        yield confirm, is_certain
+
+
+@contextmanager
+def locked(path: Path, directory: Path) -> Iterator[None]:
+    """Hold shared flock and fcntl locks on `path`, if it exists. Raises DataError if a server has locked it.
+
+    Both kinds are taken because the original Go server uses one or the other, depending on the system.
+    """
+    if not path.exists():
+        yield
+        return
+    try:
+        file = path.open("rb")  # on Windows, this fails while a server holds the lock
+    except PermissionError:
+        if sys.platform != "win32":
+            raise
+        raise in_use(directory) from None
+    with file:
+        if sys.platform != "win32":
+            try:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise in_use(directory) from None
+        yield
+
+
+def file_stamps(directory: Path) -> list[tuple[str, int, int]]:
+    """Return the path, size and modification time of every file under `directory`."""
+    files = ((path, path.stat()) for path in sorted(directory.rglob("*")) if path.is_file())
+    return [(str(path), status.st_size, status.st_mtime_ns) for path, status in files]
+
+
+def _is_open_for_writing(path: Path) -> bool | None:
+    """Return whether any process has the file open for writing, or None if that cannot be determined.
+
+    Linux grants a read lease on a file only if it has no writer.
+    """
+    if sys.platform == "linux":
+        with suppress(OSError):  # another user owns the file, or its file system does not support leases
+            mount = mount_of(path)
+            if mount is None or mount.is_network:  # a lease does not detect writers on other machines
+                return None
+            with path.open("rb") as file:
+                try:
+                    # A writer that opens the file breaks the lease and signals this process. SIGURG is ignored.
+                    fcntl.fcntl(file, fcntl.F_SETSIG, signal.SIGURG)
+                    fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+                except BlockingIOError:
+                    return True
+                return False
+    return None
+
+
+def _find_writer(directory: Path) -> int | None:
+    """Return the PID of a process that is writing the original Go server's files, or None if /proc shows none."""
+    for process in PROCESSES.glob("[0-9]*"):
+        with suppress(OSError):  # the process has exited, or belongs to another user
+            if any(_writes(descriptor, directory) for descriptor in (process / "fd").iterdir()):
+                return int(process.name)
+    return None
+
+
+def _writes(descriptor: Path, directory: Path) -> bool:
+    """Return whether a /proc file descriptor refers to one of the directory's OPEN_FILES and is open for writing.
+
+    Files are compared by inode, because the process may have the directory mounted at another path.
+    """
+    with suppress(OSError):  # the descriptor has been closed
+        name = descriptor.readlink().name
+        if name in OPEN_FILES and descriptor.samefile(directory / name):
+            details = (descriptor.parents[1] / "fdinfo" / descriptor.name).read_text(encoding="ascii")
+            return bool(int(details.partition("flags:")[2].split()[0], 8) & (os.O_WRONLY | os.O_RDWR))
+    return False
+
+
+def in_use(place: Path | str, detail: str = "") -> DataError:
+    """Return the error for a source that a running server is using. `detail` describes how that was detected."""
+    return DataError(f'"{place}" is in use by a running server{detail}: stop it first')

@@ -1,0 +1,94 @@
+"""Defines the report of an import: the data that was found, and anything that was changed or lost. Pure."""
+
+from dataclasses import dataclass
+
+from store.machine.state import Channel, State
+from store.migrate.messages import Loss
+from store.migrate.recovery import Change
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChannelReport:
+    """The statistics of one imported channel."""
+
+    name: str
+    first_seq: int
+    last_seq: int
+    messages: int
+    message_bytes: int
+    subscriptions: int
+    """The number of online subscriptions, including queue members."""
+    waiting: int
+    """The number of offline durables and offline durable queue groups."""
+    pending: int
+    """The number of sent but unacknowledged messages, summed over the channel's subscriptions and queue groups."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogReport:
+    """The last entry in the Raft log of a clustered node of the original Go server.
+
+    The node with the highest term, and then the highest index, has all acknowledged data.
+    """
+
+    node_id: str
+    term: int
+    index: int
+    is_latest: bool
+    """Whether the imported node is known to have all acknowledged data, so that no other node would be a better
+    source."""
+    not_compared: list[str]
+    """The IDs of the other known nodes whose Raft logs were not compared with the imported one, and may have more
+    data."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ImportReport:
+    """The complete result of an import. After a dry run, `path` is None."""
+
+    source: str
+    may_be_in_use: bool
+    """Whether the import could not rule out that a running server is still using the source data."""
+    path: str | None
+    cluster_id: str
+    log_end: LogReport | None
+    """The end of the source's Raft log, or None if the source was not clustered or the log is unreadable."""
+    node_id: str | None
+    log_path: str | None
+    """The value to pass as -cluster_log_path, or None if the new node is standalone."""
+    clients: int
+    messages: int
+    message_bytes: int
+    channels: list[ChannelReport]
+    changes: list[Change]
+    """The items that the import dropped or changed, each with the reason."""
+    losses: list[Loss]
+    """The data that could not be read from the source."""
+    start_options: list[str]
+    """The command line options to add when the server first starts on the imported data, so that its channel limits do
+    not delete any imported messages."""
+    warnings: list[str]
+    """Messages about problems that need the operator's attention."""
+
+
+def channel_reports(state: State) -> list[ChannelReport]:
+    """Return a report for each channel of the imported state, sorted by name."""
+    return [_report(state, state.channels[name]) for name in sorted(state.channels)]
+
+
+def _report(state: State, channel: Channel) -> ChannelReport:
+    subscriptions = [state.subscriptions[number] for number in channel.subscription_ids]
+    plain = [one for one in subscriptions if not one.queue_group]
+    groups = [state.groups[number] for number in channel.group_ids]
+    online = sum(one.is_online for one in subscriptions)
+    return ChannelReport(
+        name=channel.name,
+        first_seq=channel.first_seq,
+        last_seq=channel.last_seq,
+        messages=channel.count,
+        message_bytes=channel.total_bytes,
+        subscriptions=online,
+        waiting=len(subscriptions) - online + channel.offline_groups,
+        pending=sum(one.last_sent - one.floor - one.acked.count() for one in plain)
+        + sum(len(group.holders.held()) for group in groups),
+    )

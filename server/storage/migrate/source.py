@@ -1,0 +1,258 @@
+"""Reads the data directory of the original Go server for an import, without modifying it.
+
+That server must be stopped. Its lock is held while the directory is open, so that it cannot start during the import.
+"""
+
+import hashlib
+import mmap
+import os
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from server.errors import DataError
+from server.storage.migrate.in_use import CLIENTS_FILE, LOCK_FILE, file_stamps, locked, unused
+from server.storage.migrate.raft_directory import RaftFiles, find_raft_files
+from store.errors import CorruptionError
+from store.files.directory import FOREIGN_FILE, STORE_DIRECTORY
+from store.migrate.checksum import IEEE, Checksum, checksum
+from store.migrate.messages import Loss
+from store.migrate.original_pb2 import ClientInfo, Message, RaftOperation, ServerInfo
+from store.migrate.raft_log import LogEnd, log_opener, read_end, read_log
+from store.migrate.record import Buffer, read_records
+from store.migrate.recovery import Change
+from store.migrate.replay import Replay
+from store.migrate.stored import ChannelState, read_server, read_snapshot, replay_clients, replay_subscriptions
+from store.migrate.texts import NOT_UTF8_REASON, file_name, readable
+
+SUBSCRIPTIONS_FILE: Final = "subs.dat"
+KNOWN_FILES: Final = frozenset((FOREIGN_FILE, CLIENTS_FILE, LOCK_FILE, ".truncate.lck"))
+SLICE: Final = re.compile(r"msgs\.([0-9]+)\.(dat|idx)")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadOptions:
+    """The options for reading the original Go server's data during an import."""
+
+    polynomial: int = IEEE
+    """The CRC polynomial that the original Go server used for its files (its -file_crc_poly option)."""
+    is_salvaging: bool = False
+    """Whether to skip unreadable data instead of failing."""
+    key: bytes = b""
+    """The original Go server's encryption key, or empty if the data is not encrypted."""
+    is_plain: bool = False
+    """Whether to treat all payloads as plaintext, even if they look encrypted."""
+    log_path: Path | None = None
+    """The original Go server's Raft log directory (its -cluster_log_path option), if it was clustered."""
+
+
+@dataclass(slots=True, kw_only=True)
+class OriginalData:
+    """The data to import from the original Go server's store, except for the messages, which are read while copying."""
+
+    place: str
+    """The source directory or database, as it is named in errors and reports."""
+    reading: ReadOptions
+    checksum: Checksum
+    info: ServerInfo
+    clients: dict[str, ClientInfo] = field(default_factory=dict)
+    channels: dict[str, ChannelState] = field(default_factory=dict)
+    slices: dict[str, list[Path]] = field(default_factory=dict)
+    """The message files of each channel, in sequence order."""
+    is_encrypted: bool = False
+    """Whether the imported data was encrypted, meaning that the given key decrypted at least one message.
+
+    It is set only after the messages have been copied.
+    """
+    byte_limits: dict[str, int] = field(default_factory=dict)
+    """The max_bytes limit of each channel, if the source records it."""
+    rows: Callable[[str], Iterator[bytes]] = lambda _: iter(())
+    """A function that yields a channel's encoded messages from the SQL database, in sequence order."""
+    total_bytes: int = 0
+    """The approximate size of all messages, in bytes."""
+    fingerprint: str = ""
+    """A hash of the data to import and of the options for reading it, used to detect that either has changed."""
+    changes: list[Change] = field(default_factory=list)
+    losses: list[Loss] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    confirm: Callable[[], None] = lambda: None
+    """A check that the data to import did not change while it was read.
+
+    Call it after everything has been read. It raises DataError if a server has modified the data.
+    """
+    may_be_in_use: bool = True
+    """Whether the import could not rule out that an idle server still uses the data. If so, the user is warned."""
+
+    raft_log: Path | None = None
+    """The path of the original Go server's Raft log, or None if it was not clustered."""
+    snapshot_index: int = 0
+    """The index of the last Raft log entry that is included in the original Go server's snapshot."""
+    log_end: LogEnd | None = None
+    """The last term and index of the original Go server's Raft log. None if it was not clustered or is unreadable."""
+    compared: dict[str, str] = field(default_factory=dict)
+    """The directory or database of each cluster node that was considered for the import, by node ID.
+
+    The imported node is among them, and none has a more recent Raft log than it.
+    """
+    deletions: dict[str, int] = field(default_factory=dict)
+    """The channels that the original Go server's Raft log deletes, each with the log position of its last deletion."""
+
+    def log(self) -> Iterator[RaftOperation]:
+        """Yield the operations in a clustered server's Raft log after its last snapshot. Raises CorruptionError."""
+        if self.raft_log is not None:
+            with content(self.raft_log) as data:
+                yield from read_log(data, str(self.raft_log), self.snapshot_index, log_opener(self.reading.key))
+
+
+@contextmanager
+def opened(directory: Path, reading: ReadOptions) -> Iterator[OriginalData]:
+    """Lock and read the original Go server's file store in `directory`. Raises DataError, StoreError, OSError."""
+    info = read_info(directory, reading)
+    with unused(directory) as (confirm, is_certain):
+        source = _read(directory, info, reading)
+        source.confirm, source.may_be_in_use = confirm, not is_certain
+        yield source
+
+
+def read_info(directory: Path, reading: ReadOptions) -> ServerInfo:
+    """Read the cluster ID and node ID that the original Go server recorded in its data directory.
+
+    Raises DataError, StoreError, OSError.
+    """
+    path = directory / FOREIGN_FILE
+    if not path.is_file():
+        is_native = (directory / STORE_DIRECTORY).is_dir()
+        found = "this server's own format, which needs no import" if is_native else f"no {FOREIGN_FILE}"
+        raise DataError(f'"{directory}" is not a file store of the original server: found {found}')
+    with content(path) as data:
+        return read_server(data, str(path), checksum(reading.polynomial))
+
+
+def fingerprint(reading: ReadOptions, *found: object) -> str:
+    """Return a hash that identifies an import: of its read options, and of `found`, which describes the source data."""
+    key = hashlib.sha256(reading.key).hexdigest()
+    how = (reading.polynomial, reading.is_salvaging, reading.is_plain, key, str(reading.log_path))
+    return hashlib.sha256(repr((how, found)).encode()).hexdigest()
+
+
+@contextmanager
+def content(path: Path) -> Iterator[Buffer]:
+    """Map a whole file into memory, read-only."""
+    with path.open("rb") as file:
+        if not os.fstat(file.fileno()).st_size:
+            yield b""
+            return
+        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+            yield data
+
+
+def _read(directory: Path, info: ServerInfo, reading: ReadOptions) -> OriginalData:
+    source = OriginalData(place=str(directory), reading=reading, checksum=checksum(reading.polynomial), info=info)
+    for entry in sorted(directory.iterdir()):
+        if entry.is_dir():
+            _find_slices(source, entry)
+        elif entry.name not in KNOWN_FILES:
+            source.changes.append(Change(str(entry), "left out: not a file of the original server"))
+    if info.node_id:
+        read_cluster(source)
+    else:
+        _drop_non_utf8_channels(source)
+        _read_standalone(source, directory)
+    source.fingerprint = fingerprint(reading, file_stamps(directory), source.snapshot_index)
+    source.total_bytes = sum(path.stat().st_size for paths in source.slices.values() for path in paths)
+    return source
+
+
+def _find_slices(source: OriginalData, directory: Path) -> None:
+    """Register `directory` as a channel with its message files, unless it contains no channel files."""
+    names = {entry.name for entry in directory.iterdir()}
+    numbers = sorted(int(found[1]) for found in map(SLICE.fullmatch, names) if found and found[2] == "dat")
+    if not numbers and SUBSCRIPTIONS_FILE not in names:
+        source.changes.append(Change(str(directory), "left out: not a channel directory"))
+        return
+    for name in sorted(names - {SUBSCRIPTIONS_FILE}):
+        if not SLICE.fullmatch(name):
+            source.changes.append(
+                Change(str(directory / name), "left out: archived, or not a file of the original server")
+            )
+    source.slices[directory.name] = [directory / f"msgs.{number}.dat" for number in numbers]
+    source.channels[directory.name] = ChannelState()
+
+
+def _read_standalone(source: OriginalData, directory: Path) -> None:
+    """Read the clients and subscriptions of a standalone server from its record files."""
+    path = directory / CLIENTS_FILE
+    with _salvaging(source), content(path) as data:
+        records = read_records(data, str(path), source.checksum, is_typed=True)
+        replay_clients(records, source.clients, str(path))
+    for name, channel in source.channels.items():
+        path = directory / name / SUBSCRIPTIONS_FILE
+        if not path.exists():
+            continue
+        with _salvaging(source), content(path) as data:
+            records = read_records(data, str(path), source.checksum, is_typed=True)
+            replay_subscriptions(records, channel.subscriptions, str(path))
+
+
+def read_cluster(source: OriginalData) -> None:
+    """Read the clients and subscriptions of a clustered server from its last snapshot and the Raft log after it."""
+    raft_files = find_raft_files(source.place, source.info, source.reading.log_path)
+    with locked(raft_files.log, raft_files.log.parent):
+        pass  # only checks that no node is using the log
+    source.raft_log, source.snapshot_index = raft_files.log, raft_files.snapshot_end.index
+    source.compared = {source.info.node_id: source.place}
+    if raft_files.snapshot is not None:
+        source.clients, channels = read_snapshot(raft_files.snapshot.read_bytes(), str(raft_files.snapshot))
+        source.channels |= channels
+    replay = Replay(source.clients, source.channels)
+    with _salvaging(source):
+        for position, operation in enumerate(source.log()):
+            if operation.kind == RaftOperation.DELETE_CHANNEL:
+                source.deletions[file_name(operation.channel)] = position
+            for message in map(Message.FromString, operation.publish.messages):
+                replay.published(file_name(message.subject), message.sequence)
+            replay.apply(operation)
+        source.log_end = log_end(raft_files)
+    source.changes += replay.changes
+    # A recreated channel has all its messages in the log. Its files may date from before or after the deletion.
+    deleted = source.deletions.keys() - source.channels.keys()
+    source.slices = {name: paths for name, paths in source.slices.items() if name not in deleted}
+    source.slices |= {name: [] for name in source.channels if name in source.deletions or name not in source.slices}
+    _drop_non_utf8_channels(source)
+
+
+def _drop_non_utf8_channels(source: OriginalData) -> None:
+    """Drop the channels whose names are not valid UTF-8, which no client could use, and report them as losses."""
+    for name in [one for one in source.channels if readable(one) != one]:
+        del source.channels[name]
+        size = sum(path.stat().st_size for path in source.slices.pop(name))
+        source.losses.append(
+            Loss(
+                readable(source.place), f'channel "{readable(name)}" with {size:,} bytes of messages: {NOT_UTF8_REASON}'
+            )
+        )
+
+
+def log_end(raft_files: RaftFiles) -> LogEnd:
+    """Return the term and index at which a node's Raft log ends. Raises CorruptionError."""
+    with content(raft_files.log) as data:
+        return read_end(data, str(raft_files.log), raft_files.snapshot_end)
+
+
+@contextmanager
+def _salvaging(source: OriginalData) -> Iterator[None]:
+    """With --drop-damaged, suppress a CorruptionError in the block and report the unread data as lost.
+
+    The records that were read before the error are kept.
+    """
+    try:
+        yield
+    except CorruptionError as error:
+        if not source.reading.is_salvaging:
+            raise
+        source.losses.append(
+            Loss(error.where, f"everything from here on: expected {error.expected}, found {error.found}")
+        )

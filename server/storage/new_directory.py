@@ -1,0 +1,165 @@
+"""Creates the data directory of a new node, for a restore or an import.
+
+Rules:
+- The directory belongs to a new cluster member. It has a new incarnation, a new cluster genesis, and a journal that
+  starts after the last entry of its store. The node can therefore never vote in the cluster that its state came from.
+- Everything is written to a staging directory next to the target, fsynced, and moved into place with one rename. If the
+  target cannot be replaced (a mount point, for example), the entries are moved into it one by one. The store is moved
+  last, because no server can serve without it.
+- A journal outside the data directory is moved into place first, because a journal without a store holds no data.
+
+The incarnation and the genesis are IDs that distinguish this node and this cluster from earlier ones of the same name.
+"""
+
+import os
+import secrets
+import shutil
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from raft.journal.files import open_journal
+from raft.membership import GENESIS_BYTES, Configuration, Member
+from server.config.cluster import ClusterOptions, check_cluster_id
+from server.errors import DataError
+from server.storage.cluster_record import ClusterRecord, write_record
+from server.storage.location import JOURNAL_DIRECTORY, random_node_id
+from store.files.directory import LOCK_FILE, STORE_DIRECTORY, DataDirectory
+from store.files.system import sync_directory
+
+LOST_AND_FOUND: Final = "lost+found"
+"""The only entry of a newly created file system. A volume that contains just this entry counts as empty."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Clustered:
+    """The settings for a new node that will run in clustered mode. An empty field selects the server's default."""
+
+    node_id: str = ""
+    log_path: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NewNode:
+    """The identity of a node that a restore or import creates, and the location of its on-disk Raft log (journal)."""
+
+    cluster_id: str
+    member: Member
+    journal: Path
+    log_path: Path | None
+    """The value to pass as -cluster_log_path, or None for a standalone node."""
+
+    @classmethod
+    def of(cls, cluster_id: str, node_id: str, directory: Path, clustered: Clustered | None) -> "NewNode":
+        """Choose the identity and journal location of a new node. `node_id` is the default ID of a clustered node.
+
+        Raises OptionError, or DataError if the journal's location is already in use.
+        """
+        incarnation = secrets.token_hex(16)
+        if clustered is None:
+            member = Member(random_node_id(), incarnation)
+            return cls(cluster_id=cluster_id, member=member, journal=directory / JOURNAL_DIRECTORY, log_path=None)
+        check_cluster_id(cluster_id)
+        node_id = clustered.node_id or node_id
+        options = ClusterOptions(node_id=node_id, log_path=clustered.log_path)
+        log_path = options.log_path_of(cluster_id, node_id).absolute()
+        journal = log_path.resolve() / cluster_id
+        if directory.is_relative_to(journal):
+            raise DataError(f'the data directory "{directory}" cannot be inside the journal directory "{journal}"')
+        _check_empty(journal, "journal directory")
+        return cls(cluster_id=cluster_id, member=Member(node_id, incarnation), journal=journal, log_path=log_path)
+
+    def configuration(self) -> bytes:
+        """Return the encoded Raft configuration of a new cluster with this node as its only member."""
+        return Configuration.of(secrets.token_bytes(GENESIS_BYTES), [self.member]).encode()
+
+
+@dataclass(frozen=True, slots=True)
+class NewDirectory:
+    """A data directory that is being created, and the staging directory in which it is built."""
+
+    directory: Path
+    staging: Path
+    suffix: str
+    """The name suffix of the staging directories, which marks them as unfinished."""
+    is_volume: bool
+
+    @classmethod
+    def at(cls, directory: Path, suffix: str) -> "NewDirectory":
+        """Plan a data directory at `directory`, without creating it. Raises DataError unless it is absent or empty."""
+        directory = directory.resolve()  # keep a symbolic link and replace its target
+        is_volume = os.path.ismount(directory) or (directory.is_dir() and not os.access(directory.parent, os.W_OK))
+        staging = directory / suffix if is_volume else directory.with_name(f".{directory.name}{suffix}")
+        _check_empty(directory, "data directory", ignore=(staging.name, LOST_AND_FOUND) if is_volume else ())
+        return cls(directory, staging, suffix, is_volume)
+
+    def lock(self) -> DataDirectory:
+        """Create the staging directory if necessary, and lock it. Raises StoreError."""
+        if not self.is_volume:
+            self.staging.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        return DataDirectory(self.staging)
+
+    def staged_journal(self, node: NewNode) -> Path:
+        """Return the temporary directory in which the node's Raft log is built before `finish` moves it into place."""
+        if node.journal.is_relative_to(self.directory):
+            return self.staging / node.journal.relative_to(self.directory)
+        return node.journal.with_name(f".{node.journal.name}{self.suffix}")
+
+    def finish(self, node: NewNode, remove_on_failure: Callable[[Path], None]) -> None:
+        """Move the completed store and journal to their final locations."""
+        journal = self.staged_journal(node)
+        if node.log_path is not None:
+            record = ClusterRecord(cluster_id=node.cluster_id, node_id=node.member.node_id, log_path=node.log_path)
+            write_record(self.staging, record)
+        sync_directory(self.staging)
+        if not journal.is_relative_to(self.staging):
+            journal.rename(node.journal)
+            remove_on_failure(node.journal)
+            sync_directory(node.journal.parent)
+        if not self.is_volume:
+            self.staging.rename(self.directory)
+            sync_directory(self.directory.parent)
+            return
+        entries = [entry for entry in self.staging.iterdir() if entry.name != LOCK_FILE]
+        for entry in sorted(entries, key=lambda entry: entry.name == STORE_DIRECTORY):
+            entry.rename(self.directory / entry.name)
+            sync_directory(self.directory)
+        shutil.rmtree(self.staging)
+
+
+def _check_empty(directory: Path, purpose: str, *, ignore: tuple[str, ...] = ()) -> None:
+    if not directory.exists():
+        return
+    found = (
+        [entry.name for entry in directory.iterdir() if entry.name not in ignore] if directory.is_dir() else ["a file"]
+    )
+    if found:
+        raise DataError(
+            f'"{directory}" cannot become the {purpose}: expected an empty or nonexistent directory,'
+            f" found {', '.join(found[:5])}"
+        )
+
+
+def create_journal(directory: Path, node: NewNode, index: int, term: int) -> None:
+    """Create an empty on-disk Raft log in `directory` that continues after entry `index` of `term`.
+
+    Files left there by an interrupted attempt are deleted.
+    """
+    if directory.exists():
+        shutil.rmtree(directory)
+    opened = open_journal(
+        directory,
+        cluster_id=node.cluster_id,
+        node_id=node.member.node_id,
+        new_incarnation=node.member.incarnation,
+    )
+    try:
+        log = opened.log
+        log.setCurrentTerm(term, None)
+        log.reset(index, term, term)  # the previous entry's term is never compared
+        group = log.take()
+        assert group is not None
+        opened.files.write(group)
+    finally:
+        opened.files.close()

@@ -1,0 +1,337 @@
+"""Opens a node's journal and store, on disk or in memory, and checks that both have the same identity.
+
+In a new directory, the journal is created before the store. A crash in between leaves a journal without a store, which
+the next start completes. A store without its journal has lost acknowledged entries and is rejected.
+"""
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from raft.engine import CONFIGURATION
+from raft.journal.files import open_journal
+from raft.journal.inline_rule import FAST_SYNC_S, FOLLOWER_FAST_SYNC_S, InlineRule
+from raft.journal.log import Log
+from raft.journal.writer import FileWriter, JournalWriter, MemoryWriter
+from raft.membership import Member, decode_configuration
+from server.config.model import Options
+from server.config.units import quote
+from server.errors import DataError
+from server.storage.archiving import Archiving
+from server.storage.cluster_record import read_record, write_record
+from server.storage.file_access import check_files, explain_access_errors, explain_os_error
+from server.storage.location import NOT_STANDALONE_TEXT, DataLocation, find_location, random_node_id
+from server.storage.lock import FileLock, StoreLock
+from server.storage.repair import Repair
+from store.encryption.key_file import open_key_file, read_key_file
+from store.encryption.keyring import stored_keyring
+from store.encryption.operator_key import OperatorKey
+from store.files.directory import DataDirectory, DirectoryLock
+from store.files.system import sync_directory
+from store.lmdb import layout
+from store.lmdb.environment import read_meta, read_store_identity
+from store.store import Store, open_store
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(slots=True, kw_only=True)
+class Data:
+    """The open journal and store of this node."""
+
+    node_id: str
+    incarnation: str
+    """A random ID of 32 hexadecimal digits, generated when the journal was created."""
+    directory: Path | None
+    """The data directory, or None with the MEMORY store or a standalone SQL store."""
+    journal_directory: Path | None
+    """The journal's directory as configured, so possibly a relative path. None if the log is only in memory."""
+    recovered_channels: int | None
+    """The number of channels recovered at startup, or None if there was no state to recover (O206)."""
+    log: Log
+    writer: JournalWriter
+    store: Store
+    has_joined: bool = True
+    """Whether this node has ever joined its cluster. Only meaningful in clustered mode."""
+    archiving: Archiving | None = None
+    """The archiving of messages that limits remove, or None if no archive script is in use."""
+
+    def mark_joined(self) -> None:
+        """Record that this node has joined its cluster. The first call blocks for an fsync."""
+        if not self.has_joined and self.directory is not None:
+            record = read_record(self.directory)
+            assert record is not None
+            write_record(self.directory, replace(record, has_joined=True))
+        self.has_joined = True
+
+    def close(self) -> None:
+        """Flush pending writes and close the journal, then the store. Blocks."""
+        try:
+            self.writer.close()
+        finally:
+            self.store.close()
+
+
+def open_data(
+    options: Options,
+    *,
+    loop: asyncio.AbstractEventLoop,
+    on_durable: Callable[[int], None],
+    on_fatal: Callable[[BaseException], None],
+    lock: StoreLock | None = None,
+) -> Data:
+    """Open or create the journal and store that `options` configure.
+
+    This blocks while recovery reads the journal. It may be called from any thread, but the result must be used only on
+    the thread of `loop`.
+
+    `lock` is the store's lock if the caller has already acquired it. The result takes ownership of it, and it is
+    released if this function raises.
+
+    Raises:
+        DataError, IdentityError, CorruptionError, …: the existing data is unusable. Nothing was changed.
+
+    """
+
+    def post(function: Callable[[], None]) -> None:
+        loop.call_soon_threadsafe(function)
+
+    operator_key = options.encryption.operator_key()
+    try:
+        data = _open(options, loop, post, operator_key, on_durable=on_durable, on_fatal=on_fatal, lock=lock)
+        if operator_key is not None and operator_key.must_encrypt:
+            logger.info("Messages are encrypted at rest, cipher %s", operator_key.cipher.name)
+        return data
+    finally:
+        options.encryption.key.forget()
+        if operator_key is not None:
+            operator_key.forget()
+
+
+def _open(
+    options: Options,
+    loop: asyncio.AbstractEventLoop,
+    post: Callable[[Callable[[], None]], None],
+    operator_key: OperatorKey | None,
+    *,
+    on_durable: Callable[[int], None],
+    on_fatal: Callable[[BaseException], None],
+    lock: StoreLock | None,
+) -> Data:
+    """Open or create the journal and store for the configured store type."""
+    if options.store == "MEMORY":
+        node_id, incarnation = random_node_id(), secrets.token_hex(16)
+        store = open_store(
+            None,
+            cluster_id=options.cluster_id,
+            node_id=node_id,
+            incarnation=incarnation,
+            post=post,
+            on_durable=on_durable,
+            on_fatal=on_fatal,
+            operator_key=operator_key,
+        )
+        return Data(
+            node_id=node_id,
+            incarnation=incarnation,
+            directory=None,
+            journal_directory=None,
+            recovered_channels=None,
+            log=Log(),
+            writer=MemoryWriter(loop.call_soon),
+            store=store,
+        )
+
+    if options.store == "SQL" and options.cluster is None:
+        from server.storage.database import open_standalone  # noqa: PLC0415  only the SQL store needs it
+        from server.storage.database_lock import DatabaseLock  # noqa: PLC0415  as above
+
+        locked = lock.held if isinstance(lock, DatabaseLock) else None
+        found = open_standalone(
+            options, post=post, on_durable=on_durable, on_fatal=on_fatal, operator_key=operator_key, locked=locked
+        )
+        return Data(
+            node_id=found.identity.node_id,
+            incarnation=found.identity.incarnation,
+            directory=None,
+            journal_directory=None,
+            recovered_channels=None if found.is_new else len(found.store.state.channels),
+            log=found.log,
+            writer=MemoryWriter(loop.call_soon),
+            store=found.store,
+        )
+
+    with explain_access_errors():
+        held = lock.held if isinstance(lock, FileLock) else None
+        return _open_files(options, loop, post, operator_key, on_durable=on_durable, on_fatal=on_fatal, lock=held)
+
+
+def _open_files(
+    options: Options,
+    loop: asyncio.AbstractEventLoop,
+    post: Callable[[Callable[[], None]], None],
+    operator_key: OperatorKey | None,
+    *,
+    on_durable: Callable[[int], None],
+    on_fatal: Callable[[BaseException], None],
+    lock: DirectoryLock | None,
+) -> Data:
+    """Open or create a node's on-disk journal together with its store, which is in LMDB or in an SQL database."""
+    with ExitStack() as undo:
+        tables = None
+        if options.store == "SQL":
+            from server.storage.database import open_clustered  # noqa: PLC0415  only the SQL store needs it
+
+            tables = open_clustered(options, lambda error: post(lambda: on_fatal(error)))
+            undo.callback(tables.close)
+            options = tables.options
+        data_path = Path(options.dir) if tables is None else tables.directory
+        _create_directory(data_path)
+        directory = DataDirectory(data_path, lock)
+        undo.callback(directory.unlock)
+        check_files(directory.store_path)
+        repair = Repair(
+            directory.path, is_enabled=tables is None and options.file.truncate_bad_eof, operator_key=operator_key
+        )
+        repair.repair_store(directory.store_path, was_clustered=read_record(directory.path) is not None)
+        location = find_location(
+            directory, options, read_store_identity(directory.store_path) if tables is None else tables.stored
+        )
+        if tables is not None:
+            store_keys = tables.keys
+        else:
+            store_keys = read_meta(directory.store_path, layout.KEYS_KEY) if location.has_store else None
+        repair.repair_keys(location.journal_directory)
+        _check_key(operator_key, store_keys, read_key_file(location.journal_directory))
+        _create_directory(location.journal_directory)
+        keyring = open_key_file(location.journal_directory, operator_key)
+        repair.repair_journal(location.journal_directory, keyring)
+        journal = open_journal(
+            location.journal_directory,
+            cluster_id=options.cluster_id,
+            node_id=location.node_id,
+            new_incarnation=secrets.token_hex(16),
+            is_synced=is_synced(options),
+            cipher=keyring,
+        )
+        writer = FileWriter(
+            journal.files,
+            post=loop.call_soon_threadsafe,
+            post_here=loop.call_soon,
+            on_failure=on_fatal,
+            rule=InlineRule(FAST_SYNC_S if options.cluster is None else FOLLOWER_FAST_SYNC_S),
+            guard=directory.guard,
+        )
+        undo.callback(writer.close)
+        if location.record is not None:
+            write_record(directory.path, location.record)
+        is_encrypted = keyring is not None and keyring.is_sealing
+        archiving = Archiving.of(options, directory.path, is_encrypted=is_encrypted)
+        identity = journal.identity
+        store = open_store(
+            directory,
+            cluster_id=identity.cluster_id,
+            node_id=identity.node_id,
+            incarnation=identity.incarnation,
+            post=post,
+            on_durable=on_durable,
+            on_fatal=on_fatal,
+            operator_key=operator_key,
+            database=None if tables is None else tables.backend(identity.node_id, identity.incarnation, operator_key),
+            archiver=None if archiving is None else archiving.archiver,
+        )
+        undo.pop_all()
+    data = Data(
+        node_id=identity.node_id,
+        incarnation=identity.incarnation,
+        directory=directory.path,
+        journal_directory=location.journal_directory,
+        recovered_channels=None if journal.is_new else len(store.state.channels),
+        log=journal.log,
+        writer=writer,
+        store=store,
+        has_joined=location.has_joined,
+        archiving=archiving,
+    )
+    try:
+        _finish(data, location)
+    except BaseException:
+        data.close()
+        raise
+    if archiving is not None:
+        archiving.scripts.start()
+    _log_empty_directory(data, is_new=journal.is_new, had_store=location.has_store)
+    return data
+
+
+def _log_empty_directory(data: Data, *, is_new: bool, had_store: bool) -> None:
+    """Log that the data directory was empty, since a volume that is not mounted looks like a new one."""
+    if is_new:
+        logger.info(
+            "%s contained no data, starting as a new node: if you expected data, stop the server and check that the"
+            " volume is mounted",
+            quote(str(data.directory)),
+        )
+    elif not had_store:
+        logger.warning(
+            "%s contained no store, but this node has a journal in %s: is its volume mounted?",
+            quote(str(data.directory)),
+            quote(str(data.journal_directory)),
+        )
+
+
+def _check_key(operator_key: OperatorKey | None, *stored: bytes | None) -> None:
+    """Raise EncryptionKeyError if the encryption key is wrong or missing, before anything is modified.
+
+    `stored` holds the data keys of the store and the Raft log, each encrypted with the operator's key. If either is
+    encrypted, both are encrypted from now on, unless the operator has explicitly turned encryption off.
+    """
+    keyrings = [stored_keyring(wrapped, operator_key) for wrapped in stored]
+    if operator_key is not None and operator_key.must_encrypt is None:
+        operator_key.must_encrypt = any(keyrings)
+
+
+def is_synced(options: Options) -> bool:
+    """Return whether the journal is fsynced before an entry is acknowledged (O48, O418, O548)."""
+    return options.file.sync if options.cluster is None else options.cluster.sync
+
+
+def _finish(data: Data, location: DataLocation) -> None:
+    """Run the last steps of opening a node's data: validate it, and fsync the directory if the store is new.
+
+    Raises DataError if a standalone server is starting on the data of a cluster that has other members.
+    """
+    if location.was_clustered and not _is_only_member(data):
+        raise DataError(NOT_STANDALONE_TEXT)
+    if not location.has_store and data.directory is not None:
+        sync_directory(data.directory)  # the store's subdirectory was just created in it
+
+
+def _is_only_member(data: Data) -> bool:
+    """Return whether this node is the only cluster member in the latest configuration, even an unapplied one."""
+    applied_index, _ = data.store.last_applied()
+    configurations = [data.store.configuration()]
+    configurations += [
+        command[1:] for command, index, _ in data.log if index > applied_index and command[:1] == CONFIGURATION
+    ]
+    current = configurations[-1]
+    return bool(current) and decode_configuration(current).members == (Member(data.node_id, data.incarnation),)
+
+
+def _create_directory(directory: Path) -> None:
+    """Create `directory` and its missing parents, and fsync them to survive a power failure. Raises DataError."""
+    missing = [one for one in (directory, *directory.parents) if not one.is_dir()]
+    for one in reversed(missing):
+        try:
+            one.mkdir(mode=0o700, exist_ok=True)
+        except FileExistsError:
+            raise DataError(f'"{directory}" cannot hold data: "{one}" is not a directory') from None
+        except OSError as error:
+            raise DataError(
+                f'"{directory}" cannot hold data: "{one}" cannot be created: {explain_os_error(error, one)}'
+            ) from error
+        sync_directory(one.parent)

@@ -1,0 +1,83 @@
+"""Implements --file_truncate_bad_eof, which lets a server start once on damaged data by dropping it (O65, O556).
+
+Clustered nodes are never repaired. A member that had dropped entries would still count towards the quorum that stores
+them, so committed data could be lost. A damaged cluster member is replaced with an empty node instead.
+"""
+
+import logging
+from pathlib import Path
+from typing import Final
+
+from raft.journal.repair import repair_journal
+from raft.journal.sealing import EntryCipher
+from server.errors import DataError
+from server.storage.damage_advice import REPLACE_ADVICE
+from store.encryption.key_file import KEY_FILE, read_key_file
+from store.encryption.operator_key import OperatorKey
+from store.errors import CorruptionError
+from store.files.system import sync_directory
+from store.lmdb.repair import repair_store
+
+logger = logging.getLogger(__name__)
+
+MARKER_FILE: Final = "truncated"
+"""The file in the data directory that records that the previous start used --file_truncate_bad_eof."""
+
+REPEATED_TEXT: Final = "file store should not be opened consecutively with the TruncateUnexpectedEOF option set to true"
+"""The original Go server's exact error for using --file_truncate_bad_eof on two consecutive starts (O556)."""
+
+
+class Repair:
+    """Repairs the data in `directory` before it is opened, if repair is enabled.
+
+    The methods block and read all data.
+    """
+
+    def __init__(self, directory: Path, *, is_enabled: bool, operator_key: OperatorKey | None = None) -> None:
+        """Record on disk whether repair is enabled for this start. Raises DataError if it is enabled twice in a row."""
+        self._operator_key = operator_key
+        self._applied: tuple[int, int] | None = None
+        self._is_enabled = is_enabled
+        self._directory = directory
+        marker = directory / MARKER_FILE
+        if not is_enabled:
+            if marker.exists():
+                marker.unlink()
+            return
+        if marker.exists():
+            raise DataError(REPEATED_TEXT)
+        marker.touch(mode=0o600)
+        sync_directory(directory)
+        logger.warning("Option --file_truncate_bad_eof drops unreadable data; remove it before the next start")
+
+    def repair_store(self, store_directory: Path, *, was_clustered: bool) -> None:
+        """Drop the unreadable data from the store. Call this before the other repair methods.
+
+        Raises StoreError, DataError.
+        """
+        if not self._is_enabled:
+            return
+        if was_clustered:
+            raise DataError(f'"{self._directory}" belongs to a clustered node: {REPLACE_ADVICE}')
+        self._applied = repair_store(store_directory, self._operator_key)
+
+    def repair_keys(self, journal_directory: Path) -> None:
+        """Delete the file with the Raft log's encryption keys if it is damaged. Call this after `repair_store`.
+
+        Starting without the keys loses only the log entries that the store does not have yet. Raises OSError.
+        """
+        if self._applied is None:
+            return
+        try:
+            read_key_file(journal_directory)
+        except CorruptionError as error:
+            logger.error("deleted the Raft log's damaged key file, so the log's entries cannot be read: %s", error)  # noqa: TRY400
+            (journal_directory / KEY_FILE).unlink()
+
+    def repair_journal(self, journal_directory: Path, cipher: EntryCipher | None = None) -> None:
+        """Drop the unreadable entries from the journal. This is the last repair step. Raises RaftError.
+
+        Only the entries that the store lacks are needed. If there is no store, all are needed and none is dropped.
+        """
+        if self._applied is not None:
+            repair_journal(journal_directory, *self._applied, cipher)

@@ -1,0 +1,246 @@
+"""Rewrites the data file without its free pages while the store keeps serving.
+
+The live records are copied in key order to a second file, in one step after each transaction of the store. A step first
+replays that transaction's changes to the keys that are already copied, so the copy never falls behind, and no read
+transaction outlives a step.
+
+Invariant: after a step, the copy equals the store for all keys before `_position`.
+
+The store does not depend on an incomplete copy, which is removed after an error or a crash. The complete copy is
+fsynced and then replaces the data file in one rename. Values are copied as they are stored, so encrypted values stay
+encrypted.
+"""
+
+import logging
+import os
+from collections.abc import Iterable, Mapping
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import lmdb
+
+from store.errors import StoreError
+from store.files.directory import private_directory
+from store.files.system import allocated_bytes, open_file
+from store.lmdb import layout
+from store.lmdb.batch import Batch
+from store.lmdb.environment import (
+    COMPACT_FILE,
+    COMPACT_LOCK_FILE,
+    DATA_FILE,
+    Environment,
+    open_handle,
+    remove_compact_files,
+)
+from store.lmdb.free_pages import FreePages
+from store.lmdb.snapshot import replace_store_files
+
+if TYPE_CHECKING:
+    from lmdb import Transaction
+
+logger = logging.getLogger(__name__)
+
+STEP_BYTES: Final = 512 * 1024
+"""Bytes copied in one step. Each step ends with an fsync, and the journal's next fsync may have to wait for it."""
+
+KEY_COST_BYTES: Final = 1024
+"""Minimum bytes that each record counts towards a compaction step's budget, so that small records cannot prolong it."""
+
+
+class Compaction:
+    """One run that shrinks the LMDB data file of `source` by copying its live records to a new file.
+
+    `directory` contains the data file. It is None for the MEMORY store, whose file is unlinked. `step` runs on the
+    store's writer thread. The thread that owns the store may read the attributes while the writer is idle.
+    """
+
+    def __init__(self, source: Environment, directory: Path | None, reserve_bytes: int, step_bytes: int) -> None:
+        """Prepare a compaction that copies about `step_bytes` per step, in addition to keeping up with new writes.
+
+        Copying starts if the copy would leave `reserve_bytes` of disk space free. It is abandoned if free space falls
+        to four fifths of that reserve.
+        """
+        self.result: Environment | None = None
+        """The compacted copy of the database, once it is complete. It must replace the source before any write."""
+        self.has_failed = False
+        self.peak_bytes = 0
+        """The highest number of bytes of records that the compacted copy has contained so far.
+
+        The final size may be lower, because messages can be deleted after they were copied.
+        """
+        self._source = source
+        self._directory = directory
+        self._reserve_bytes = reserve_bytes
+        self._step_bytes = step_bytes
+        self._free_pages = None if directory is None else FreePages(source)
+        self._target: Environment | None = None
+        self._position = (0, b"")
+        """The next record that compaction copies: the index of its database in `layout.DATABASES`, and its key."""
+
+    def step(self, batch: Batch, message_keys: Iterable[bytes]) -> None:
+        """Do one step of compaction, after the store has committed the changes in `batch`.
+
+        The step applies those changes to the compacted copy of the data file, and then copies more records into it.
+        `message_keys` are the keys of the message records that the transaction stored or deleted.
+        """
+        try:
+            if self._target is None and self._make_space():
+                self._target = self._create_target()
+            if self._target is not None:
+                self._copy(self._target, _changed_keys(batch, message_keys), batch.block_bytes)
+        except (StoreError, lmdb.Error, OSError) as error:
+            logger.warning("store compaction failed, the store is unchanged: %s", error)
+            self.has_failed = True
+            self.discard()
+
+    def install(self) -> int | None:
+        """Durably rename the complete copy over the data file, and return a descriptor of the old file.
+
+        Returns None for the MEMORY store. Raises WriteError or OSError, after which the data file is either the old
+        file or the copy.
+        """
+        if self._directory is None:
+            return None
+        with ExitStack() as undo:
+            descriptor = open_file(self._directory / DATA_FILE, os.O_RDWR)
+            undo.callback(os.close, descriptor)
+            replace_store_files(self._directory / COMPACT_FILE, self._directory / COMPACT_LOCK_FILE, self._directory)
+            undo.pop_all()
+        return descriptor
+
+    def discard(self) -> None:
+        """Close and delete the compacted copy. No step may be running."""
+        target, self._target, self.result = self._target, None, None
+        if target is not None:
+            target.close()
+        if self._directory is not None:
+            try:
+                remove_compact_files(self._directory)
+            except OSError as error:
+                logger.warning(
+                    "cannot remove the incomplete compaction file; it is removed at the next start: %s", error
+                )
+
+    def _make_space(self) -> bool:
+        """Return whether the copy fits on the disk. If not, return some free pages to the file system.
+
+        Raises StoreError if the copy still does not fit when no more pages can be returned.
+        """
+        live_bytes, free_bytes = self._source.usage().live_bytes, self._source.disk_free_bytes()
+        if free_bytes < live_bytes + self._reserve_bytes:
+            if self._free_pages is not None and self._free_pages.release():
+                return False
+            if self._free_pages is None or allocated_bytes(Path(self._source.data_path)) > 2 * live_bytes:
+                # Punching holes did not help, so only the copy can reclaim the space.
+                # That justifies using the reserve, even if publishes are refused meanwhile.
+                self._reserve_bytes = min(self._reserve_bytes, free_bytes // 2)
+        self._check_space(live_bytes)
+        self._reserve_bytes = self._reserve_bytes * 4 // 5  # a copy that barely fits must not fail at its last step
+        return True
+
+    def _check_space(self, wanted_bytes: int) -> None:
+        needed, free = wanted_bytes + self._reserve_bytes, self._source.disk_free_bytes()
+        if free < needed:
+            raise StoreError(f"copying {self._source.data_path} needs {needed} bytes of free disk space, found {free}")
+
+    def _create_target(self) -> Environment:
+        if self._directory is None:
+            # The copy inherits `data_path`, where free space is measured, so it must be on the same file system.
+            with private_directory(Path(self._source.data_path).parents[1]) as directory:
+                handle = open_handle(directory, is_synced=False)
+        else:
+            remove_compact_files(self._directory)
+            handle = open_handle(self._directory / COMPACT_FILE, is_synced=self._source.is_synced)
+        with ExitStack() as undo:
+            undo.callback(handle.close)
+            # Where address space is limited the second map is smaller. It must still let the store grow.
+            needed_bytes = min(self._source.handle.info()["map_size"], 2 * self._source.usage().file_bytes)
+            if handle.info()["map_size"] < needed_bytes:
+                raise StoreError(
+                    f"not enough virtual address space to map a compacted copy of {self._source.data_path}:"
+                    " raise the limit (ulimit -v)"
+                )
+            with handle.begin(write=True) as transaction:
+                databases = {name: handle.open_db(name, txn=transaction) for name in layout.DATABASES}
+            undo.pop_all()
+        return replace(self._source, handle=handle, databases=databases)
+
+    def _copy(self, target: Environment, changed: Mapping[bytes, list[bytes]], added_bytes: int) -> None:
+        # Each step copies more than the transaction added, so the copy catches up at any publish rate.
+        budget = self._step_bytes + added_bytes * 5 // 4 + KEY_COST_BYTES * sum(map(len, changed.values()))
+        self._check_space(min(budget, max(self._source.usage().live_bytes - target.usage().live_bytes, 0)))
+        with self._source.handle.begin(buffers=True) as reading, target.handle.begin(write=True) as writing:
+            self._replay_changes(reading, writing, target, changed)
+            while budget > 0 and not self._is_at_end:
+                budget -= self._append(reading, writing, target, budget)
+            if self._is_at_end:
+                self._compare_counts(reading, writing, target)
+        self.peak_bytes = max(self.peak_bytes, target.usage().live_bytes)
+        if self._is_at_end:
+            self.result = target
+
+    @property
+    def _is_at_end(self) -> bool:
+        return self._position[0] == len(layout.DATABASES)
+
+    def _replay_changes(
+        self,
+        reading: "Transaction[memoryview]",
+        writing: "Transaction[bytes]",
+        target: Environment,
+        changed: Mapping[bytes, list[bytes]],
+    ) -> None:
+        for number, name in enumerate(layout.DATABASES):
+            for key in changed[name]:
+                if (number, key) >= self._position:
+                    continue
+                value = reading.get(key, db=self._source.databases[name])
+                if value is None:
+                    writing.delete(key, db=target.databases[name])
+                else:
+                    writing.put(key, value, db=target.databases[name])
+
+    def _append(
+        self, reading: "Transaction[memoryview]", writing: "Transaction[bytes]", target: Environment, budget: int
+    ) -> int:
+        """Copy records from `_position` until its database ends or `budget` bytes are used. Return the bytes used."""
+        number, first_key = self._position
+        name = layout.DATABASES[number]
+        cursor = reading.cursor(self._source.databases[name])
+        items: list[tuple[memoryview, memoryview]] = []
+        used = 0
+        self._position = (number + 1, b"")
+        for key, value in cursor if cursor.set_range(first_key) else ():
+            if used >= budget:
+                self._position = (number, bytes(key))
+                break
+            items.append((key, value))
+            used += max(len(value), KEY_COST_BYTES)
+        writing.cursor(target.databases[name]).putmulti(items, append=True)
+        return used
+
+    def _compare_counts(
+        self, reading: "Transaction[memoryview]", writing: "Transaction[bytes]", target: Environment
+    ) -> None:
+        """Verify that the copy has as many records as the store, in case `_changed_keys` missed a change."""
+        for name in layout.DATABASES:
+            expected = reading.stat(self._source.databases[name])["entries"]
+            found = writing.stat(target.databases[name])["entries"]
+            if found != expected:
+                raise StoreError(
+                    f"the copy has {found} records in {name.decode()}, the store has {expected}:"
+                    " the compacted copy is inconsistent"
+                )
+
+
+def _changed_keys(batch: Batch, message_keys: Iterable[bytes]) -> dict[bytes, list[bytes]]:
+    """Return the keys that committing `batch` may have stored or deleted, by LMDB database name.
+
+    Compaction must update these keys in its copy.
+    """
+    changed = {name: [key for key, _ in items] for name, items in batch.records.items()}
+    changed[layout.META] += [layout.archived_key(end.channel_id) for end in batch.ends]
+    changed[layout.MESSAGES] = list(message_keys)
+    return changed

@@ -1,0 +1,196 @@
+"""Manages the members and the delivery progress of queue groups (B300 to B319). Pure.
+
+When a queue member leaves, the same operation redistributes its pending messages to the remaining members. As long as a
+queue group has members, every pending message therefore has a holder (B312, B313).
+"""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from itertools import chain, count, islice
+
+from store.entries.holders import SLOT_MAX, Holders, slots_of
+from store.entries.operations import GroupProgress
+from store.machine import refusals
+from store.machine.state import Channel, FormerMember, Group, Refusal, Result, State, Subscription, group_key
+
+
+def find_or_create(state: State, channel: Channel, member: Subscription, last_sent: int) -> Group:
+    """Return the queue group that `member` subscribes to. A new queue group starts after `last_sent` (B303)."""
+    key = group_key(member)
+    group = state.groups_by_key.get(key)
+    if group is None:
+        group = Group(
+            group_id=member.subscription_id,
+            channel_id=channel.channel_id,
+            durable_name=member.durable_name,
+            name=member.queue_group,
+            holders=Holders(last_sent),
+        )
+        state.groups_by_key[key] = state.groups[group.group_id] = group
+        channel.group_ids[group.group_id] = None
+        channel.offline_groups += 1
+        state.changes.groups.add(group.group_id)
+        state.changes.group_progress.add(group.group_id)
+    return group
+
+
+def is_full(group: Group) -> bool:
+    """Return whether the queue group has the maximum number of members, so that no member number (slot) is free."""
+    return len(group.members) >= SLOT_MAX
+
+
+def join(state: State, group: Group, member: Subscription) -> None:
+    """Add `member` as the queue group's last member, and give it the lowest free slot (identifying number).
+
+    The first member to join an offline queue group takes over all its pending messages (B316).
+    """
+    member.group_id = group.group_id
+    member.slot = next(slot for slot in count(group.free_slot) if slot not in group.members)
+    group.free_slot = member.slot + 1
+    if not group.members:
+        group.holders.assign_all(member.slot)
+        group.last_member = FormerMember()
+        state.changes.groups.add(group.group_id)
+        state.changes.group_progress.add(group.group_id)
+        state.channels_by_id[group.channel_id].offline_groups -= 1
+    group.members[member.slot] = member
+
+
+def leave(state: State, group: Group, leaving: Sequence[Subscription], *, is_unsubscribe: bool, time_ns: int) -> None:
+    """Remove the members in `leaving`, in order, and redistribute their pending messages to the others (B312).
+
+    If no member remains, a durable queue group goes offline. The queue group is removed instead if it is not durable or
+    if the last member unsubscribed (B314, B315).
+    """
+    slots = [member.slot for member in leaving]
+    group.free_slot = min(group.free_slot, *slots)
+    if len(slots) < len(group.members):
+        _remove_and_redistribute(state, group, slots)
+        return
+    group.members.clear()
+    state.channels_by_id[group.channel_id].offline_groups += 1
+    if is_unsubscribe or not group.durable_name:
+        remove(state, group)
+        return
+    last = leaving[-1]
+    group.last_member = FormerMember(
+        last.client_id, last.inbox, last.ack_inbox, last.max_in_flight, last.ack_wait_s, time_ns
+    )
+    state.changes.groups.add(group.group_id)
+    if len(slots) > 1:  # the last member to leave has inherited all pending messages
+        group.holders.assign_all(last.slot)
+        state.changes.group_progress.add(group.group_id)
+
+
+def remove(state: State, group: Group) -> None:
+    """Remove a queue group that has no members."""
+    channel = state.channels_by_id[group.channel_id]
+    channel.offline_groups -= 1
+    del channel.group_ids[group.group_id]
+    del state.groups[group.group_id]
+    del state.groups_by_key[group.channel_id, group.durable_name, group.name]
+    state.changes.groups.add(group.group_id)
+    state.changes.group_progress.add(group.group_id)
+
+
+def advance(state: State, operation: GroupProgress) -> Result:
+    """Apply the leader's report of which messages a queue group has been sent and has acknowledged.
+
+    The operation is refused as a whole if it would lose a message, either by acknowledging an unsent sequence or by
+    leaving a gap after the sequences reported earlier.
+    """
+    group = state.groups.get(operation.group_id)
+    if group is None:
+        return refusals.INVALID_SUBSCRIPTION
+    refusal = _check(state, group, operation)
+    if refusal is not None:
+        return refusal
+    holders = group.holders
+    if operation.sent:
+        holders.skip(operation.first - 1)
+        holders.append(slots_of(operation.sent))
+    if operation.last_sent > holders.last:
+        holders.skip(operation.last_sent)
+    for seq in operation.acked:
+        holders.put(seq, 0)
+    for seq, slot in operation.moved:
+        holders.put(seq, slot)
+    holders.advance(operation.floor)
+    _reassign_orphans(state, group, operation)
+    state.changes.group_progress.add(group.group_id)
+    if operation.tallies or operation.lost or group.tallies:
+        _update_counts(state, group, operation)
+    return None
+
+
+def _update_counts(state: State, group: Group, operation: GroupProgress) -> None:
+    """Apply the reported number of messages that the queue group lost, and how often each message was delivered.
+
+    Delivery counts are stored only for messages that are still unacknowledged.
+    """
+    tallies, holders = group.tallies, group.holders
+    is_changed = tallies.drop(0, holders.floor) | (operation.lost > group.lost)
+    group.lost = max(group.lost, operation.lost)
+    for seq in chain(operation.acked, (seq for seq, slot in operation.moved if not slot)):
+        is_changed |= tallies.put(seq, 0)
+    for seq, value in operation.tallies:
+        if holders.at(seq):
+            is_changed |= tallies.put(seq, value)
+    if is_changed:
+        state.changes.counts.add(group.group_id)
+
+
+def _check(state: State, group: Group, operation: GroupProgress) -> Refusal | None:
+    """Validate the leader's report of a queue group's deliveries and acks, and return a Refusal if it is invalid.
+
+    It is invalid if it is inconsistent with the queue group's state or its channel. Otherwise return None.
+    """
+    holders = group.holders
+    last_sent = max(holders.last, operation.last_sent)
+    if operation.last_sent > state.channels_by_id[group.channel_id].last_seq:
+        return Refusal(f"progress says {operation.last_sent} was sent, which is beyond the channel's end")
+    reported = max(operation.floor, *operation.acked, 0)
+    if reported > last_sent:
+        return Refusal(f"progress acks up to {reported}, sent is {last_sent}")
+    if operation.sent:
+        known = max(holders.last, operation.floor)
+        end = operation.first + len(operation.sent) // 2 - 1
+        if operation.first != known + 1 or end > operation.last_sent:
+            return Refusal(
+                f"progress says who holds {operation.first} to {end}, known is {known}, sent is {operation.last_sent}"
+            )
+    return None
+
+
+def _reassign_orphans(state: State, group: Group, operation: GroupProgress) -> None:
+    """Hand to the remaining queue members any messages that `operation` assigns to members that have since left."""
+    if not group.members:
+        return
+    reported_slots = {slot for _, slot in operation.moved} | set(slots_of(operation.sent))
+    _remove_and_redistribute(state, group, sorted(reported_slots - group.members.keys() - {0}))
+
+
+def _remove_and_redistribute(state: State, group: Group, slots: Sequence[int]) -> None:
+    """Remove the queue members numbered `slots`, in order, and assign their pending messages round-robin to the rest.
+
+    A number need not belong to a current member. At least one member must remain.
+    """
+    if group.holders.floor == group.holders.last:  # nothing is pending
+        for slot in slots:
+            group.members.pop(slot, None)
+        return
+    if len(slots) == 1:  # fast path: the same result without building a list of sequences
+        group.members.pop(slots[0], None)
+        if group.holders.redistribute(slots[0], group.members):
+            state.changes.group_progress.add(group.group_id)
+        return
+    held = group.holders.held_by(slots)
+    distributed: defaultdict[int, list[int]] = defaultdict(list)
+    for slot in slots:
+        group.members.pop(slot, None)
+        seqs = sorted(held.get(slot, []) + distributed.pop(slot, []))
+        for position, other in enumerate(islice(group.members, len(seqs))):
+            distributed[other] += seqs[position :: len(group.members)]
+    for slot, seqs in distributed.items():
+        state.changes.group_progress.add(group.group_id)
+        group.holders.assign(seqs, slot)

@@ -1,0 +1,160 @@
+"""The interface between the store and its persistent backend, which is an LMDB file or an SQL database.
+
+A transaction is atomic. It contains every change since the previous transaction, and the index of the last applied
+entry. It writes the state as it was when the changes were collected, regardless of when it is committed.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol, runtime_checkable
+
+from store.machine.ports import BlockReader
+from store.machine.state import State
+
+
+@dataclass(frozen=True, slots=True)
+class Transaction:
+    """A prepared atomic write that brings the persistent store up to date with Raft log entry `index`."""
+
+    index: int
+    block_bytes: int
+    """The size in bytes of the blocks appended since the previous transaction, including any already removed."""
+    commit: Callable[[], None]
+    """Writes the changes durably. Called once, on the writer thread, and blocks. Any exception stops the process."""
+
+
+@runtime_checkable
+class Prepared(Protocol):
+    """Another node's snapshot that has been verified, loaded and given this node's identity.
+
+    It must be either installed or discarded.
+    """
+
+    @property
+    def index(self) -> int:
+        """The index of the last log entry that the snapshot contains."""
+        ...
+
+    @property
+    def term(self) -> int:
+        """The term of the last log entry that the snapshot contains."""
+        ...
+
+    @property
+    def configuration(self) -> bytes:
+        """The encoded Raft configuration as of `index`. Empty if there is none."""
+        ...
+
+    @property
+    def state(self) -> State:
+        """The replicated state that was loaded from the snapshot."""
+        ...
+
+    def discard(self) -> None:
+        """Release the snapshot's resources. Does nothing after it has been installed. May be called from any thread."""
+        ...
+
+
+class Backend(BlockReader, Protocol):
+    """Persistent storage for the replicated state. Methods run on the store's thread unless they say otherwise."""
+
+    @property
+    def place(self) -> str:
+        """A description of the file or database for log and error messages. It contains no secrets."""
+        ...
+
+    def next_block(self, channel_id: int, seq: int) -> int:
+        """Return the first sequence of the first block that starts after `seq`, or 0 if there is none.
+
+        Raises CorruptionError.
+        """
+        ...
+
+    def load(self) -> tuple[State, int, int]:
+        """Load the replicated state from storage, with the index and term of the last Raft log entry applied to it.
+
+        Raises CorruptionError.
+        """
+        ...
+
+    @property
+    def has_background_work(self) -> bool:
+        """True if background work, such as compaction, needs a transaction even though the state has not changed.
+
+        The store reads this property only while no transaction is being written.
+        """
+        ...
+
+    def collect_part(self, state: State) -> bool:
+        """Prepare part of the next write transaction in advance if `state` has many unwritten changes, and return True.
+
+        This spreads the work of building a large transaction (`collect`) over several event loop iterations.
+        """
+        ...
+
+    def collect(self, state: State, index: int, term: int) -> Transaction:
+        """Build the transaction that will persist the unwritten changes in `state`, and clear its record of changes.
+
+        `index` and `term` identify the last Raft log entry that was applied to `state`.
+        """
+        ...
+
+    def sizes(self) -> tuple[int, int]:
+        """Return the bytes in use, and the size to which the backend can grow without intervention. 0 means unknown."""
+        ...
+
+    def free_bytes(self) -> int:
+        """Return the number of bytes that can still be written, or a very large number if there is no known limit."""
+        ...
+
+    def reusable_bytes(self) -> int:
+        """Return the disk space that the backend occupies but does not use. Writes fill this space first."""
+        ...
+
+    def copy(self, directory: Path) -> tuple[int, int]:
+        """Write a snapshot of the durable state into `directory` as an LMDB file. Return its last index and term.
+
+        Blocks, and may be called from any thread. Raises StoreError, in which case no file is left.
+        """
+        ...
+
+    def copy_key(self) -> bytes:
+        """Return the data keys that another node needs to read the snapshots written so far. Thread-safe.
+
+        The result is empty if the snapshots are not encrypted.
+        """
+        ...
+
+    def prepare(self, directory: Path, key: bytes) -> Prepared:
+        """Verify and load a snapshot received from another node, so that it can be installed.
+
+        `key` holds the encryption keys for the snapshot, from that node's `copy_key`. Takes ownership of `directory`.
+        Blocks, and may be called from any thread. Raises StoreError.
+        """
+        ...
+
+    def install(self, prepared: Prepared) -> "Backend":
+        """Durably replace all data with a prepared snapshot. Close this backend and return the one to use instead.
+
+        Raises WriteError, in which case the storage holds either the old state or the new one.
+        """
+        ...
+
+    @property
+    def message_max_bytes(self) -> int:
+        """The size of the largest encoded message that can be written, in bytes."""
+        ...
+
+    @property
+    def write_error(self) -> str:
+        """The error that is currently blocking writes while the backend retries. Empty if writes succeed."""
+        ...
+
+    def begin_shutdown(self) -> None:
+        """Signal that the process is shutting down, to shorten the wait for an unreachable database. Thread-safe."""
+        ...
+
+    def close(self) -> None:
+        """Close the backend, after waiting for any snapshot that is being written."""
+        ...

@@ -1,0 +1,107 @@
+"""The background thread that commits transactions to the backend, one at a time.
+
+The thread pauses after each transaction so that changes accumulate, unless the owner is waiting for the result. It
+reports to the owner's thread by queueing an event and calling `wake`; the owner then calls `take_events`. After a
+failure, the thread writes nothing more.
+"""
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from queue import SimpleQueue
+from typing import Final
+
+from store.constants import WRITE_PAUSE_S
+from store.errors import WriteError
+from store.persistence.backend import Transaction
+
+THREAD_NAME: Final = "store-writer"
+
+
+class Writer:
+    """Owns the writer thread. If a write fails, `take_events` stores the error in `failure`."""
+
+    def __init__(
+        self, place: str, wake: Callable[[], None], *, has_pause: bool = True, guard: Callable[[], None] | None = None
+    ) -> None:
+        """Start the thread.
+
+        `place` describes the backend in error messages. `guard` is called before each transaction, and raises if
+        writing is no longer allowed.
+        """
+        self.failure: WriteError | None = None
+        self._place = place
+        self._wake = wake
+        self._has_pause = has_pause
+        self._guard = guard
+        self._transactions: SimpleQueue[Transaction | None] = SimpleQueue()
+        self._events: deque[Transaction | WriteError | None] = deque()
+        self._new_event = threading.Condition()
+        self._is_busy = False
+        self._skip_pause = threading.Event()
+        self._thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
+        self._thread.start()
+
+    @property
+    def is_idle(self) -> bool:
+        """True when a transaction can be submitted."""
+        return not self._is_busy and self.failure is None
+
+    def submit(self, transaction: Transaction) -> None:
+        """Pass `transaction` to the writer thread, which must be idle."""
+        assert self.is_idle
+        self._is_busy = True
+        self._transactions.put(transaction)
+
+    def take_events(self) -> list[Transaction]:
+        """Return the transactions committed since the last call, and update `failure` and `is_idle`."""
+        committed: list[Transaction] = []
+        while self._events:
+            event = self._events.popleft()
+            if isinstance(event, Transaction):
+                committed.append(event)
+            elif event is None:
+                self._is_busy = False
+            else:
+                self.failure = event
+        return committed
+
+    def wait(self, timeout_s: float | None = None) -> bool:
+        """Block until the writer thread reports a commit, an error or that it is idle. Return False on timeout.
+
+        Meanwhile the thread skips its usual pause between transactions.
+        """
+        self._skip_pause.set()
+        with self._new_event:
+            has_event = bool(self._new_event.wait_for(lambda: self._events, timeout_s))
+        self._skip_pause.clear()
+        return has_event
+
+    def stop(self) -> None:
+        """Stop the thread, waiting for it to finish the current transaction."""
+        self._skip_pause.set()
+        self._transactions.put(None)
+        self._thread.join()
+
+    def _run(self) -> None:
+        while (transaction := self._transactions.get()) is not None:
+            try:
+                if self._guard is not None:
+                    self._guard()
+                transaction.commit()
+            except BaseException as error:  # noqa: BLE001 - the owner stops the process on any error
+                self._post_events(WriteError(self._place, error))
+                return
+            if self._has_pause:
+                self._post_events(transaction)
+                self._skip_pause.wait(WRITE_PAUSE_S)
+                self._post_events(None)
+            else:
+                self._post_events(transaction, None)
+
+    def _post_events(self, *events: Transaction | WriteError | None) -> None:
+        """Queue events for the owner: a committed transaction, an error, or None when the thread becomes idle."""
+        with self._new_event:
+            self._events += events
+            self._new_event.notify()
+        self._wake()

@@ -1,0 +1,345 @@
+"""Volumes that publishes fill: most of the space holds messages, and the server recovers without an operator's help."""
+
+import asyncio
+import json
+import os
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from server.protocol import stan_pb2 as pb
+from store.archive.files import INDEX
+from tests.conformance.steps import Clients, until
+from tests.conformance.test_archive import SCRIPT, archived
+from tests.conformance.test_bad_volumes import fill
+from tests.conformance.test_start_and_stop import LOW_SPACE, MIB, mount_tmpfs
+from tests.support.admin_process import in_process
+from tests.support.pages import fetch
+from tests.support.ports import free_port
+from tests.support.raw_client import RawClient
+from tests.support.server_process import INTERPRETER, ServerProcess
+from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
+
+pytestmark = pytest.mark.asyncio
+
+BODY = os.urandom(500_000)
+CHANNEL = "logs"
+OPTIONS = ("-allow_data_requests",)
+
+
+@contextmanager
+def volume(directory: Path, size_mib: int) -> Iterator[Path]:
+    """A tmpfs of that size."""
+    directory.mkdir(parents=True)
+    mount_tmpfs(directory, f"size={size_mib}m")
+    try:
+        yield directory
+    finally:
+        subprocess.run(["umount", str(directory)], check=True)
+
+
+@contextmanager
+def cluster(sizes_mib: Mapping[str, int], *options: str) -> Iterator[ThreeNodes]:
+    """Three nodes on volumes of these sizes. Node `a` leads."""
+    nodes = ThreeNodes(options=(*OPTIONS, *options))
+    with ExitStack() as stack:
+        stack.callback(nodes.close)  # removes the mount points
+        for name, size_mib in sizes_mib.items():
+            stack.enter_context(volume(nodes[name].home, size_mib))
+            nodes[name].monitoring_port = free_port()
+        stack.enter_context(nodes)
+        if (leader := nodes.wait_leader()) is not nodes["a"]:
+            done = in_process("cluster", "transfer", "a", "--server", nodes.url, "--cluster", CLUSTER_ID)
+            assert done.status == 0, done
+            assert nodes.wait_leader(other_than=leader) is nodes["a"]
+        yield nodes
+
+
+async def publish_until(client: RawClient, is_done: Callable[[], bool] = lambda: False, *, window: int = 4) -> int:
+    """Publish until `is_done` or the first refusal. Returns the number of acknowledged messages."""
+    acked = 0
+    while not is_done():
+        answers = await asyncio.gather(*(client.publish(CHANNEL, BODY, timeout_s=30) for _ in range(window)))
+        errors = [answer.error for answer in answers]
+        assert set(errors) <= {"", LOW_SPACE}
+        acked += errors.count("")
+        if LOW_SPACE in errors:
+            break
+    return acked
+
+
+async def fill_up(client: RawClient, *, at_least_mib: float, window: int = 4) -> int:
+    """Publish until a refusal arrives after the given number of MiB.
+
+    An earlier refusal must clear once the store has caught up.
+    """
+    acked = 0
+
+    async def is_filled() -> bool:
+        nonlocal acked
+        acked += await publish_until(client, window=window)
+        return acked * len(BODY) >= at_least_mib * MIB
+
+    await until(is_filled, f"{at_least_mib} MiB are stored")
+    return acked
+
+
+async def wait_accepted(client: RawClient, body: bytes = b"x") -> None:
+    """Return when a publish is acknowledged."""
+
+    async def is_accepted() -> bool:
+        return not (await client.publish(CHANNEL, body)).error
+
+    await until(is_accepted, "publishes are accepted again")
+
+
+def health(server: ServerProcess, query: str = "") -> tuple[int, dict[str, str]]:
+    """The HTTP status and the document of /healthz."""
+    reply = fetch(f"{server.monitoring_url}/healthz{query}")
+    return reply.status, json.loads(reply.text)
+
+
+async def change(server: ServerProcess, verb: str) -> None:
+    """Delete or purge the channel, as an operator does."""
+    arguments = ("channels", verb, CHANNEL, "--yes", "--server", server.url, "--cluster", server.cluster_id)
+    done = await asyncio.to_thread(in_process, *arguments)
+    assert done.status == 0, done
+
+
+@pytest.mark.parametrize("verb", ["delete", "purge"])
+async def test_removing_messages_makes_room(tmp_path: Path, verb: str) -> None:
+    """O532, O600, O601: messages can fill most of a small volume.
+
+    They can fill it again after the first ones are removed.
+    """
+    with volume(tmp_path / "disk", 64) as disk, ServerProcess(directory=disk / "data", options=OPTIONS) as server:
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            await fill_up(client, at_least_mib=36)
+            await change(server, verb)
+            await fill_up(client, at_least_mib=36)
+
+
+async def test_expiry_after_a_restart_makes_room(tmp_path: Path) -> None:
+    """O532, O600: free pages are enough, without compaction."""
+    options = ("--file_compact_enabled=false",)
+    with volume(tmp_path / "disk", 64) as disk, ServerProcess(directory=disk / "data", options=options) as server:
+        async with Clients(server.url) as clients:
+            await fill_up(await clients.connect(), at_least_mib=36)
+        server.kill()
+        server.options = (*options, "-ma", "1s")
+        server.start()
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            for _ in range(20):  # more than the restart has freed
+                await wait_accepted(client, BODY)
+
+
+def archiving_server(disk: Path, script: Path, text: str) -> ServerProcess:
+    """Create a server with the default slice size, which exceeds the volume.
+
+    `SCRIPT` moves files to the directory of `script`.
+    """
+    script.write_text(text)
+    script.chmod(0o700)
+    return ServerProcess(
+        directory=disk / "data",
+        options=(*OPTIONS, "-file_slice_archive_script", str(script)),
+        environment={**os.environ, "TARGET": str(script.parent)},
+    )
+
+
+async def test_removed_messages_are_archived_early_to_make_room(tmp_path: Path) -> None:
+    """O606: the slice is incomplete and larger than the free space. Each message reaches the script once."""
+    with volume(tmp_path / "disk", 64) as disk, archiving_server(disk, tmp_path / "script", SCRIPT) as server:
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            acked = await fill_up(client, at_least_mib=36)
+            await change(server, "purge")
+
+            async def is_archived() -> bool:
+                await client.ping()
+                return sum(file.stat().st_size for file in tmp_path.glob("logs/*.idx.bak")) >= acked * INDEX.size
+
+            await until(is_archived, "all purged messages are archived")
+            await fill_up(client, at_least_mib=30)
+        server.stop()
+    assert archived(tmp_path / CHANNEL) == [(seq, BODY) for seq in range(1, acked + 1)]
+
+
+async def test_archive_files_that_fill_the_disk_are_reported(tmp_path: Path) -> None:
+    """O607: the script leaves its files in place."""
+    with volume(tmp_path / "disk", 64) as disk, archiving_server(disk, tmp_path / "script", "#!/bin/sh\n") as server:
+        async with Clients(server.url) as clients:
+            await fill_up(await clients.connect(), at_least_mib=36)
+            await change(server, "purge")
+        server.wait_for_log(f"until the archive script moves or removes them: directory={disk}/data/archive ")
+
+
+async def test_deleting_less_than_half_makes_room(tmp_path: Path) -> None:
+    """O600, O541: deleting less than half of the messages lets publishes resume.
+
+    Too few pages are free to trigger a compaction, and the file system has too little space for them to count.
+    """
+    with volume(tmp_path / "disk", 128) as disk, ServerProcess(directory=disk / "data", options=OPTIONS) as server:
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            for channel in ["kept"] * 90 + [CHANNEL] * 70:
+                assert (await client.publish(channel, BODY, timeout_s=30)).error == ""
+            with (disk / "filler").open("wb") as filler:
+                os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(disk).free - 12 * MIB)
+            server.wait_for_log("disk space is low, publishes are refused")
+            await change(server, "delete")
+            await wait_accepted(client)
+            kept = await client.subscribe("kept", start=pb.First)
+            await kept.wait_count(90)
+
+
+async def test_burst_does_not_overrun_the_reserve(tmp_path: Path) -> None:
+    """O600: three quarters of 256 MiB hold messages, although each burst of publishes is larger than the reserve."""
+    with volume(tmp_path / "disk", 256) as disk, ServerProcess(directory=disk / "data", command=INTERPRETER) as server:
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            acked = await fill_up(client, at_least_mib=192, window=100)
+            reader = await client.subscribe(CHANNEL, start=pb.LastReceived)
+            await reader.wait_count(1)
+            assert reader.sequences == [acked]
+
+
+async def test_refusal_is_reported_and_a_full_disk_restarts(tmp_path: Path) -> None:
+    """O602, O601, O532: the node stays ready, starts with no byte free, and recovers when other files are removed."""
+    with (
+        volume(tmp_path / "disk", 128) as disk,
+        ServerProcess(
+            directory=disk / "data", monitoring=True, command=INTERPRETER
+        ) as server,  # a warm one preallocates late
+    ):
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            for _ in range(3):
+                assert (await client.publish(CHANNEL, b"x")).error == ""
+
+            async def has_ballast() -> bool:
+                await client.ping()
+                return any(file.stat().st_size for file in disk.glob("data/journal/*.spare"))
+
+            await until(has_ballast, "the journal is preallocated")
+        server.stop()
+        fill(disk)
+        server.start()
+        reason = f"publishes are refused: disk space is low in {disk}/data"
+        assert health(server) == health(server, "?kind=ready") == (200, {"status": "degraded", "error": reason})
+        assert health(server, "?kind=writable") == (503, {"status": "unavailable", "error": reason})
+        assert health(server, "?kind=live") == (200, {"status": "ok"})
+        assert {"stan_disk_low 1", "stan_ready 1"} <= set(fetch(f"{server.monitoring_url}/metrics").text.splitlines())
+        status = in_process("status", "-m", server.monitoring_url, "--json")
+        (node,) = json.loads(status.out)
+        assert (status.status, node["health"], node["error"]) == (1, "degraded", reason)
+        async with Clients(server.url) as clients:
+            client = await clients.connect()
+            assert (await client.publish(CHANNEL, b"x")).error == LOW_SPACE
+            await (await client.subscribe(CHANNEL, start=pb.First)).wait_count(3)
+            (disk / "filler").unlink()
+            await wait_accepted(client)
+        assert health(server) == health(server, "?kind=writable") == (200, {"status": "ok"})
+        assert in_process("status", "-m", server.monitoring_url).status == 0
+
+
+async def test_journal_on_a_volume_of_its_own(tmp_path: Path) -> None:
+    """O600, O601: more data than the volume holds passes through it, and it is watched like the store's."""
+    with volume(tmp_path / "log", 64) as log:
+        options = ("-clustered", "-cluster_node_id", "a", "-cluster_peers", "a", "-cluster_log_path", str(log))
+        with volume(tmp_path / "data", 512) as data, ServerProcess(directory=data, options=options) as server:
+            async with Clients(server.url) as clients:
+                client = await clients.connect()
+                await publish_until(client, lambda: shutil.disk_usage(data).used > 70 * MIB)
+                assert shutil.disk_usage(data).used > 70 * MIB
+                with (log / "filler").open("wb") as filler:
+                    os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(log).free - 4 * MIB)
+                server.wait_for_log(f"disk space is low, publishes are refused: directory={log}/")
+                (log / "filler").unlink()
+                await wait_accepted(client)
+
+
+async def test_cluster_of_small_volumes() -> None:
+    """O600, O601: every node survives, and a delete frees disk space on all of them."""
+    with cluster({"a": 128, "b": 128, "c": 128}) as nodes:
+        async with Clients(nodes.url) as clients:
+            client = await clients.connect(cluster_id=CLUSTER_ID)
+            await fill_up(client, at_least_mib=72)
+            await change(nodes["a"], "delete")
+            await wait_accepted(client)
+            nodes.wait_until(lambda: all(health(one)[1] == {"status": "ok"} for one in nodes.nodes.values()), "room")
+
+
+async def test_followers_fill_before_the_leader() -> None:
+    """O603: publishes are refused while the followers still have the space to commit a delete.
+
+    This holds although one burst is larger than their reserve.
+    """
+    with cluster({"a": 512, "b": 128, "c": 128}) as nodes:
+        async with Clients(nodes.url) as clients:
+            client = await clients.connect(cluster_id=CLUSTER_ID)
+            await fill_up(client, at_least_mib=64, window=100)
+            nodes["a"].wait_for("no quorum has free space, publishes are refused: disk space is low on ")
+            await change(nodes["a"], "delete")
+            await wait_accepted(client)
+            assert len(nodes.running) == 3
+
+
+async def test_member_that_needs_a_snapshot_is_not_part_of_the_quorum_with_room() -> None:
+    """O603: `b` has free space, but not enough for the snapshot.
+
+    Publishes stop while `c` can still commit the delete.
+    """
+    with cluster({"a": 512, "b": 32, "c": 96}, "-cluster_trailing_logs", "10") as nodes:
+        async with Clients(nodes.url) as clients:
+            client = await clients.connect(cluster_id=CLUSTER_ID)
+            nodes["b"].stop()
+            for _ in range(80):
+                assert (await client.publish(CHANNEL, BODY, timeout_s=30)).error == ""
+            nodes["b"].spawn()
+            nodes["b"].wait_for("failed to write a snapshot")
+            await publish_until(client)
+            nodes["a"].wait_for('no quorum has free space, publishes are refused: disk space is low on "c"')
+            await change(nodes["a"], "delete")
+            await wait_accepted(client)
+
+
+async def test_one_full_follower_pauses_and_catches_up() -> None:
+    """O603: the others continue. Once the data is deleted, a snapshot replaces the follower's store."""
+    with cluster({"a": 512, "b": 512, "c": 64}, "-cluster_trailing_logs", "100") as nodes:
+        small = nodes["c"]
+        async with Clients(nodes.url) as clients:
+            client = await clients.connect(cluster_id=CLUSTER_ID)
+            for _ in range(140):  # more than its volume holds
+                assert (await client.publish(CHANNEL, BODY, timeout_s=30)).error == ""
+            small.wait_for("replication to this node is paused")
+            assert health(small)[1]["error"].startswith("replication to this node is paused: disk space is low in ")
+            assert health(nodes["a"]) == (200, {"status": "ok"})
+            await change(nodes["a"], "delete")
+            for _ in range(110):
+                assert (await client.publish(CHANNEL, b"x")).error == ""
+            nodes.wait_until(lambda: health(small) == (200, {"status": "ok"}), "the follower has room")
+
+
+async def test_paused_follower_survives_the_loss_of_another_member() -> None:
+    """O603: the quorum needs it, but the entries that it lacks are more than its volume holds."""
+    with cluster({"a": 512, "b": 512, "c": 64}) as nodes:
+        small = nodes["c"]
+        async with Clients(nodes.url) as clients:
+            client = await clients.connect(cluster_id=CLUSTER_ID)
+            for _ in range(140):
+                assert (await client.publish(CHANNEL, BODY, timeout_s=30)).error == ""
+            small.wait_for("replication to this node is paused")
+            nodes["b"].stop()
+            small.wait_for("replication to this node resumes")
+            mark = small.mark()
+            nodes["b"].spawn()
+            small.wait_for("replication to this node is paused", since=mark)
+            await wait_accepted(client)  # the leader may hear from b later than c does, and refuses until then
+            assert small in nodes.running

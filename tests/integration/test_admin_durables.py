@@ -1,0 +1,110 @@
+"""`stan-admin durables` previews its effect, applies exactly that effect, and never guesses."""
+
+import asyncio
+import os
+import re
+
+import pytest
+
+from tests.support.admin_process import Terminal, in_process
+from tests.support.raw_client import RawClient
+from tests.support.server_process import ServerProcess
+
+
+@pytest.fixture(scope="module")
+def server():
+    """A server in a time zone that the operator is not in."""
+    with ServerProcess(options=("-allow_data_requests",), environment=os.environ | {"TZ": "XYZ-11:17"}) as running:
+        yield running
+
+
+def run(server, *arguments):
+    """Run a command against this server."""
+    return in_process(*arguments, "--server", server.url)
+
+
+def prepare(server, channel, *durables, count=0, client_id="app"):
+    """Leave offline durables on `channel`, then publish `count` messages, each with a time of its own."""
+
+    async def work():
+        async with await RawClient.connect(server.url, client_id) as client:
+            for name in durables:
+                await client.close_subscription(await client.subscribe(channel, durable_name=name))
+            for _ in range(count):
+                assert (await client.publish(channel, b"x")).error == ""
+
+    asyncio.run(work())
+
+
+def test_printed_times_are_accepted_back(server):
+    """O651: the time of a message resumes at that message, and a time from the log is in the server's zone."""
+    prepare(server, "times", "d", count=5)
+
+    def reset(to):
+        return run(server, "durables", "reset", "times", "d", "--to", to, "--yes", "--json").document["next"]
+
+    for sequence in range(1, 6):
+        assert reset(run(server, "messages", "get", "times", str(sequence), "--json").document["time"]) == sequence
+    mark = server.mark()
+    reset("first")
+    server.wait_for_log("verb=change.durables.reset", since=mark)
+    logged = re.findall(r"\] (\S+ \S+) \[INF\].*verb=change.durables.reset", server.log)[-1]
+    prepare(server, "times", count=2)
+    assert reset(logged) == 6
+    assert "not in the future" in run(server, "messages", "ls", "times", "--from", f"{logged}Z").err
+    assert run(server, "channels", "purge", "times", "--before", logged, "--yes", "--json").document[0]["messages"] == 5
+
+
+def test_the_confirmed_effect_is_carried_out(server):
+    """O652: a dry run changes nothing, and messages that arrive during the prompt are not skipped."""
+    prepare(server, "effect", "d", count=5)
+    command = ("durables", "reset", "effect", "d", "--to")
+    assert "to message 4 skips 3 messages" in run(server, *command, "4", "--dry-run", "--yes").out
+    with Terminal(*command, "new", "--server", server.url) as terminal:
+        assert "to message 6 skips 5 messages" in terminal.wait_for(r"\[y/N\]: ")
+        prepare(server, "effect", count=2)
+        terminal.press("y\n")
+        assert terminal.wait_end() == 0
+    assert "delivers 4 messages again" in run(server, *command, "2", "--dry-run").out
+    planned = run(server, *command, "8", "--dry-run", "--json").document
+    assert (planned["dry_run"], planned["skipped"], planned["repeated"], planned["next"]) == (True, 2, 0, 8)
+
+
+def test_doubtful_values_are_refused(server):
+    """O650: none of them changes the durable."""
+    prepare(server, "doubt", "d", count=3)
+    before = run(server, "durables", "rm", "doubt", "d", "--dry-run", "--json").document
+    for to in ("", " ", "0", "1,000", "1_0", "1.000", "20260331", "5", "9" * 30, "2999-01-01"):
+        done = run(server, "durables", "reset", "doubt", "d", "--to", to, "--yes")
+        assert (done.status != 0, "--to" in done.err, "first, last, new" in done.err) == (True, True, True), done
+    for option, value in (
+        ("--client", ""),
+        ("--group", " "),
+        *(("--offline-for", one) for one in ("", "30", "0s", "-1d")),
+    ):
+        done = run(server, "durables", "rm", "doubt", "d", option, value, "--yes")
+        assert (done.status != 0, option in done.err) == (True, True), done
+    assert run(server, "durables", "rm", "doubt", "d", "--dry-run", "--json").document == before
+
+
+def test_leftovers_are_removed_by_one_command(server):
+    """O653: patterns for channels and durables, and an age."""
+    prepare(server, "left.a", *(f"tmp-{number}" for number in range(101)), "tmp-1*", "keep")
+    for client_id in ("one", "two"):
+        prepare(server, "left.b", "tmp-x", client_id=client_id)
+
+    def remove(*arguments):
+        return run(server, "durables", "rm", *arguments)
+
+    assert remove("left.a", "tmp-1*", "--yes", "--json").document["durable"] == "tmp-1*"
+    recent = remove("left.*", "tmp-*", "--offline-for", "30d", "--yes")
+    assert recent == (
+        0,
+        "removed: 0 durables\n",
+        "stan-admin: keeping 103 durables: offline for less than --offline-for\n",
+    )
+    assert len(remove("left.b", "tmp-x", "--offline-for", "1ns", "--dry-run", "--json").document) == 2
+    assert remove("left.*", "tmp-*").status == 1
+    assert remove("left.*", "tmp-*", "--offline-for", "1ns", "--yes").out == "removed: 103 durables\n"
+    assert remove("left.*", "tmp-*", "--yes") == (1, "", 'stan-admin: no durable on "left.*" matches "tmp-*"\n')
+    assert [one["durable"] for one in remove("left.*", "*", "--dry-run", "--json").document] == ["keep"]

@@ -1,0 +1,167 @@
+"""`stan-admin` states the effect of a change beforehand, and then does exactly that."""
+
+import asyncio
+
+import pytest
+
+from server.protocol.dead_letter import DeadLetter
+from tests.support.admin_process import Done, Terminal, in_process
+from tests.support.raw_client import RawClient
+from tests.support.server_process import ServerProcess
+
+
+@pytest.fixture(scope="module")
+def server():
+    with ServerProcess(options=("-allow_data_requests",)) as running:
+        yield running
+
+
+def run(server: ServerProcess, line: str) -> Done:
+    return in_process(*line.split(), "--server", server.url)
+
+
+def publish(server: ServerProcess, channel: str, count: int) -> None:
+    """Store messages that are also valid dead letters of the channel `CHANNEL.out`."""
+
+    async def store() -> None:
+        reply = DeadLetter(f"{channel}.out", 1).encode()
+        async with await RawClient.connect(server.url, "publisher") as client:
+            acks = await asyncio.gather(*(client.publish_nowait(channel, b"x", reply=reply) for _ in range(count)))
+            assert {ack.error for ack in acks} == {""}
+
+    asyncio.run(store())
+
+
+def stored(server: ServerProcess, channel: str) -> list[int]:
+    return [one["sequence"] for one in run(server, f"messages ls {channel} --from 1 --json").document]
+
+
+def test_dry_runs(server):
+    """O660: each prints its effect, and no message is removed or published."""
+    publish(server, "dry", 1200)
+    for line, effect, document in (
+        (
+            "channels purge dry --keep 100",
+            'Purging channel "dry" removes 1,100 messages, sequences 1 to 1100, and keeps 100',
+            [{"name": "dry", "messages": 1100, "first": 1, "last": 1100, "dry_run": True}],
+        ),
+        ("channels purge dry --keep 2000", 'Purging channel "dry" removes no messages, and keeps 1,200', []),
+        (
+            "channels delete dry",
+            'Deleting channel "dry" removes 1,200 messages, sequences 1 to 1200, and 0 subscriptions (0 online)',
+            [
+                {
+                    "name": "dry",
+                    "messages": 1200,
+                    "first": 1,
+                    "last": 1200,
+                    "subscriptions": 0,
+                    "online": 0,
+                    "dry_run": True,
+                }
+            ],
+        ),
+        (
+            "messages copy dry other --from 7 --to 7",
+            'Copying channel "dry" to "other" publishes 1 message, sequence 7',
+            {"copied": 1, "first": 7, "last": 7, "dry_run": True},
+        ),
+        (
+            "dead-letters replay dry --to 3",
+            'Replaying channel "dry" republishes and removes 3 dead letters, sequences 1 to 3',
+            {"sent_back": 3, "first": 1, "last": 3, "dry_run": True},
+        ),
+    ):
+        done = run(server, f"{line} --dry-run")
+        assert (done.status, done.out.splitlines()[-1], done.err) == (0, f"{effect}. Dry run: nothing was changed.", "")
+        assert run(server, f"{line} --dry-run --yes --json").document == document
+    for line, error in (
+        ("clients close nobody", 'client "nobody" is not connected'),
+        ("channels move dry --to eu", "channel moves require partitioning with cluster groups"),
+        (
+            "messages copy dry a.*",
+            (
+                'there is no channel "a.*"; cannot create the target channel: a name has at most 255 bytes,'
+                " and no wildcards, slashes, spaces, control characters or empty tokens"
+            ),
+        ),
+    ):
+        assert run(server, f"{line} --dry-run") == (1, "", f"stan-admin: {error}\n")
+    assert stored(server, "dry") == list(range(1, 1201))
+    assert run(server, "messages ls other").err == 'stan-admin: there is no channel "other"\n'
+    assert run(server, "messages ls dry.out").err == 'stan-admin: there is no channel "dry.out"\n'
+
+
+@pytest.mark.asyncio
+async def test_dry_run_keeps_a_client(server):
+    """O660: the client can still publish."""
+    async with await RawClient.connect(server.url, "billing") as client:
+        await client.subscribe("bills")
+        done = await asyncio.to_thread(run, server, "clients close billing --dry-run")
+        assert done.out.startswith('Closing client "billing" ends 1 subscription;')
+        assert (await client.publish_nowait("bills", b"x")).error == ""
+
+
+@pytest.mark.parametrize(
+    ("channel", "line", "status", "left"),
+    [("a", "channels purge a", 0, [4, 5]), ("b", "channels delete b", 1, [1, 2, 3, 4, 5])],
+)
+def test_messages_that_arrive_during_the_prompt(server, channel, line, status, left):
+    """O661: they are not removed."""
+    publish(server, channel, 3)
+    with Terminal(*line.split(), "--server", server.url) as terminal:
+        assert "sequences 1 to 3" in terminal.wait_for(r"\[y/N\]: ")
+        publish(server, channel, 2)
+        terminal.press("y\n")
+        assert terminal.wait_end() == status, terminal.text
+    assert stored(server, channel) == left
+
+
+@pytest.mark.parametrize(("channel", "line"), [("c", "messages copy c c.out"), ("d", "dead-letters replay d")])
+def test_commands_that_destroy_nothing_do_not_prompt(server, channel, line):
+    """O660: scripts that are started from a terminal run them without --yes."""
+    publish(server, channel, 3)
+    with Terminal(*line.split(), "--server", server.url) as terminal:
+        assert terminal.wait_end() == 0, terminal.text
+    assert stored(server, f"{channel}.out") == [1, 2, 3]
+
+
+def test_purge_reports_a_channel_that_was_recreated_during_the_prompt(server):
+    """O661."""
+    publish(server, "again", 3)
+    with Terminal("channels", "purge", "again", "--server", server.url) as terminal:
+        terminal.wait_for(r"\[y/N\]: ")
+        run(server, "channels delete again --yes")
+        publish(server, "again", 2)
+        terminal.press("y\n")
+        assert terminal.wait_end() == 1, terminal.text
+    assert "deleted in the meantime" in terminal.text
+    assert stored(server, "again") == [1, 2]
+
+
+@pytest.mark.asyncio
+async def test_dry_run_of_a_replay_finds_an_ordinary_message(server):
+    """O660: the replay itself would stop there."""
+    async with await RawClient.connect(server.url, "plain") as client:
+        assert (await client.publish_nowait("plain", b"x")).error == ""
+    done = await asyncio.to_thread(run, server, "dead-letters replay plain --dry-run")
+    assert (done.status, "message 1, which is not a dead letter" in done.err) == (1, True)
+
+
+def test_positions_beyond_the_end(server):
+    """O662: the error gives the allowed range. A position that has been removed already selects nothing."""
+    publish(server, "short", 5)
+    assert run(server, "channels purge short --to-seq 2 --yes").status == 0
+    for line in (
+        "channels purge short --to-seq",
+        "messages copy short x --to",
+        "messages copy short x --from",
+        "dead-letters replay short --to",
+    ):
+        error = f'{line.split()[-1]} cannot be 6, allowed: 3 to 5, the sequences in channel "short"'
+        assert run(server, f"{line} 6 --yes") == (1, "", f"stan-admin: {error}\n")
+    assert "--from cannot be 5, allowed: 1 to 4" in run(server, "messages copy short x --from 5 --to 4").err
+    assert run(server, "channels purge short --to-seq 1 --yes").out == "purged: 0 channels, 0 messages\n"
+    assert run(server, "dead-letters replay short --to 1 --yes").out == "0 sent back\n"
+    assert run(server, "messages copy short x --to 1 --yes").out == "0 copied\n"
+    assert stored(server, "short") == [3, 4, 5]

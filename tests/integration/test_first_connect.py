@@ -1,0 +1,274 @@
+"""Scripts that start the server, wait for a port or an endpoint, and connect once (O610-O613).
+
+The server is paused at a chosen step of its start, so no test depends on how fast the machine is.
+"""
+
+import asyncio
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from server.node.listeners import HOLD_MAX_S
+from server.protocol import stan_pb2 as pb
+from tests.support.databases import created
+from tests.support.nats_process import NatsProcess
+from tests.support.pages import fetch, page
+from tests.support.ports import HOST, free_port, is_served, wait_served
+from tests.support.raw_client import ClientIdentity, RawClient
+from tests.support.raw_nats import NoRespondersError, RawNats
+from tests.support.server_process import READY_TEXT, REPOSITORY, START_TIMEOUT_S, ServerProcess, StoreType
+
+PAUSING: Final = """
+import json, sys
+from server.cli.main import main
+
+_, step, fifo, hold_s, *words = sys.argv
+
+def pause():
+    print("paused", json.dumps(list(sys.modules)), file=sys.stderr, flush=True)
+    open(fifo).read()
+
+class Finder:
+    def find_spec(self, name, path, target=None):
+        if name == step:
+            pause()
+
+sys.meta_path.insert(0, Finder())
+if step == "recovery":
+    import server.node.app
+    open_data = server.node.app.open_data
+    server.node.app.open_data = lambda *arguments, **options: (pause(), open_data(*arguments, **options))[1]
+    server.node.app.HOLD_MAX_S = float(hold_s)
+sys.exit(main(words))
+"""
+"""Runs the server, and pauses before `step` until `fifo` is written. A step is a module to import, or the recovery."""
+
+NEEDED_LATER: Final = {
+    *("aiohttp", "cryptography", "google.protobuf", "importlib.metadata", "lmdb", "nats", "nkeys",
+      "psycopg", "pydantic"),
+    *("pymysql", "pysyncobj", "raft.node", "rich", "server.node.app", "server.broker.ingest",
+      "server.node.leader", "store.machine", "typer"),
+}  # fmt: skip
+
+MODULES_MAX: Final = 280
+"""Modules that may be loaded when the client port opens. The whole server has about 500."""
+
+
+@contextmanager
+def paused(
+    step: str,
+    tmp_path: Path,
+    *,
+    store: StoreType = "MEMORY",
+    options: Sequence[str] = (),
+    nats_url: str | None = None,
+    hold_s: float = HOLD_MAX_S,
+) -> Iterator[tuple[ServerProcess, set[str], Path]]:
+    """A server with monitoring that waits before `step`, the modules it has loaded, and the FIFO that resumes it."""
+    fifo = tmp_path / "resume"
+    os.mkfifo(fifo)
+    command = (sys.executable, "-c", PAUSING, step, str(fifo), str(hold_s))
+    server = ServerProcess(store=store, monitoring=True, options=options, nats_url=nats_url, command=command)
+    with server.spawned():
+        yield server, set(json.loads(server.wait_for_log("paused [").partition(" ")[2])), fifo
+
+
+async def begin_connect(url: str, client_id: str) -> tuple[RawClient, asyncio.Task[str]]:
+    """Send one connect request, and return when NATS has routed it. The task's result is the error in the response."""
+    client = RawClient(await RawNats.connect(url), ClientIdentity(client_id), "test-cluster")
+
+    async def register() -> str:
+        return (await client.register(timeout_s=START_TIMEOUT_S)).error
+
+    task = asyncio.create_task(register())
+    await asyncio.sleep(0)
+    await client.nats.flush()
+    return client, task
+
+
+async def connects_once(server: ServerProcess, fifo: Path) -> None:
+    """A request that is sent during the pause is answered afterwards, and its client is served."""
+    client, response = await begin_connect(server.url, "early")
+    async with client:
+        assert not response.done()
+        fifo.write_text("")
+        assert await response == ""
+        assert (await client.publish("orders", b"tea")).error == ""
+    server.wait_ready()
+    assert "[ERR]" not in server.log
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("store", ["MEMORY", "FILE"])
+async def test_ports_open_before_the_options_are_validated(store: StoreType, tmp_path: Path) -> None:
+    """O610, O611: with the flags of client test suites, both ports are open before any large library is imported."""
+    with paused("pydantic", tmp_path, store=store, options=("-SDV", "-mc", "5")) as (server, modules, fifo):
+        assert modules & NEEDED_LATER == set()
+        assert len(modules) <= MODULES_MAX
+        assert is_served(server.port)
+        assert is_served(server.monitoring_port)
+        await connects_once(server, fifo)
+
+
+@pytest.mark.asyncio
+async def test_head_start_with_a_local_external_nats_server(tmp_path: Path) -> None:
+    """O610, O611: connect requests are held from the same early moment on."""
+    with NatsProcess() as nats, paused("pydantic", tmp_path, nats_url=nats.url) as (server, _, fifo):
+        wait_served(server.monitoring_port, served=True, timeout_s=START_TIMEOUT_S)
+        await connects_once(server, fifo)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("kind", ["file", "no headers", "external"])
+async def test_connect_before_the_server_is_imported(kind: str, tmp_path: Path) -> None:
+    """O610, O611: with other options the ports open after validation, which is still before the server is imported."""
+    (tmp_path / "stan.conf").write_text("no_header_support: true" if kind == "no headers" else "max_payload: 65536")
+    with ExitStack() as stack:
+        url = (
+            stack.enter_context(NatsProcess(configuration="no_header_support: true")).url
+            if kind == "external"
+            else None
+        )
+        options = () if url else ("-c", str(tmp_path / "stan.conf"))
+        server, modules, fifo = stack.enter_context(paused("server.node.app", tmp_path, options=options, nats_url=url))
+        assert modules & {"aiohttp", "google.protobuf", "lmdb", "pysyncobj", "rich", "typer"} == set()
+        wait_served(server.monitoring_port, served=True, timeout_s=START_TIMEOUT_S)
+        await connects_once(server, fifo)
+
+
+@pytest.mark.asyncio
+async def test_connect_to_a_server_with_partitioning(tmp_path: Path) -> None:
+    """O611: it is loaded before its port opens, and holds connect requests during recovery."""
+    (tmp_path / "stan.conf").write_text("partitioning: true, store_limits { channels { orders: {} } }")
+    with paused("recovery", tmp_path, options=("-sc", str(tmp_path / "stan.conf"))) as (server, _, fifo):
+        await connects_once(server, fifo)
+
+
+@pytest.mark.asyncio
+async def test_long_recovery(tmp_path: Path) -> None:
+    """O611, O612, O310: probes are answered while a database is read, and a connect request is still held."""
+    options = ("--sql_driver", "postgres", "--sql_source", created("postgres"))
+    with paused("recovery", tmp_path, store="SQL", options=options) as (server, _, fifo):
+        assert fetch(f"{server.monitoring_url}/healthz?kind=live").status == 200
+        assert "the state is not recovered yet" in fetch(f"{server.monitoring_url}/healthz?kind=ready").text
+        await connects_once(server, fifo)
+
+
+def test_early_http_requests_are_answered_when_the_server_is_ready(tmp_path: Path) -> None:
+    """O612: that holds for our endpoints and those of the NATS server."""
+    with paused("recovery", tmp_path, hold_s=3600) as (server, _, fifo), ExitStack() as stack:
+        answers = []
+        for path in ("/healthz?kind=ready", "/streaming/serverz", "/varz"):
+            connection = stack.enter_context(socket.create_connection((HOST, server.monitoring_port), START_TIMEOUT_S))
+            connection.sendall(f"GET {path} HTTP/1.0\r\n\r\n".encode())
+            answers.append(stack.enter_context(connection.makefile("rb")))
+        fifo.write_text("")
+        assert [answer.readline().split()[1] for answer in answers] == [b"200"] * 3
+        server.wait_for_log(READY_TEXT)
+
+
+@pytest.mark.asyncio
+async def test_only_the_last_attempt_of_a_client_is_served(tmp_path: Path) -> None:
+    """O611: a client that timed out and tried again is not refused as a duplicate of itself."""
+    with paused("pydantic", tmp_path) as (server, _, fifo):
+        first, abandoned = await begin_connect(server.url, "early")
+        abandoned.cancel()
+        await first.nats.close()
+        await connects_once(server, fifo)
+        assert page(f"{server.monitoring_url}/streaming/clientsz")["total"] == 0
+
+
+@pytest.mark.asyncio
+async def test_publishes_right_after_a_restart(tmp_path: Path) -> None:
+    """O613: a client that reconnects as soon as the port is open gets every PubAck.
+
+    Each message is stored once, in order.
+    """
+    data, identity = tmp_path / "data", ClientIdentity("known")
+    with ServerProcess(directory=data) as before:
+        old = await RawClient.connect(before.url, "known", identity=identity)
+        await old.nats.close()
+    with paused("pydantic", tmp_path, store="FILE", options=("-dir", str(data))) as (server, _, fifo):
+        async with RawClient(await RawNats.connect(server.url), identity, "test-cluster") as client:
+            client.subjects = old.subjects
+            payloads = [b"%1000d" % number for number in range(2100)]
+            acks = [client.publish_nowait("orders", payload) for payload in payloads[:2000]]
+            await client.nats.flush()
+            fifo.write_text("")
+            await asyncio.wait_for(acks[0], START_TIMEOUT_S)
+            acks += [client.publish_nowait("orders", payload) for payload in payloads[2000:]]
+            assert {ack.error for ack in await asyncio.wait_for(asyncio.gather(*acks), START_TIMEOUT_S)} == {""}
+            assert page(f"{server.monitoring_url}/streaming/serverz")["total_msgs"] == len(payloads)
+            subscription = await client.subscribe("orders", start=pb.First)
+            assert [message.data for message in await subscription.take(len(payloads))] == payloads
+
+
+@pytest.mark.asyncio
+async def test_publish_that_the_previous_server_stored(tmp_path: Path) -> None:
+    """O613, R2: a server that takes over a store does not store again what reached its predecessor over a route."""
+    data, route = tmp_path / "data", f"nats://{HOST}:{free_port()}"
+    options = ("-dir", str(data), "-cluster", f"nats://{HOST}:-1", "-routes", route)
+    with (
+        NatsProcess(options=("--cluster", route, "--cluster_name", "test-cluster")) as nats,
+        paused("recovery", tmp_path, store="FILE", options=options) as (server, _, fifo),
+    ):
+        with ServerProcess(directory=data, nats_url=nats.url):
+            async with await RawNats.connect(server.url) as connection, asyncio.timeout(START_TIMEOUT_S):
+                answer = None
+                while answer is None:  # until the route is established
+                    with suppress(NoRespondersError):
+                        answer = await connection.request("_STAN.sub.test-cluster")
+                client = RawClient(connection, ClientIdentity("known"), "test-cluster")
+                assert (await client.register()).error == ""
+                assert (await client.publish("orders", b"first")).error == ""
+        fifo.write_text("")
+        server.wait_ready()
+        async with await RawClient.connect(server.url, "later") as client:
+            assert (await client.publish("orders", b"second")).error == ""
+            subscription = await client.subscribe("orders", start=pb.First)
+            assert [message.data for message in await subscription.take(2)] == [b"first", b"second"]
+
+
+@pytest.mark.parametrize("is_external", [False, True])
+def test_one_free_connection_is_enough(is_external: bool, tmp_path: Path) -> None:
+    """O611: the lobby does not take the place of the main connection."""
+    (tmp_path / "stan.conf").write_text("max_connections: 1")
+    with ExitStack() as stack:
+        url = stack.enter_context(NatsProcess(configuration="max_connections: 1")).url if is_external else None
+        options = () if url else ("-c", str(tmp_path / "stan.conf"))
+        server = stack.enter_context(ServerProcess(store="MEMORY", options=options, nats_url=url).spawned())
+        server.wait_for_log(READY_TEXT)
+
+
+def test_signal_while_the_server_is_imported(tmp_path: Path) -> None:
+    """O610, O225: the port is freed without waiting for the import. A test suite starts its next server at once."""
+    with paused("server.node.app", tmp_path) as (server, _, fifo):
+        os.kill(server.pid, signal.SIGTERM)
+        wait_served(server.port, served=False, timeout_s=START_TIMEOUT_S)
+        fifo.write_text("")
+
+
+def test_head_start_is_undone_when_the_start_fails(tmp_path: Path) -> None:
+    """O610, O255: an error after the ports have opened is reported as usual, and leaves nothing behind."""
+    server = ServerProcess(store="MEMORY", directory=tmp_path, options=("-log", str(tmp_path / "absent" / "log")))
+    done = subprocess.run(
+        [sys.executable, "-m", "server", *server.arguments(), *server.options],
+        cwd=REPOSITORY,
+        env={"TMPDIR": str(tmp_path)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert (done.returncode, len(done.stderr.splitlines())) == (1, 1)
+    assert "error opening file" in done.stderr
+    assert not is_served(server.port)
+    assert list(tmp_path.iterdir()) == []

@@ -1,0 +1,97 @@
+"""Every TLS client accepts a CA made with plain `openssl req -x509`, and still verifies certificates (O631).
+
+Python refuses such a CA by default from 3.13 on, so tools/check_versions also runs this file on the newest Python.
+"""
+
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from server.errors import UnavailableError
+from server.storage.backup.commit_index import committed_index
+from store.errors import DatabaseUnreachableError
+from store.sql.database import Database
+from store.sql.source import parse_source
+from tests.support.admin_process import stan_admin
+from tests.support.certificates import CertificateFiles, write_openssl_certificate
+from tests.support.databases import DRIVERS, shared_server
+from tests.support.ports import HOST, free_port
+from tests.support.server_process import ServerProcess
+from tests.support.warm_python import run
+
+REFUSED = "certificate verify failed"
+
+
+class Issued(NamedTuple):
+    ca: str
+    files: CertificateFiles
+
+
+class Served(NamedTuple):
+    nats_url: str
+    monitoring_url: str
+
+
+@pytest.fixture(scope="module", params=[2048, 1024])
+def issued(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Issued:
+    """A CA, and a certificate with an RSA key of that many bits."""
+    return Issued(*write_openssl_certificate(tmp_path_factory.mktemp("ca"), HOST, bits=request.param))
+
+
+@pytest.fixture(scope="module")
+def served(issued: Issued) -> Iterator[Served]:
+    """A server with TLS on both ports."""
+    port = free_port()
+    options = ("-ms", str(port), "--tls", "--tlscert", issued.files.cert, "--tlskey", issued.files.key)
+    with ServerProcess(store="MEMORY", options=options) as server:
+        yield Served(server.url, f"https://{HOST}:{port}")
+
+
+def test_stan_admin_over_https(issued: Issued, served: Served) -> None:
+    """O631: SSL_CERT_FILE names the CA."""
+    command = ("status", "--monitor", served.monitoring_url)
+    refused = stan_admin(*command)
+    assert REFUSED in " ".join((refused.out + refused.err).split())
+    done = stan_admin(*command, SSL_CERT_FILE=issued.ca)
+    assert (done.status, done.err) == (0, ""), done
+
+
+def test_backup_reads_the_commit_index_over_https(issued: Issued, served: Served, monkeypatch) -> None:
+    """O631: SSL_CERT_FILE names the CA."""
+    with pytest.raises(UnavailableError, match=REFUSED):
+        committed_index([served.monitoring_url])
+    monkeypatch.setenv("SSL_CERT_FILE", issued.ca)
+    assert committed_index([served.monitoring_url]) > 0
+
+
+def test_connections_to_nats(issued: Issued, served: Served) -> None:
+    """O631: the server and the command line clients share this code."""
+    arguments = ("-s", served.nats_url, "orders", "tea")
+    refused = run("server.commands.pub", arguments, environment=dict(os.environ), timeout_s=60)
+    assert "cannot be verified" in refused.stderr
+    done = run("server.commands.pub", arguments, environment={**os.environ, "SSL_CERT_FILE": issued.ca}, timeout_s=60)
+    assert (done.returncode, "Published" in done.stdout + done.stderr) == (0, True), done
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_databases(driver: str, tmp_path: Path, monkeypatch) -> None:
+    """O631: with `tls=true` and `sslmode=verify-full`."""
+    ca, files = write_openssl_certificate(tmp_path, HOST)
+    server = shared_server(driver)
+    cert, key = (shutil.copy(file, server.folder) for file in files)
+    for file in (cert, key):
+        server.give(Path(file))
+    if driver == "mysql":
+        options, source = (f"--ssl-cert={cert}", f"--ssl-key={key}"), f"{server.created()}?tls=true"
+    else:
+        options = ("ssl=on", f"ssl_cert_file={cert}", f"ssl_key_file={key}")
+        source = f"{server.created()} sslmode=verify-full sslrootcert=system"
+    with server.with_options(*options):
+        with pytest.raises(DatabaseUnreachableError, match=REFUSED):
+            Database.connect(parse_source(driver, source))
+        monkeypatch.setenv("SSL_CERT_FILE", ca)
+        Database.connect(parse_source(driver, source)).close()

@@ -1,0 +1,199 @@
+"""Workers that crash on poison messages and keep restarting, run against the real core (B454 to B456).
+
+A worker processes its messages in arrival order, each in a few milliseconds, and acknowledges each one afterwards. For
+any subscriptions, timing and server restarts, exactly the poison messages must become dead letters.
+"""
+
+from collections import Counter, deque
+from dataclasses import dataclass, field
+from typing import Final
+
+import pytest
+from hypothesis import strategies as st
+
+from server.config.model import StoreLimits
+from server.protocol import stan_pb2 as pb
+from tests.model.attempts import Attempts, Listener, Place
+from tests.model.core import POISON, Core, Event
+from tests.model.rules import Condition, DisagreementError
+from tests.support.moved_loop import NS
+
+TICK_MS: Final = 20
+"""How long a worker takes for a message."""
+
+MESSAGES_MAX: Final = 24
+TICKS_MAX: Final = 7500
+"""150 s: three times as long as the trials of any scenario take."""
+
+
+@dataclass(frozen=True)
+class Scenario:
+    """Each worker subscribes to every channel, and every channel gets the same messages."""
+
+    max_deliveries: int
+    channels: tuple[str, ...]
+    group: str
+    """Empty for plain durables."""
+    max_in_flight: int
+    count: int
+    poison: frozenset[tuple[str, int]]
+    """Channels and sequences."""
+    down_ticks: tuple[int, ...]
+    """For each worker, how long it takes to come back."""
+    restarts: dict[int, bool]
+    """Maps the tick of each restart to True for a crash, or False for a clean shutdown."""
+
+
+scenarios = st.builds(
+    Scenario,
+    max_deliveries=st.integers(1, 3),
+    channels=st.sampled_from([("foo",), ("foo",), ("foo", "bar")]),
+    group=st.sampled_from(["", "g"]),
+    max_in_flight=st.sampled_from([1, 3, 1024]),
+    count=st.integers(1, MESSAGES_MAX),
+    poison=st.frozensets(st.tuples(st.sampled_from(["foo", "foo", "bar"]), st.integers(1, 12)), min_size=1, max_size=4),
+    down_ticks=st.lists(st.integers(1, 120), min_size=1, max_size=3).map(tuple),
+    restarts=st.dictionaries(st.integers(1, 400), st.booleans(), max_size=3),
+)
+
+
+@dataclass
+class Worker:
+    """The successive processes that use one client ID."""
+
+    client_id: str
+    down_ticks: int
+    starts_at: int = 0
+    """The tick at which its next process starts."""
+    ack_inboxes: dict[str, str] = field(default_factory=dict)
+    """Maps each delivery inbox of the worker's latest process to its ack inbox."""
+    queue: deque[tuple[str, pb.MsgProto]] = field(default_factory=deque)
+
+
+class Run:
+    """One scenario."""
+
+    def __init__(self, scenario: Scenario, patches: pytest.MonkeyPatch) -> None:
+        self.scenario = scenario
+        limits = StoreLimits(max_deliveries=scenario.max_deliveries, dead_letters="dead")
+        self.core = Core(limits, None, patches)
+        self.attempts = Attempts(scenario.max_deliveries)
+        self.workers = {f"w{index}": Worker(f"w{index}", ticks) for index, ticks in enumerate(scenario.down_ticks)}
+        self.acked: set[tuple[Place, int]] = set()
+        self.letters: Counter[tuple[Place, int]] = Counter()
+        self.answers: dict[str, bytes] = {}
+
+    def check(self) -> None:
+        """Raises unless every poison message becomes one dead letter, and all others are acknowledged."""
+        scenario, seqs = self.scenario, range(1, self.scenario.count + 1)
+        publisher = self.core.client("publisher")
+        for seq in seqs:
+            for channel in scenario.channels:
+                self.core.feed(publisher.publish_bytes(channel, POISON if (channel, seq) in scenario.poison else b"ok"))
+        places = {self._place(worker, channel) for worker in self.workers.values() for channel in scenario.channels}
+        everything = {(place, seq) for place in places for seq in seqs}
+        poison = {(place, seq) for place, seq in everything if (place[0], seq) in scenario.poison}
+        for tick in range(TICKS_MAX):
+            self._tick(tick)
+            if healthy := self.letters.keys() - poison:
+                raise DisagreementError(f"B455 healthy messages were given up: {sorted(healthy)}")
+            if self.acked | self.letters.keys() == everything and not self.core.leader.delivery().pending:
+                break
+        else:
+            raise DisagreementError(f"B455 never finished: {sorted(everything - self.acked - self.letters.keys())}")
+        if self.letters != Counter(poison):
+            raise DisagreementError(f"B277 the dead letters are {self.letters}, the poison is {sorted(poison)}")
+
+    def _tick(self, tick: int) -> None:
+        if tick in self.scenario.restarts:
+            self._restart(is_crash=self.scenario.restarts[tick])
+        for worker in self.workers.values():
+            if tick == worker.starts_at:
+                self._start(worker, tick)
+            elif worker.queue:
+                self._process(worker, tick)
+            self._take_events()
+        self.core.move(TICK_MS / 1000)
+        self._take_events()
+        self.core.check_healthy()
+
+    def _restart(self, *, is_crash: bool) -> None:
+        if is_crash:
+            self.core.crash(0)
+        else:
+            self.core.stop(b"")
+        self._take_events()
+        self.attempts.restarted(self.core.wall_ns())
+        self.core.rebuild(0)
+        self.core.begin()
+        self._take_events()
+
+    def _place(self, worker: Worker, channel: str) -> Place:
+        return channel, self.scenario.group or worker.client_id, self.scenario.group
+
+    def _start(self, worker: Worker, tick: int) -> None:
+        for inbox in worker.ack_inboxes:
+            self.attempts.ended(inbox, self.core.wall_ns())
+        worker.ack_inboxes = {}
+        client = self.core.client(worker.client_id)
+        for channel in self.scenario.channels:
+            inbox, place = f"in.{worker.client_id}.{channel}.{tick}", self._place(worker, channel)
+            self.attempts.subscribed(inbox, Listener(worker.client_id, place, NS))
+            self.core.feed(
+                client.subscribe_bytes(
+                    channel,
+                    inbox,
+                    durable=place[1],
+                    group=place[2],
+                    max_in_flight=self.scenario.max_in_flight,
+                    ack_wait_s=1,
+                )
+            )
+            self._take_events()
+            answer = pb.SubscriptionResponse.FromString(self.answers.pop(f"r.sub.{inbox}"))
+            assert not answer.error, answer.error
+            worker.ack_inboxes[inbox] = answer.ackInbox
+
+    def _process(self, worker: Worker, tick: int) -> None:
+        inbox, message = worker.queue.popleft()
+        if message.data == POISON:
+            self.core.change(worker.client_id, Condition.CRASHED)
+            worker.queue.clear()
+            worker.starts_at = tick + worker.down_ticks
+            return
+        place = self._place(worker, message.subject)
+        self.acked.add((place, message.sequence))
+        self.attempts.acked(place, message.sequence, self.core.wall_ns())
+        ack = pb.Ack(subject=message.subject, sequence=message.sequence)
+        self.core.feed(self.core.leader.message(worker.ack_inboxes[inbox], ack, ""))
+
+    def _take_events(self) -> None:
+        for event in self.core.take_events():
+            if event.kind == "changed":
+                self.attempts.changed(event.subject, event.condition, event.at_ns)
+            elif event.kind == "stored" and event.subject == "dead":
+                self._take_letters(event)
+            elif event.kind == "frame" and event.subject.startswith("in."):
+                message = pb.MsgProto.FromString(event.payload)
+                self.attempts.sent(event.subject, message.sequence, event.condition, event.at_ns)
+                if event.condition.is_receiving:
+                    self.workers[event.subject.split(".")[1]].queue.append((event.subject, message))
+            elif event.kind == "frame":
+                self.answers[event.subject] = event.payload
+
+    def _take_letters(self, event: Event) -> None:
+        for seq in range(self.letters.total() + 1, event.seq + 1):
+            letter, _ = self.core.dead_letter("dead", seq)
+            place = (letter.channel, letter.durable, letter.group)
+            self.attempts.given_up(place, letter.sequence, event.at_ns)
+            self.letters[place, letter.sequence] += 1
+
+
+def check_scenario(scenario: Scenario) -> None:
+    """Raises DisagreementError unless exactly the poison messages become dead letters."""
+    with pytest.MonkeyPatch.context() as patches:
+        run = Run(scenario, patches)
+        try:
+            run.check()
+        finally:
+            run.core.close()

@@ -1,0 +1,24 @@
+"""Covers the log lines of raft/consensus/admission.py that operators act on."""
+
+from tests.unit.raft.nodes import Nodes
+
+
+def test_membership_is_logged_once_it_is_committed(loop, caplog):
+    """O403: an operator who stops another node on seeing the line must not lose the quorum."""
+    caplog.set_level("INFO")
+    nodes = Nodes(loop, "abc")
+    leader = nodes.leader()
+    followers = [one for one in nodes.machines.values() if one is not leader]
+    new = nodes.start("d", ())
+    new.node.set_hello_targets(list("abc"))
+    nodes.move(1)
+    for follower in followers:
+        follower.disk.is_held = True
+    leader.node.admit(new.me, lambda _refusal: None)
+    nodes.move(0.2)
+    assert "configuration proposed members=a, b, c, d" in caplog.text
+    assert "becomes a member" not in caplog.text
+    for follower in followers:
+        follower.disk.release()
+    nodes.move(1)
+    assert caplog.text.count('node "d" has caught up and becomes a member') == 1

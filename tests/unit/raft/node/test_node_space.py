@@ -1,0 +1,91 @@
+"""Covers raft/node/node.py: members that run out of disk space."""
+
+import asyncio
+import logging
+
+from raft.journal.trailing import TrailingBounds
+from raft.snapshot.exchange import MEMBER_IS_FULL
+from raft.space import SpaceLevel
+from tests.unit.raft.nodes import Nodes
+
+
+def test_follower_without_space_takes_no_entries(loop):
+    """O603: the others learn its level and commit without it. It keeps its leader, and catches up afterwards."""
+    nodes = Nodes(loop, "abc")
+    leader = nodes.leader()
+    full = nodes.followers(leader)[0]
+    nodes.move(1)
+    term, last_index = leader.node.term, full.log[-1][1]
+    full.node.set_space(SpaceLevel.FULL, 1, claim_space=lambda _size: False)
+    leader.propose("one", "two")
+    nodes.move(10)
+    assert leader.node.peer_infos()[full.me].space is SpaceLevel.FULL
+    assert (leader.data, full.log[-1][1]) == (["one", "two"], last_index)
+    assert (full.node.leader, full.node.term) == (leader.me, term)
+    full.node.set_space(SpaceLevel.OK, 48, claim_space=lambda _size: True)
+    nodes.move(2)
+    assert full.data == leader.data
+    info = leader.node.peer_infos()[full.me]
+    assert (info.space, info.headroom_mib) == (SpaceLevel.OK, 48)
+
+
+def test_paused_follower_applies_the_entries_that_it_has(loop):
+    """O603: unapplied entries count as used space and may include a delete.
+
+    Without the commit index, the follower would stay paused.
+    """
+    nodes = Nodes(loop, "abc")
+    leader = nodes.leader()
+    full = nodes.followers(leader)[0]
+    nodes.move(1)
+    nodes.cuts = {(one.me.node_id, leader.me.node_id) for one in nodes.followers(leader)}  # delays the commit
+    leader.propose("one")
+    loop.run()
+    assert (full.log[-1], full.data) == (leader.log[-1], [])
+    full.node.set_space(SpaceLevel.FULL, 1, claim_space=lambda _size: False)
+    leader.propose("two")
+    nodes.heal()
+    nodes.move(10)
+    assert (leader.data, full.data) == (["one", "two"], ["one"])
+
+
+def test_no_snapshot_is_made_for_a_full_follower(loop, caplog):
+    """O608: the follower logs the reason once, and catches up when it has disk space.
+
+    A leader that is short of space then removes the file.
+    """
+    caplog.set_level(logging.INFO, "raft.snapshot")
+    nodes = Nodes(loop, "abc", trailing=TrailingBounds(5, 10**9, 10**9))
+    leader = nodes.leader()
+    full = nodes.followers(leader)[0]
+    full.node.set_space(SpaceLevel.FULL, 1, claim_space=lambda _size: False)
+    for number in range(40):
+        leader.propose(str(number))
+        nodes.move(0.02)
+    leader.node.trim(leader.node.last_applied)
+    nodes.move(10)
+    assert (leader.snapshots.made, caplog.text.count(MEMBER_IS_FULL)) == (0, 1)
+    full.node.set_space(SpaceLevel.OK, 0, claim_space=lambda _size: True)
+    nodes.move(5)
+    assert (leader.snapshots.made, full.data) == (1, leader.data)
+    for level, removals in ((SpaceLevel.OK, 0), (SpaceLevel.LOW, 1)):
+        leader.node.set_space(level, 1, claim_space=lambda _size: True)
+        assert caplog.text.count("removing an unused snapshot") == removals
+
+
+def test_orderly_stop_passes_over_a_full_follower(loop):
+    """O609: this holds even if it has the whole log."""
+    nodes = Nodes(loop, "abc")
+    leader = nodes.leader()
+    full, other = nodes.followers(leader)
+    full.node.set_space(SpaceLevel.FULL, 1, claim_space=lambda _size: False)
+    nodes.move(1)
+
+    async def stop():
+        task = asyncio.create_task(leader.node.transfer(1000.0))
+        await asyncio.sleep(0)
+        nodes.move(1)
+        assert await asyncio.wait_for(task, 5)
+
+    asyncio.run(stop())
+    assert nodes.leader() is other

@@ -1,0 +1,70 @@
+"""Covers raft/space.py. Node `a` decides; a node that is not named is unreachable."""
+
+import pytest
+
+from raft.space import (
+    PLENTY_MIB,
+    SpaceLevel,
+    can_commit_without_full_members,
+    headroom_mib,
+    members_blocking_publishes,
+    quorum_headroom_mib,
+)
+from tests.unit.raft.cores import configuration, member
+
+OK, LOW, FULL = SpaceLevel
+
+
+def levels(**named):
+    return {member(name): level for name, level in named.items()}
+
+
+@pytest.mark.parametrize(
+    ("members", "known", "blocking"),
+    [
+        ("abc", levels(a=OK, b=OK, c=FULL), []),
+        ("abc", levels(a=OK, b=LOW, c=FULL), ["b", "c"]),
+        ("abc", levels(a=OK, b=LOW), ["b"]),
+        ("abc", levels(a=OK), []),
+        ("abc", levels(a=OK, b=LOW, d=OK), ["b"]),
+        ("ab", levels(a=OK, b=LOW), ["b"]),
+        ("abcde", levels(a=OK, b=OK, c=OK, d=LOW, e=LOW), []),
+    ],
+)
+def test_publishes_need_a_quorum_with_room(members, known, blocking):
+    """O603: nodes outside the configuration do not count, and a lost quorum is not blamed on disks."""
+    assert members_blocking_publishes(configuration(members), known) == blocking
+
+
+@pytest.mark.parametrize(
+    ("members", "known", "may_pause"),
+    [
+        ("abc", levels(a=FULL, b=OK, c=LOW), True),
+        ("abc", levels(a=FULL, b=OK, c=FULL), False),
+        ("abc", levels(a=FULL, b=OK), False),
+        ("a", levels(a=FULL), False),
+    ],
+)
+def test_full_member_pauses_only_if_it_is_not_needed(members, known, may_pause):
+    """O603: otherwise no delete could be committed."""
+    assert can_commit_without_full_members(configuration(members), known) is may_pause
+
+
+@pytest.mark.parametrize(("mib", "reported"), [(-5, 1), (0, 1), (15, 15), (17, 16), (1000, 960), (4096, 0)])
+def test_headroom_is_rounded_down(mib, reported):
+    """O603: earlier releases report 0, which is interpreted as ample space."""
+    assert headroom_mib(mib << 20) == reported
+
+
+@pytest.mark.parametrize(
+    ("known", "mib"),
+    [
+        (levels(a=0, b=10, c=30), 30),
+        (levels(a=0, b=10, c=0), PLENTY_MIB),
+        (levels(a=0, b=10, d=0), 10),
+        (levels(a=0), PLENTY_MIB),
+    ],
+)
+def test_headroom_of_a_quorum(known, mib):
+    """O603: the best quorum of reachable members counts."""
+    assert quorum_headroom_mib(configuration("abc"), known) == mib

@@ -1,0 +1,150 @@
+"""Every argument of every command that changes something is checked. The commands are taken from the command tree."""
+
+import pytest
+import typer
+from typer.core import TyperArgument, TyperGroup, TyperOption
+
+from server.admin.main import app
+
+ROOT = typer.main.get_command(app)
+MAY_BE_EMPTY = {"user", "password", "token", "credentials", "nkey_seed_file", "ca", "cert", "key"}
+
+
+def leaves(command, path=()):
+    if not isinstance(command, TyperGroup):
+        return {" ".join(path): command}
+    return {name: leaf for word, one in command.commands.items() for name, leaf in leaves(one, (*path, word)).items()}
+
+
+COMMANDS = {
+    name: command
+    for name, command in leaves(ROOT).items()
+    if any({"--yes", "--dry-run"} & set(one.opts) for one in command.params)
+}
+
+
+@pytest.fixture(autouse=True)
+def calls(monkeypatch):
+    """Record the parsed arguments instead of running a command, so that a missed check cannot connect anywhere."""
+    found = []
+    for command in COMMANDS.values():
+        monkeypatch.setattr(command, "invoke", lambda context: found.append(context.params))
+        for one in command.params:
+            if one.envvar:
+                monkeypatch.delenv(one.envvar, raising=False)
+    return found
+
+
+@pytest.fixture
+def run(capsys):
+    """Return a function that runs a command line and returns its exit status and stderr."""
+
+    def run(name, *words):
+        with pytest.raises(SystemExit) as exited:
+            ROOT.main([*name.split(), *words], "stan-admin")
+        return exited.value.code, capsys.readouterr().err
+
+    return run
+
+
+def options(name):
+    return [one for one in COMMANDS[name].params if isinstance(one, TyperOption) and not one.is_flag]
+
+
+def test_the_tree_is_enumerated():
+    assert {"channels purge", "cluster add", "durables reset", "encrypt", "messages copy", "restore"} <= set(COMMANDS)
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_blank_values(name, run, calls):
+    """O670: an unset shell variable in quotes does not select a default."""
+    arguments = [one for one in COMMANDS[name].params if isinstance(one, TyperArgument)]
+    for blank in ("", " ", "\t", "\u00a0"):
+        lines = [(*["a"] * position, blank) for position in range(len(arguments))]
+        lines += [("--", *line) for line in lines]
+        for option in options(name):
+            if option.name not in MAY_BE_EMPTY:
+                lines += [line for word in option.opts for line in ((word, blank), (f"{word}={blank}",))]
+        for line in lines:
+            status, error = run(name, *line)
+            assert status != 0
+            assert f" cannot be {blank!r}, allowed: " in error, line
+    assert calls == []
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_repeated_options_and_missing_values(name, run, calls):
+    """O670: the last value does not win, and an unset variable without quotes does not consume the next option."""
+    for option in options(name):
+        word = option.opts[0]
+        if not option.multiple:
+            status, error = run(name, word, "1", f"{option.opts[-1]}=2")
+            assert (status, " is given twice, with " in error) == (1, True), word
+        for following in ("--dry-run", "--yes", "-y", "--json", f"{word}=1"):
+            status, error = run(name, word, following)
+            assert (status, error.startswith(f"stan-admin: {word} has no value: ")) == (1, True), word
+    assert calls == []
+
+
+def test_numbers(run, calls):
+    """O670: the parser alone would read 1.000 as 1. Numeric options are recognised here by their range."""
+    numeric = [
+        (name, one.opts[0]) for name in COMMANDS for one in options(name) if getattr(one, "min", None) is not None
+    ]
+    assert {("channels purge", "--keep"), ("backup", "--wait")} <= set(numeric)
+    for name, word in numeric:
+        fractions = () if word == "--wait" else ("1.000", "1.0")
+        for value in ("1_000", "1,000", "1 000", "+5", "-0", " 5", "5\n", "\u0665", "\uff15", "1e3", "nan", *fractions):
+            status, error = run(name, word, value)
+            assert status == 2
+            assert error.startswith(f"stan-admin: {word} cannot be {value!r}, allowed: ")
+    assert calls == []
+
+
+@pytest.mark.parametrize("variable", ["STAN_SERVER", "STAN_CLUSTER"])
+def test_empty_variables(variable, run, calls, monkeypatch):
+    """O670: the default would be another cluster. The variable is irrelevant if the option is given, and for --help."""
+    for blank in ("", " "):
+        monkeypatch.setenv(variable, blank)
+        for name in COMMANDS:
+            if any(one.envvar == variable for one in options(name)):
+                status, error = run(name)
+                assert status == 1
+                assert error.startswith(f"stan-admin: {variable} cannot be {blank!r}, allowed: ")
+                assert run(name, "--help") == (0, "")
+    assert calls == []
+    assert run("channels purge", "a", "--server", "nats://a", "--cluster", "c") == (0, "")
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        (("--user", "ann", "--pass", ""), {"user": "ann", "password": ""}),
+        (("--user", "", "--auth", "", "--credentials", "", "--tls_client_cacert", ""), {"user": "", "ca": ""}),
+        (("--pass=--yes",), {"password": "--yes", "yes": False}),
+        (("--pass", "-secret"), {"password": "-secret"}),
+        (("--keep", "0", "--keep=0", "-y", "--yes"), {"keep": 0, "yes": True}),
+        (("--", "--keep", "--yes"), {"keep": None, "yes": False}),
+    ],
+)
+def test_unambiguous_lines_are_accepted(line, expected, run, calls, monkeypatch):
+    """O670: empty credentials mean none."""
+    for variable in ("STAN_GROUP", "STAN_USER", "STAN_PASSWORD", "STAN_TOKEN", "STAN_CREDENTIALS"):
+        monkeypatch.setenv(variable, "")
+    assert run("channels purge", "a", *line) == (0, "")
+    assert {name: calls[0][name] for name in expected} == expected
+
+
+def test_errors_name_values_but_not_secrets(run):
+    assert run("channels purge", "a", "--keep", "1", "--keep", "2")[1] == (
+        "stan-admin: --keep is given twice, with '1' and '2', allowed: one value\n"
+    )
+    assert "hunter" not in run("channels purge", "a", "--pass", "hunter1", "--pass", "hunter2")[1]
+    assert "hunter" not in run("channels purge", "a", "--user", "--pass=hunter1")[1]
+    assert "hunter" not in run("channels purge", "a", "--server", "nats://a:hunter@b", "--server", "nats://c")[1]
+    assert "allowed: first, last, new, a sequence, " in run("durables reset", "a", "d", "--to", "")[1]
+
+
+def test_check_cannot_be_skipped(run):
+    """The parser accepts `--` before a command, and any number of names."""
+    assert run("-- channels -- purge", "a", "b", "") == (1, "stan-admin: NAME cannot be '', allowed: a name\n")

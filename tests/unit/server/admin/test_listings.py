@@ -1,0 +1,48 @@
+"""Covers server/admin/listings.py: which subscribers are lagging."""
+
+import io
+
+from rich.console import Console
+
+from server.admin.listings import pending_of, subscriptions_of, subscriptions_table
+
+
+def subscription(client_id="", *, last_sent, pending=0, **more):
+    """As the page has it."""
+    fields = {"client_id": client_id, "inbox": "i", "is_offline": False, "is_stalled": False}
+    return fields | {"last_sent": last_sent, "pending_count": pending} | more
+
+
+def test_worst_first_and_groups_as_one():
+    """Queue members share their group's backlog, and subscribers that have caught up are omitted."""
+    orders = {
+        "name": "orders",
+        "first_seq": 11,
+        "last_seq": 100,
+        "subscriptions": [
+            subscription("done", last_sent=100),
+            subscription("a", last_sent=90, pending=2, queue_name="q", is_stalled=True),
+            subscription("b", last_sent=90, pending=3, queue_name="q"),
+            subscription("new", last_sent=0, durable_name="d", is_offline=True),
+            subscription("slow", last_sent=100, pending=1, is_stalled=True),
+            subscription("late", last_sent=100, lost_count=20),
+        ],
+    }
+    other = {"name": "other", "first_seq": 0, "last_seq": 0, "subscriptions": [subscription("x", last_sent=0)]}
+    found = pending_of([orders, other, {"name": "empty", "first_seq": 1, "last_seq": 1}])
+    assert [(one["client_id"], one["pending_count"], one["lag"]) for one in found] == [
+        ("new", 0, 90),
+        ("late", 0, 0),
+        ("", 5, 10),
+        ("slow", 1, 0),
+    ]
+    assert (found[2]["members"], found[2]["is_stalled"]) == (2, False)
+
+
+def test_lost_messages_have_a_column():
+    """O342: and a dash where a node of an earlier version does not count them."""
+    shown = [subscription("a", last_sent=5, lost_count=123_456), subscription("b", last_sent=5)]
+    channel = {"name": "orders", "first_seq": 1, "last_seq": 5, "subscriptions": shown}
+    out = io.StringIO()
+    Console(file=out, width=80).print(subscriptions_table(subscriptions_of(channel)))
+    assert [line.split()[-2:] for line in out.getvalue().splitlines()] == [["LOST", "STATE"], ["0", "123K"], ["0", "-"]]

@@ -1,0 +1,96 @@
+"""Parsing of times that operators type."""
+
+import json
+import logging
+import time
+from datetime import UTC, datetime
+
+import pytest
+
+from server.admin.times import AmbiguousError, parse_sequence, parse_time_ns
+from server.monitoring.endpoints.json_times import rfc3339
+from server.runtime.logs.output import JsonFormatter, LineFormatter
+
+NOW = 1_700_000_000_000_000_000
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("90m", NOW - 5400 * 10**9),
+        ("0s", NOW),
+        ("0", None),
+        ("20231114", None),
+        ("2023-11-14T22:13:20Z", NOW),
+        ("2023-11-14 23:13:20.5+01:00", NOW + 5 * 10**8),
+        ("2023-11-14T22:13:20.123456789Z", NOW + 123_456_789),
+        ("2023-11-14 22:13:20.000001 UTC", NOW + 1000),
+        ("2023/11/14 23:13:20.5 +01:00", NOW + 5 * 10**8),
+        ("20231114T221320Z", NOW),
+        ("2023-11-14+01:00", None),
+        ("2023-11-14T08.5", None),
+        ("2023-11-14T22:13:20.1234567891Z", None),
+        ("2023-02-30", None),
+        ("01/02/2023", None),
+        ("Nov 14 22:13:20", None),
+        ("+5m", None),
+        (" ", None),
+        ("1,000", None),
+        ("2023-11-14", int(datetime(2023, 11, 14).astimezone(UTC).timestamp()) * 10**9),
+        ("1969-01-01", 0),
+        ("yesterday", None),
+        ("", None),
+        ("10", None),
+    ],
+)
+def test_what_is_meant(text: str, expected: int | None) -> None:
+    """A date with or without time, and how long ago. A time that was printed finds its message again."""
+    assert parse_time_ns(text, NOW) == expected
+
+
+@pytest.fixture
+def central_europe(monkeypatch):
+    """A local zone with daylight saving time."""
+    monkeypatch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+    time.tzset()
+    yield
+    monkeypatch.undo()
+    time.tzset()
+
+
+@pytest.mark.usefixtures("central_europe")
+def test_printed_times_mean_the_same_instant():
+    """O651: tables, JSON, and both formats of the log."""
+    for zone in (UTC, None):
+        assert parse_time_ns(rfc3339(NOW + 999_999_999, zone), NOW) == NOW + 999_999_999
+    record = logging.makeLogRecord({"created": NOW / 10**9 + 0.25, "levelno": logging.INFO, "msg": "text"})
+    as_json = json.loads(JsonFormatter(pid=1, logtime=True).format(record))["time"]
+    as_text = " ".join(LineFormatter(pid=1, logtime=True).format(record).split()[1:3])
+    assert parse_time_ns(as_json, NOW) == parse_time_ns(as_text, NOW) == NOW + 250_000_000
+
+
+@pytest.mark.usefixtures("central_europe")
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("2023-10-29T02:30", r"twice: append \+02:00 or \+01:00"),
+        ("2023/10/29 02:30:00.000000", "twice"),
+        ("2023-03-26T02:30", "skipped"),
+    ],
+)
+def test_a_time_in_a_clock_change_needs_an_offset(text, reason):
+    """O651: neither reading is guessed."""
+    with pytest.raises(AmbiguousError, match=reason):
+        parse_time_ns(text, NOW)
+    assert parse_time_ns(f"{text}+02:00", NOW) == parse_time_ns(f"{text}+01:00", NOW) - 3600 * 10**9
+
+
+def test_sequences():
+    """O650: digits that could be a date need a prefix."""
+    assert [parse_sequence(text) for text in ("7", "2026", "20261301", "seq:20260331")] == [7, 2026, 20261301, 20260331]
+    assert {parse_sequence(text) for text in ("", " 7", "0", "0331", "+7", "1_000", "1,000", "1.000", "\u0667")} == {
+        None
+    }
+    for text in ("20260331", "202603310830", "20260331083000"):
+        with pytest.raises(AmbiguousError, match=f"write 2026-03-31 or seq:{text}"):
+            parse_sequence(text)

@@ -1,0 +1,110 @@
+"""Many deadlines that share one timer."""
+
+import random
+
+from server.broker.delivery import pruned_heap
+from server.broker.delivery.alarms import Alarm, Alarms
+from server.runtime.time_slices import TIME_SLICE_NS
+from tests.support.moved_loop import NS, MovedLoop
+
+
+class Bell:
+    """Alarms on a moved clock, and what rang."""
+
+    def __init__(self, *, step_ns: int = 0) -> None:
+        self.loop = MovedLoop()
+        self.step_ns = step_ns
+        self.rung: list[int] = []
+        self.alarms = Alarms(self.loop, lambda: self.loop.now_ns)
+
+    def alarm(self, number: int, in_s: float) -> Alarm:
+        """It notes its number, and takes a while."""
+
+        def ring() -> None:
+            self.rung.append(number)
+            self.loop.now_ns += self.step_ns
+
+        alarm = Alarm(self.alarms, ring)
+        alarm.set(self.loop.now_ns + round(in_s * NS))
+        return alarm
+
+
+def test_earliest_first_each_at_its_time() -> None:
+    """One timer, whatever there is."""
+    bell = Bell()
+    for number, in_s in enumerate((3, 1, 2)):
+        bell.alarm(number, in_s)
+    assert len(bell.loop.timers()) == 1
+    bell.loop.move(1.5)
+    assert bell.rung == [1]
+    bell.loop.move(2)
+    assert bell.rung == [1, 2, 0]
+    assert bell.loop.timers() == []
+
+
+def test_earlier_time_counts_and_a_later_one_does_not() -> None:
+    """The owner of an alarm checks its deadline again when it is woken."""
+    bell = Bell()
+    alarm = bell.alarm(1, 5)
+    alarm.set(bell.loop.now_ns + 9 * NS)
+    alarm.set(bell.loop.now_ns + 2 * NS)
+    alarm.set(None)
+    bell.loop.move(20)
+    assert bell.rung == [1]
+
+
+def test_long_turn_leaves_the_others_to_the_next() -> None:
+    """A thousand deadlines at once do not hold up the loop."""
+    bell = Bell(step_ns=TIME_SLICE_NS // 2)
+    for number in range(5):
+        bell.alarm(number, 1)
+    bell.loop.now_ns += NS
+    for rung in ([0, 1], [0, 1, 2, 3], [0, 1, 2, 3, 4]):
+        bell.loop.iterate()
+        assert bell.rung == rung
+
+
+def test_ended_alarms_do_not_ring_or_pile_up(monkeypatch) -> None:
+    """Nor does a timer stay for them."""
+    monkeypatch.setattr(pruned_heap, "PRUNE_MIN", 10)
+    bell = Bell()
+    kept = bell.alarm(-1, 100)
+    for number in range(1000):
+        bell.alarm(number, 50).end()
+        assert len(bell.alarms._heap) <= 25
+    bell.loop.move(99)
+    assert bell.rung == []
+    kept.end()
+    assert bell.loop.timers() == []
+
+
+def test_those_that_stay_ring_in_order_while_many_end(monkeypatch) -> None:
+    """What is of use is found a few at a time, and none is late."""
+    monkeypatch.setattr(pruned_heap, "PRUNE_MIN", 10)
+    bell = Bell()
+    numbers = random.Random(1).sample(range(1, 501), 500)
+    alarms = {number: bell.alarm(number, number) for number in numbers}
+    ended = {number for number in numbers if number % 5}
+    for number in sorted(ended, key=str):
+        if number > bell.loop.time() - 1000:
+            alarms[number].end()
+        bell.loop.move(0.5)
+    bell.loop.move(500)
+    rung = bell.rung
+    assert rung == sorted(rung)
+    assert set(rung) >= set(numbers) - ended
+    assert bell.loop.timers() == []
+
+
+def test_fault_of_one_does_not_silence_the_others() -> None:
+    """It is reported by the loop."""
+    bell = Bell()
+
+    def fail() -> None:
+        raise ValueError("one")
+
+    Alarm(bell.alarms, fail).set(bell.loop.now_ns + NS)
+    bell.alarm(2, 1)
+    bell.loop.move(2)
+    assert len(bell.loop.errors) == 1
+    assert 2 in bell.rung

@@ -1,0 +1,298 @@
+"""Messages that reach max_deliveries are dead-lettered or dropped. The tests use simulated time."""
+
+import pytest
+
+from server.broker.delivery.dead_lettering import GIVE_UP_MAX, DeadLettering
+from server.config.channel_limits import ChannelLimits
+from server.config.model import StoreLimits
+from server.protocol.dead_letter import DeadLetter
+from server.protocol.responses import TOO_MANY_CHANNELS
+from store.entries.operations import Append, GroupProgress, Progress
+from tests.support.leader_harness import leading
+from tests.support.timeline import Timeline
+
+NEVER_NS = 10**18
+
+
+def limits(max_deliveries=3, dead_letters="dead.{channel}", **others):
+    """Messages of foo are given up."""
+    policy = ChannelLimits(max_deliveries=max_deliveries, dead_letters=dead_letters)
+    return StoreLimits(channels={"foo": policy}, **others)
+
+
+def letters(leader, name="dead.foo"):
+    """What is in a dead-letter channel: where each one is from, and its data."""
+    if name not in leader.store.state.channels:
+        return []
+    client = leader.client(f"reader-{leader.loop.now_ns}")
+    client.subscribe(name, "reader", max_in_flight=100_000)
+    found = [(DeadLetter.decode(one.reply), one.data) for one in leader.received("reader")]
+    client.close()
+    return found
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+@pytest.mark.parametrize("durable", ["", "d"])
+def test_it_comes_as_often_as_allowed_and_then_moves(group, durable):
+    """B276: what is acked does not; the copy says where it is from."""
+    with leading(limits=limits(), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        sub = me.subscribe("foo", "in", ack_wait_s=1, group=group, durable=durable)
+        timeline = Timeline(leader)
+        me.publish("foo", data=b"good")
+        me.publish("foo", data=b"bad")
+        me.ack(sub, 1)
+        timeline.move(10_000)
+        assert timeline.sent("in") == [(0, 1, 2), (1000, "2r1"), (2000, "2r2")]
+        assert leader.delivery().pending == 0
+        assert letters(leader) == [(DeadLetter("foo", 2, durable, group, 3), b"bad")]
+        delivery = leader.leadership.components.delivery
+        assert (delivery.dead_letters, delivery.dropped, delivery.lost) == (1, 0, 0)
+
+
+@pytest.mark.parametrize(("target", "outcome"), [("dead", 'is moved to "dead"'), ("", "is dropped")])
+def test_log_tells_who_does_not_acknowledge(target, outcome, caplog):
+    """B276: once in a minute for a subscription."""
+    caplog.set_level("INFO", "server.broker.delivery")
+    with leading(limits=limits(2, target), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", ack_wait_s=1, durable="d")
+        me.publish("foo", 3)
+        leader.loop.move(5)
+        text = f'Message 1 of channel "foo" was not acknowledged by "d" after 2 deliveries, and {outcome}'
+        assert [one.getMessage() for one in caplog.records if one.name.startswith("server.broker.delivery")] == [text]
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+def test_message_and_ack_are_in_one_entry(group):
+    """B277: the dead letter and its ack share one entry; no earlier or later progress report names the message."""
+    with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        sub = me.subscribe("foo", "in", ack_wait_s=1, group=group)
+        me.publish("foo", 3)
+        leader.loop.move(0.9)
+        leader.log.is_applying_at_once = False
+        leader.log.applied.clear()
+        me.publish("bar")  # an entry is on its way, and a full batch waits behind it
+        me.publish("bar", 5, b"x" * 900_000)
+        leader.loop.move(0.2)
+        me.ack(sub, 2)
+        me.publish("foo")
+        while leader.log.proposed:
+            leader.log.apply_next()
+            leader.loop.run()
+            leader.loop.move(0.03)
+        dead = leader.channel("dead.foo").channel_id
+        entries = [
+            (any(isinstance(one, Append) and one.channel_id == dead for one in entry), acked(entry))
+            for entry in leader.log.applied
+        ]
+        (with_letters,) = [entry for entry in entries if entry[0]]
+        assert with_letters[1] >= {1, 3}
+        before = entries[: entries.index(with_letters)]
+        assert not {1, 3} & {seq for _, seqs in before for seq in seqs}
+        leader.log.is_applying_at_once = True
+        assert len(letters(leader)) == 3
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+def test_many_messages_are_given_up_in_parts(group):
+    """B276: clients are served between time slices, however many messages are due at once."""
+    with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", ack_wait_s=1, group=group, max_in_flight=5000)
+        for _ in range(5):
+            me.publish("foo", 1000)
+        leader.log.applied.clear()
+        turns = [0]
+        acknowledge = DeadLettering._acknowledge
+
+        def noted(stream, moved):
+            turns[-1] += len(moved)
+            leader.loop.call_soon(turns.append, 0)
+            acknowledge(stream, moved)
+
+        with pytest.MonkeyPatch.context() as patches:
+            patches.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
+            patches.setattr(DeadLettering, "_acknowledge", noted)
+            leader.loop.move(2)
+        assert max(turns) == GIVE_UP_MAX
+        assert sum(turns) == 5000
+        assert leader.channel("dead.foo").last_seq == 5000
+
+
+def acked(entry):
+    """Sequences that an entry acknowledges."""
+    seqs = set()
+    for one in entry:
+        if isinstance(one, Progress):
+            seqs |= {seq for first, last in one.acked for seq in range(first, last + 1)} | set(range(1, one.floor + 1))
+        elif isinstance(one, GroupProgress):
+            seqs |= {*one.acked, *range(1, one.floor + 1)}
+    return seqs
+
+
+# ---- what does not move
+
+
+def test_without_a_channel_for_it_a_message_is_dropped():
+    """B276: counted, and acked in the log."""
+    with leading(limits=limits(2, ""), hb_interval_ns=NEVER_NS) as leader:
+        sub = leader.client().subscribe("foo", "in", ack_wait_s=1, max_in_flight=1)
+        leader.client("you").publish("foo", 2)
+        leader.loop.move(10)
+        assert leader.seqs("in") == [1, "1r1", 2, "2r1"]
+        assert (sub.floor, leader.delivery().pending) == (2, 0)
+        assert leader.leadership.components.delivery.dropped == 2
+        assert set(leader.store.state.channels) == {"foo"}
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+@pytest.mark.parametrize("dead_letters", ["dead.{channel}", ""])
+def test_dead_letter_is_never_given_up(group, dead_letters):
+    """B278: whatever the policy of its channel is; so none goes round in a ring, and none is dropped."""
+    policies = {
+        "foo": ChannelLimits(dead_letters="dead.foo"),
+        "dead.>": ChannelLimits(dead_letters=dead_letters or None),
+    }
+    everywhere = StoreLimits(max_deliveries=2, channels=policies)
+    with leading(limits=everywhere, hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", ack_wait_s=1)
+        me.subscribe("dead.foo", "dead", ack_wait_s=1, group=group)
+        me.publish("foo")
+        leader.loop.move(8.5)
+        assert leader.seqs("in") == [1, "1r1"]
+        assert leader.seqs("dead") == [1, *(f"1r{count}" for count in range(1, 7))]
+        assert set(leader.store.state.channels) == {"foo", "dead.foo"}
+
+
+def test_messages_stay_in_a_channel_that_is_its_own_for_dead_letters():
+    """B278: they come again as always."""
+    with leading(limits=limits(1, "foo"), hb_interval_ns=NEVER_NS) as leader:
+        leader.client().subscribe("foo", "in", ack_wait_s=1)
+        leader.client("you").publish("foo")
+        leader.loop.move(3.5)
+        assert leader.seqs("in") == [1, "1r1", "1r2", "1r3"]
+        assert leader.channel("foo").last_seq == 1
+
+
+@pytest.mark.parametrize("reason", ["too many channels", "disk", "name", "size"])
+def test_what_cannot_move_comes_again_and_the_log_says_why(reason, caplog):
+    """B278: one line for all; and it moves as soon as it can."""
+    target = "x" * 252 + ".{channel}" if reason == "name" else "dead.{channel}"
+    data = b"x" * (1024 * 1024 - 64) if reason == "size" else b"data"
+    everywhere = limits(2, target, max_channels=1 if reason == "too many channels" else 100)
+    with leading(limits=everywhere, hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", ack_wait_s=1)
+        me.publish("foo", 3, data)
+        if reason == "disk":
+            leader.leadership.refuse_publishes("stan: disk is full")
+        leader.loop.move(5.5)
+        assert len(leader.seqs("in")) == 18
+        lines = [one.getMessage() for one in caplog.records if "Dead letters" in one.getMessage()]
+        text = {
+            "too many channels": TOO_MANY_CHANNELS,
+            "disk": "stan: disk is full",
+            "name": "the channel name is invalid or belongs to another partition",
+            "size": "stan: invalid publish request",
+        }[reason]
+        assert len(lines) == 1
+        assert lines[0].startswith('Dead letters of channel "foo" cannot be moved to "')
+        if reason != "size":
+            assert lines[0].endswith(text)
+        assert set(leader.store.state.channels) == {"foo"}
+        leader.leadership.refuse_publishes("")
+        leader.leadership.adopt_limits(limits(2))
+        leader.loop.move(1)
+        assert len(letters(leader)) == (0 if reason == "size" else 3)
+
+
+# ---- while a move is on its way
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+@pytest.mark.parametrize("durable", ["", "d"])
+def test_subscription_ends_and_comes_back_while_messages_move(group, durable):
+    """B277, B239: a closed subscription receives nothing, and a resumed durable does not get the messages again."""
+    with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        sub = me.subscribe("foo", "in", ack_wait_s=1, group=group, durable=durable, max_in_flight=2)
+        me.publish("foo", 5)
+        leader.loop.move(0.9)
+        leader.log.is_applying_at_once = False
+        leader.loop.move(0.2)
+        leader.feed(me.end_bytes("subclose", "foo", sub.ack_inbox))
+        leader.feed(me.subscribe_bytes("foo", "new", group=group, durable=durable, ack_wait_s=1))
+        assert leader.seqs("in") == [1, 2]
+        leader.log.is_applying_at_once = True
+        leader.log.apply_next()
+        leader.loop.run()
+        assert leader.seqs("in") == []
+        assert leader.seqs("new") == ([3, 4, 5] if durable else [1, 2, 3, 4, 5])
+        assert [letter.sequence for letter, _ in letters(leader)] == [1, 2]
+
+
+def test_member_leaves_while_its_messages_move():
+    """B277, B312: the others do not get them."""
+    with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        sub = me.subscribe("foo", "a", ack_wait_s=1, group="g")
+        me.subscribe("foo", "b", ack_wait_s=30, group="g")
+        me.publish("foo", 4)
+        leader.loop.move(0.9)
+        leader.log.is_applying_at_once = False
+        leader.loop.move(0.2)
+        leader.feed(me.end_bytes("subclose", "foo", sub.ack_inbox))
+        leader.log.is_applying_at_once = True
+        leader.log.apply_next()
+        leader.loop.move(5)
+        assert (leader.seqs("a"), leader.seqs("b")) == ([1, 3], [2, 4])
+        assert [letter.sequence for letter, _ in letters(leader)] == [1, 3]
+
+
+# ---- restarts
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_crash_while_messages_move(group, is_committed):
+    """B277, B279: they are in one channel or in the other, whatever of the log is left; the count lags by one."""
+    with leading(limits=limits(2), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", ack_wait_s=1, group=group)
+        me.publish("foo", 3)
+        leader.loop.move(1.9)
+        leader.log.is_applying_at_once = False
+        leader.loop.move(0.2)
+        assert leader.seqs("in") == [1, 2, 3, "1r1", "2r1", "3r1"]
+        leader.leadership.end()
+        leader.log.crash(committed=int(is_committed))
+        leader.loop.run()
+        leader.log.is_applying_at_once = True
+        leader.restart()
+        leader.loop.move(10)
+        again = ["1r2", "2r2", "3r2"]
+        assert leader.seqs("in") == ([] if is_committed else again)
+        assert [letter.sequence for letter, _ in letters(leader)] == [1, 2, 3]
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+@pytest.mark.parametrize("is_clean", [False, True])
+def test_new_leader_sends_before_it_gives_up(group, is_clean):
+    """B279: a new leader sends a message before it dead-letters it, even if only one delivery is allowed.
+
+    The previous leader's delivery may never have arrived, or its ack may have been lost.
+    """
+    with leading(limits=limits(1, ""), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", ack_wait_s=1, group=group)
+        me.publish("foo", 2)
+        leader.loop.move(0.5)
+        leader.stop() if is_clean else leader.crash()
+        leader.take()
+        leader.restart()
+        leader.loop.move(10)
+        assert leader.seqs("in") == ["1r1", "2r1"]
+        assert leader.leadership.components.delivery.dropped == 2

@@ -1,0 +1,108 @@
+"""The choice of a queue member, compared with a reference that assigns one message at a time."""
+
+from collections import defaultdict
+from dataclasses import dataclass
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from server.broker.delivery.member_choice import Candidate, MemberChoice
+
+
+@dataclass(eq=False)
+class One:
+    """A member, as the rules see it."""
+
+    slot: int
+    max_in_flight: int
+    pending: int
+    failing: bool
+
+
+class Group:
+    """A choice, and beside it the members in a plain list."""
+
+    def __init__(self, specs):
+        self.held, self.changed = defaultdict(int), set()
+        self.choice = MemberChoice(self.held, self.changed)
+        self.order = []
+        for spec in specs:
+            self.add(*spec)
+
+    def add(self, max_in_flight, pending, failing):
+        """A member joins in the lowest free slot."""
+        slot = min(set(range(1, len(self.order) + 2)) - {one.slot for one in self.order})
+        self.order.append(One(slot, max_in_flight, pending, failing))
+        self.held[slot] = pending
+        self.choice.add(Candidate(slot, max_in_flight))
+        self.set_failing(self.order[-1], failing=failing)
+
+    def set_failing(self, one, *, failing):
+        """Its client misses a heartbeat, or answers one."""
+        one.failing = failing
+        self.choice.set_failing(self.choice.members[one.slot], is_failing=failing)
+
+    def by_the_rules(self, *, is_redelivery):
+        """B305 to B309 word by word: the slot of the next receiver."""
+        able = [one for one in self.order if one.pending < one.max_in_flight]
+        healthy = [one for one in able if not one.failing]
+        chosen = min(healthy, key=lambda one: one.pending) if healthy else (self.order if is_redelivery else able)[0]
+        chosen.pending += 1
+        if self.order[0] is chosen:
+            self.order.append(self.order.pop(0))
+        return chosen.slot
+
+    def distribute(self, count):
+        """The slots that the choice names."""
+        return [one.slot for one in self.choice.distribute(count)]
+
+
+specs = st.tuples(st.integers(1, 12), st.integers(0, 14), st.sampled_from([False, False, True]))
+steps = st.tuples(st.sampled_from(["new", "new", "again", "ack", "health", "leave", "join"]), st.integers(1, 40), specs)
+
+
+@given(st.lists(specs, min_size=1, max_size=6), st.lists(steps, min_size=1, max_size=30))
+def test_deals_like_the_rules(members, steps):
+    """B305 to B309: assigning messages in batches gives the same result as assigning them one by one.
+
+    This holds whatever happens between batches, and the queue members end up in the same order.
+    """
+    group = Group(members)
+    choice = group.choice
+    for kind, number, spec in steps:
+        one = group.order[number % len(group.order)]
+        if kind == "new":
+            able = [one for one in group.order if one.pending < one.max_in_flight]
+            room = sum(one.max_in_flight - one.pending for one in [one for one in able if not one.failing] or able)
+            assert choice.capacity() == room
+            wanted = min(room, number)
+            assert group.distribute(wanted) == [group.by_the_rules(is_redelivery=False) for _ in range(wanted)]
+        elif kind == "again":
+            for chosen in choice.redistribute([one.slot] * one.pending):
+                assert chosen.slot == group.by_the_rules(is_redelivery=True)
+                one.pending -= 1
+        elif kind == "ack":
+            group.held[one.slot] = one.pending = one.pending // 2
+            group.changed.add(one.slot)
+        elif kind == "health":
+            group.set_failing(one, failing=not one.failing)
+        elif kind == "leave" and len(group.order) > 1:
+            group.order.remove(one)
+            choice.remove(one.slot)
+        elif kind == "join":
+            group.add(*spec)
+        assert [(slot, group.held[slot]) for slot in choice.members] == [(one.slot, one.pending) for one in group.order]
+
+
+def test_equal_members_in_turn():
+    """B305: twelve messages on three members."""
+    assert Group([(100, 0, False)] * 3).distribute(12) == [1, 2, 3] * 4
+
+
+def test_failing_members_only_when_no_other_has_room():
+    """B306: healthy members are filled first, and then the first member whose window is not full."""
+    group = Group([(10, 0, True), (3, 1, False), (10, 9, True)])
+    assert group.choice.capacity() == 2
+    assert group.distribute(2) == [2, 2]
+    assert group.choice.capacity() == 11
+    assert group.distribute(3) == [1, 3, 1]

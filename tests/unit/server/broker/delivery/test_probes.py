@@ -1,0 +1,143 @@
+"""Probes of subscribers that die, hang or are disconnected, in simulated time."""
+
+import pytest
+
+from server.broker.delivery.probes import REPEATS_PER_TICK
+from tests.support.leader_harness import leading
+
+NEVER_NS = 10**18
+KINDS = pytest.mark.parametrize("group", ["", "g"])
+
+
+@pytest.fixture
+def leader():
+    with leading(hb_interval_ns=NEVER_NS) as leader:
+        yield leader
+
+
+@KINDS
+def test_prompt_subscriber_is_never_probed(leader, group):
+    """B450: nor one that holds nothing."""
+    me = leader.client()
+    sub = me.subscribe("foo", "in", group=group)
+    for seq in range(1, 30):
+        me.publish("foo")
+        leader.loop.move(0.45)
+        me.ack(sub, seq)
+        leader.loop.move(seq % 3)
+    assert leader.probes == []
+
+
+@KINDS
+def test_slow_subscriber_is_probed_once_and_keeps_its_messages(leader, group):
+    """B450, B452."""
+    me = leader.client()
+    me.subscribe("foo", "in", group=group)
+    me.publish("foo", 2)
+    leader.loop.move(29)
+    assert [probe.subject for probe in leader.probes] == ["hb.me"]
+    assert leader.seqs("in") == [1, 2]
+
+
+def test_dead_member_gets_nothing_and_stays_registered(leader):
+    """B451, B452: not even while the live member is full. What it was sent after its death goes to the other one."""
+    live, dead = leader.client("live"), leader.client("dead")
+    sub = live.subscribe("foo", "a", group="g", max_in_flight=2)
+    dead.subscribe("foo", "b", group="g")
+    leader.absent.add("hb.dead")
+    live.publish("foo", 2)
+    leader.loop.move(0.6)
+    assert (leader.seqs("a"), leader.seqs("b")) == ([1, "2r1"], [2])
+    live.publish("foo", 2)
+    live.ack(sub, 1, 2)
+    leader.loop.move(25)
+    assert (leader.seqs("a"), leader.seqs("b")) == ([3, 4], [])
+    assert "dead" in leader.store.state.clients
+    leader.absent.clear()
+    leader.loop.move(0.5)
+    live.publish("foo")
+    assert leader.seqs("b") == [5]
+
+
+def test_member_keeps_what_it_has_received_until_the_ack_wait_ends(leader):
+    """B452: it may only be reconnecting, and still work on message 2."""
+    live, away = leader.client("live"), leader.client("away")
+    sub = live.subscribe("foo", "a", group="g")
+    away.subscribe("foo", "b", group="g")
+    live.publish("foo", 2)
+    leader.loop.move(1)
+    leader.absent.add("hb.away")
+    live.publish("foo", 2)
+    leader.loop.move(28)
+    assert (leader.seqs("a"), leader.seqs("b")) == ([1, 3, "4r1"], [2, 4])
+    live.ack(sub, 1, 3, 4)
+    leader.loop.move(1)
+    assert leader.seqs("a") == ["2r1"]
+
+
+@KINDS
+@pytest.mark.parametrize("state", ["absent", "silent"])
+def test_full_window_is_served_as_soon_as_the_client_answers(leader, group, state):
+    """B452: once, and from then on with a whole ack wait."""
+    me = leader.client()
+    me.subscribe("foo", "in", group=group, max_in_flight=2)
+    getattr(leader, state).add("hb.me")
+    me.publish("foo", 3)
+    leader.loop.move(5)
+    assert leader.seqs("in") == [1, 2]
+    getattr(leader, state).clear()
+    leader.loop.move(0.5)
+    assert leader.seqs("in") == ["1r1", "2r1"]
+    leader.loop.move(29)
+    assert leader.seqs("in") == []
+    leader.loop.move(1)
+    assert leader.seqs("in") == ["1r2", "2r2"]
+
+
+@KINDS
+def test_busy_client_gets_no_duplicates(leader, group):
+    """B452: a blocked event loop answers every probe, late."""
+    me = leader.client()
+    me.subscribe("foo", "in", group=group)
+    leader.silent.add("hb.me")
+    me.publish("foo", 2)
+    leader.loop.move(15)
+    for probe in leader.probes:
+        leader.answer_request(probe)
+    leader.loop.move(10)
+    assert leader.seqs("in") == [1, 2]
+
+
+def test_silent_member_is_the_last_choice_after_the_heartbeat_timeout(leader):
+    """B450, B451: an older NATS server does not report missing responders."""
+    live, dead = leader.client("live"), leader.client("dead")
+    live.subscribe("foo", "a", group="g")
+    dead.subscribe("foo", "b", group="g")
+    leader.silent.add("hb.dead")
+    live.publish("foo", 2)
+    leader.loop.move(11)
+    live.publish("foo", 3)
+    assert (leader.seqs("a"), leader.seqs("b")) == ([1, 3, 4, 5], [2])
+
+
+def test_repeated_probes_are_rationed(leader):
+    """B450: however many clients are dead."""
+    for number in range(1500):
+        leader.client(f"c{number}").subscribe(f"foo{number % 2}", f"in{number}")
+        leader.absent.add(f"hb.c{number}")
+    me = leader.client()
+    me.publish("foo0")
+    me.publish("foo1")
+    leader.loop.move(1)
+    assert len(leader.probes) == 1500
+    leader.probes.clear()
+    leader.loop.move(2)
+    assert len(leader.probes) <= 21 * REPEATS_PER_TICK
+    assert len({probe.subject for probe in leader.probes}) == 1500
+
+
+def test_many_answers_fit_into_one_loop_iteration(leader):
+    """B450: a publish must not be delayed for long by the probe replies for clients that died together."""
+    subject = f"{leader.leadership.components.requests.inbox_prefix}.p1-1"
+    leader.feed_once(leader.message(subject, b"", "") * 500)
+    assert leader.core.rest == b""

@@ -1,0 +1,254 @@
+"""Which deliveries count towards max_deliveries, and how a poison message is found, in simulated time."""
+
+from collections import Counter
+
+import pytest
+
+from server.config.model import StoreLimits
+from tests.support.leader_harness import leading
+from tests.unit.server.broker.delivery.test_dead_letters import NEVER_NS, letters, limits
+
+KINDS = pytest.mark.parametrize("group", ["", "g"])
+
+
+@pytest.fixture
+def leader():
+    with leading(limits=limits(3), hb_interval_ns=NEVER_NS) as leader:
+        yield leader
+
+
+def given_up(leader):
+    return [letter.sequence for letter, _ in letters(leader)]
+
+
+def interrupt_twice(leader, count, **options):
+    """Returns a client whose durable has `count` suspects."""
+    me = leader.client()
+    me.publish("foo", count)
+    for _ in range(2):
+        me.subscribe("foo", "in", durable="d", **options)
+        me.end("subclose", "foo", "in")
+    leader.take()
+    return me
+
+
+@KINDS
+@pytest.mark.parametrize("state", ["absent", "silent"])
+def test_nothing_is_given_up_while_nobody_listens(leader, group, state):
+    """B453: and the subscriber has all its attempts when it returns."""
+    me = leader.client()
+    me.subscribe("foo", "in", group=group, ack_wait_s=1)
+    getattr(leader, state).add("hb.me")
+    me.publish("foo", 2)
+    leader.loop.move(100)
+    assert (leader.seqs("in"), given_up(leader)) == ([1, 2], [])
+    getattr(leader, state).clear()
+    leader.loop.move(10)
+    assert leader.seqs("in") == ["1r1", "2r1", "1r2", "2r2", "1r3", "2r3"]
+    assert given_up(leader) == [1, 2]
+
+
+@KINDS
+def test_delivery_to_an_inbox_without_a_listener_is_no_attempt(leader, group):
+    """B453: the client answers probes, but has dropped this subscription."""
+    me = leader.client()
+    me.subscribe("foo", "in", group=group, ack_wait_s=1)
+    leader.absent.add("in")
+    me.publish("foo")
+    leader.loop.move(20)
+    assert given_up(leader) == []
+
+
+@KINDS
+def test_delivery_before_our_own_reconnect_is_no_attempt(leader, group):
+    """B453."""
+    me = leader.client()
+    me.subscribe("foo", "in", group=group, ack_wait_s=1)
+    me.publish("foo")
+    leader.loop.move(0.1)
+    leader.leadership.on_connected()
+    leader.loop.move(10)
+    assert leader.seqs("in") == [1, "1r1", "1r2", "1r3"]
+
+
+@pytest.mark.parametrize(("group", "is_new_id"), [("", False), ("g", False), ("g", True)])
+@pytest.mark.parametrize("poison", [{1}, {50}, {100}, {7, 8, 90}])
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_exactly_the_poison_is_given_up(leader, group, is_new_id, poison, is_restarted):
+    """B454, B455, B279: the worker crashes on poison, and loses the acks of the messages that came with it."""
+    leader.client("app").publish("foo", 100)
+    done, crashes, life = set(), Counter(), 0
+    while len(done) + len(given_up(leader)) < 100:
+        life += 1
+        assert life <= 3 + 3 * len(poison)
+        worker, inbox = leader.client(f"w{life if is_new_id else ''}"), f"in{life}"
+        sub = worker.subscribe("foo", inbox, durable="d", group=group)
+        leader.loop.move(0.2)
+        while (seqs := [one.sequence for one in leader.received(inbox)]) and not poison.intersection(seqs):
+            done.update(seqs)
+            worker.ack(sub, *seqs)
+        crashes.update(poison.intersection(seqs))
+        if is_new_id:
+            leader.absent |= {worker.heartbeat_inbox, inbox}
+            leader.loop.move(1)
+        else:
+            worker.close()
+        if is_restarted and not is_new_id:
+            leader.crash()
+            leader.restart()
+    assert given_up(leader) == sorted(poison)
+    assert set(crashes.values()) == {5}
+
+
+def test_other_members_get_new_messages_during_a_trial(leader):
+    """B455: the member that holds the suspect gets no new messages, and no member does while a suspect waits."""
+    me = interrupt_twice(leader, 2, group="g")
+    me.subscribe("foo", "a", group="g", durable="d")
+    me.publish("foo", 2)
+    assert leader.seqs("a") == ["1r2"]
+    second = leader.client("you").subscribe("foo", "b", group="g", durable="d")
+    assert leader.seqs("b") == ["2r2"]
+    me.ack(second, 2)
+    assert (leader.seqs("a"), leader.seqs("b")) == ([], [3, 4])
+
+
+@KINDS
+def test_live_subscriber_that_acknowledges_nothing_gets_all_suspects(leader, group):
+    """B456: only the first one costs an ack wait of its own."""
+    me = interrupt_twice(leader, 600, group=group)
+    me.subscribe("foo", "in", group=group, durable="d", ack_wait_s=1)
+    leader.loop.move(4.5)
+    assert sorted(given_up(leader)) == list(range(1, 601))
+
+
+@KINDS
+def test_slow_handlers_get_more_suspects_at_once(leader, group):
+    """B456."""
+    me = interrupt_twice(leader, 20, group=group)
+    sub = me.subscribe("foo", "in", group=group, durable="d")
+    sizes = []
+    while seqs := [one.sequence for one in leader.received("in")]:
+        sizes.append(len(seqs))
+        leader.loop.move(1)
+        me.ack(sub, *seqs)
+    assert sizes == [1, 2, 4, 8, 5]
+
+
+@KINDS
+def test_reload_without_the_limit_releases_suspects(leader, group):
+    """B455."""
+    me = interrupt_twice(leader, 3, group=group)
+    sub = me.subscribe("foo", "in", group=group, durable="d")
+    leader.leadership.adopt_limits(StoreLimits())
+    me.ack(sub, 1)
+    me.publish("foo")
+    assert leader.seqs("in") == ["1r2", "2r2", "3r2", 4]
+
+
+@KINDS
+def test_reload_without_the_backoff_releases_what_waits(group):
+    """B275: within one ack wait."""
+    with leading(limits=StoreLimits(redelivery_backoff_ns=(3600 * 10**9,)), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", group=group, ack_wait_s=1)
+        me.publish("foo")
+        leader.loop.move(10)
+        leader.leadership.adopt_limits(StoreLimits())
+        leader.loop.move(1.5)
+        assert leader.seqs("in") == [1, "1r1", "1r2"]
+
+
+@KINDS
+def test_attempts_survive_a_change_of_leader(group):
+    """B279: only the delivery that was in flight is repeated."""
+    with leading(limits=limits(5), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", group=group, ack_wait_s=1)
+        me.publish("foo")
+        leader.loop.move(3.5)
+        assert leader.seqs("in") == [1, "1r1", "1r2", "1r3"]
+        leader.crash()
+        leader.restart()
+        leader.loop.move(10)
+        assert leader.seqs("in") == ["1r4", "1r5"]
+        assert [letter.deliveries for letter, _ in letters(leader)] == [5]
+
+
+@KINDS
+def test_lost_count_survives_a_departure_and_a_restart(group):
+    """B279."""
+    with leading(limits=StoreLimits(max_msgs=2), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        sub = me.subscribe("foo", "in", group=group, durable="d", max_in_flight=1)
+        me.publish("foo")
+        me.publish("foo", 9)
+        me.ack(sub, 1)
+        me.end("subclose", "foo", "in")
+        leader.crash()
+        leader.restart()
+        me.subscribe("foo", "in", group=group, durable="d")
+        assert [stream.lost for stream in leader.leadership.components.engine.dispatchers.values()] == [7]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [(("foo", "g"), ("foo", "g"), [1]), (("foo", ""), ("foo", "g"), [1, 1]), (("bar", ""), ("foo", ""), [])],
+)
+def test_crash_costs_the_other_subscriptions_of_the_process_nothing(leader, first, second, expected):
+    """B455: message 1 of the first channel kills the process. Channel bar has no limit."""
+    app = leader.client("app")
+    app.publish("foo", 5)
+    app.publish("bar", 5)
+    for life in range(15):
+        worker = leader.client("worker")
+        places = {f"x{life}": first, f"y{life}": second}
+        subs = {
+            inbox: worker.subscribe(name, inbox, durable="d", group=group) for inbox, (name, group) in places.items()
+        }
+        for _ in range(20):
+            got = [(inbox, one) for inbox in subs for one in leader.received(inbox)]
+            if any((one.subject, one.sequence) == (first[0], 1) for _, one in got):
+                break
+            leader.loop.move(0.06)
+            for inbox, one in got:
+                worker.ack(subs[inbox], one.sequence)
+        worker.close()
+    assert given_up(leader) == expected
+
+
+@pytest.mark.parametrize("is_late_ack", [False, True])
+def test_trial_ends_when_another_member_takes_or_acknowledges_the_suspect(leader, is_late_ack):
+    """B455: the member that had it gets new messages again."""
+    me = interrupt_twice(leader, 1, group="g")
+    leader.client("tried").subscribe("foo", "a", group="g", durable="d", ack_wait_s=1)
+    other = me.subscribe("foo", "b", group="g", durable="d")
+    leader.loop.move(0.5 if is_late_ack else 1.5)
+    me.ack(other, 1)
+    leader.take()
+    me.publish("foo", 4)
+    assert (len(leader.seqs("a")), len(leader.seqs("b"))) == (2, 2)
+
+
+def test_message_that_reached_two_dead_members_is_no_suspect(leader):
+    """B454: a trial would make the queue group wait for the live member's long job."""
+    for name in ("live", "dead1", "dead2"):
+        leader.client(name).subscribe("foo", name, group="g", ack_wait_s=300)
+    app = leader.client("app")
+    app.publish("foo")
+    leader.loop.move(1)
+    leader.absent |= {"dead1", "dead2", "hb.dead1", "hb.dead2"}
+    app.publish("foo")
+    leader.loop.move(0.1)
+    app.publish("foo")
+    assert leader.seqs("live") == [1, "2r2", 3]
+
+
+def test_idle_client_that_missed_a_heartbeat_is_probed():
+    """B450, B451: it would get nothing until the next heartbeat."""
+    with leading(limits=limits(3)) as leader:
+        leader.client().subscribe("foo", "in")
+        leader.loop.move(41)
+        leader.client("app").publish("foo")
+        assert leader.seqs("in") == []
+        leader.answer_request(leader.probes[-1])
+        assert leader.seqs("in") == [1]

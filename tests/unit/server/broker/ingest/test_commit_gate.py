@@ -1,0 +1,81 @@
+"""Results wait until the store has their entries durably (O522)."""
+
+from raft.node.proposals import Applied, Unknown
+from server.broker.ingest.commit_gate import CommitGate
+
+
+class Log:
+    """Stands for Raft and the store: entries are applied and become durable when told to."""
+
+    def __init__(self):
+        self.durable = 0
+        self.waiting = []
+        self.told = []
+        self.fatal = []
+        self.gate = CommitGate(self.propose, lambda: self.durable, self.fatal.append)
+
+    def propose(self, parts, done, _made_of):
+        self.waiting.append(done)
+        return len(self.waiting)
+
+    def send(self, name, *then):
+        def done(outcome):
+            self.told.append((name, outcome))
+            for one in then:
+                self.send(one)
+
+        return self.gate.propose([b""], done)
+
+
+def test_results_come_in_order_when_durable():
+    log = Log()
+    assert [log.send("a"), log.send("b"), log.send("c")] == [1, 2, 3]
+    for number in range(2):
+        log.waiting[number](Applied(number))
+    log.gate.report_durable()
+    assert log.told == []
+    log.durable = 1
+    log.gate.report_durable()
+    assert log.told == [("a", Applied(0))]
+    log.durable = 3
+    log.gate.report_durable()
+    assert log.told[1:] == [("b", Applied(1))]
+
+
+def test_proposals_may_follow_from_results():
+    """A result callback may propose the next entry."""
+    log = Log()
+    log.send("a", "b")
+    log.waiting[0](Applied(None))
+    log.durable = 1
+    log.gate.report_durable()
+    assert len(log.waiting) == 2
+
+
+def test_who_fails_with_a_result_ends_the_node():
+    """A failing result callback stops the node, which would otherwise run on without answering those publishes."""
+    log, error = Log(), RuntimeError("a bug")
+
+    def done(_outcome):
+        raise error
+
+    log.gate.propose([b""], done)
+    log.waiting[0](Applied(None))
+    log.durable = 1
+    log.gate.report_durable()
+    assert log.fatal == [error]
+
+
+def test_lost_leadership_ends_all_in_order():
+    """B402: an entry that is applied but not durable may be lost in a crash, so it is not reported as successful."""
+    log = Log()
+    for name in "abc":
+        log.send(name)
+    log.waiting[0](Applied(0))
+    log.waiting[1](Unknown())
+    assert log.told == [("a", Unknown()), ("b", Unknown())]
+    log.gate.abandon()
+    log.waiting[2](Unknown())
+    log.durable = 3
+    log.gate.report_durable()
+    assert log.told[2:] == [("c", Unknown())]

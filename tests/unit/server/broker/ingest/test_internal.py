@@ -1,0 +1,54 @@
+"""Messages that the server generates are stored like published ones."""
+
+from server.broker.ingest.internal import add_message
+from store.entries.operations import Append, Expire
+from tests.support.leader_harness import EPOCH_NS, leading
+from tests.support.moved_loop import NS
+
+
+def test_it_is_numbered_and_delivered_like_a_published_one() -> None:
+    """The message follows those of clients, and carries the current time instead of the time of the last read."""
+    with leading() as leader:
+        me = leader.client()
+        me.subscribe("foo", "in")
+        me.publish("foo")
+        leader.loop.move(5)
+        leader.take()
+        channel = leader.leadership.components.channels.find_or_create("foo")
+        add_message(leader.core, channel, "answers", b"mine")
+        add_message(leader.core, channel, "", b"")
+        assert leader.core.batch_bytes > 0
+        leader.leadership.components.batches.kick_soon()
+        leader.loop.run()
+        me.publish("foo")
+        first, second, third = leader.received("in")
+        assert (first.sequence, first.reply, first.data, first.subject) == (2, "answers", b"mine", "foo")
+        assert (second.sequence, second.reply, second.data) == (3, "", b"")
+        assert first.timestamp == second.timestamp == leader.wall_ns() >= EPOCH_NS + 5 * NS
+        assert third.sequence == 4
+
+
+def test_an_operation_of_the_same_step_is_in_the_same_entry() -> None:
+    """The operation follows the messages, and either both take effect or neither does."""
+    with leading() as leader:
+        leader.client().publish("dead")
+        leader.log.applied.clear()
+        roles = leader.leadership.components
+        add_message(leader.core, roles.channels.find_or_create("foo"), "", b"back")
+        roles.batches.add(Expire(leader.channel("dead").channel_id, 2))
+        leader.loop.run()
+        moved = next(one for one in leader.log.applied if any(isinstance(step, Expire) for step in one))
+        kinds = [type(one) for one in moved]
+        assert kinds.index(Append) < kinds.index(Expire)
+
+
+def test_time_does_not_go_back() -> None:
+    """B203: when the clock does."""
+    with leading() as leader:
+        leader.client().publish("foo")
+        leader.wall_offset_ns -= 60 * NS
+        add_message(leader.core, leader.leadership.components.channels.find_or_create("foo"), "", b"late")
+        leader.leadership.components.batches.kick_soon()
+        leader.loop.run()
+        assert leader.channel("foo").last_seq == 2
+        assert leader.channel("foo").last_timestamp_ns >= EPOCH_NS

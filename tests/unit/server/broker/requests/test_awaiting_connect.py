@@ -1,0 +1,122 @@
+"""Requests that overtake the connect of their client, without a server."""
+
+import pytest
+
+from server.broker.requests.awaiting_connect import (
+    CONNECT_WAIT_NS,
+    HELD_MAX_BYTES,
+    REFUSED_MAX,
+    REQUEST_BYTES,
+    EarlyRequests,
+)
+from tests.support.moved_loop import NS, MovedLoop
+
+WAIT_S = CONNECT_WAIT_NS / NS
+
+
+class Room:
+    """Requests by name, and what became of them."""
+
+    def __init__(self) -> None:
+        self.loop = MovedLoop()
+        self.events: list[str] = []
+        self.may_send = True
+        self.early = EarlyRequests(
+            self.loop, lambda: self.loop.now_ns, lambda: self.events.append("end of turn"), lambda: self.may_send
+        )
+
+    def hold(self, name: str, key: str | bytes, size: int = 0, *, is_close: bool = False) -> None:
+        self.early.hold(
+            key,
+            size,
+            retry=lambda: self.events.append(f"{name} goes on"),
+            refuse=lambda: self.events.append(f"{name} is refused"),
+            is_close=is_close,
+        )
+
+    def take(self) -> list[str]:
+        self.loop.run()
+        events, self.events = self.events, []
+        return events
+
+
+@pytest.fixture
+def room():
+    return Room()
+
+
+def test_requests_go_on_in_their_order(room):
+    """B143: whichever way they name the client; those of others stay."""
+    room.hold("a", b"conn")
+    room.hold("b", "me")
+    room.hold("c", "other")
+    room.hold("d", b"conn")
+    room.early.registered("me", b"conn")
+    assert room.take() == ["a goes on", "b goes on", "d goes on", "end of turn"]
+    room.loop.move(WAIT_S)
+    assert room.take() == ["c is refused", "end of turn"]
+    assert room.loop.timers() == []
+
+
+def test_each_waits_for_its_own_time(room):
+    """O473: one second from its arrival; a client that did not come then is waited for no more."""
+    room.hold("a", "a")
+    room.loop.move(0.5)
+    room.hold("b", "b")
+    room.loop.move(0.4)
+    assert room.take() == []
+    room.loop.move(0.1)
+    assert room.take() == ["a is refused", "end of turn"]
+    room.hold("late", "a")
+    assert room.take() == ["late is refused"]
+    room.hold("close", "a", is_close=True)
+    room.early.registered("b", b"")
+    assert room.take() == ["b goes on", "end of turn"]
+    room.loop.move(1)
+    assert room.take() == ["close is refused", "end of turn"]
+    room.early.registered("a", b"")
+    room.hold("again", "a")
+    assert room.take() == []
+
+
+def test_refused_clients_are_forgotten(room):
+    """B143: the last 256 of them are remembered."""
+    for number in range(REFUSED_MAX + 1):
+        room.hold("x", str(number))
+    room.hold("x", "long" * 100)
+    room.loop.move(WAIT_S)
+    room.take()
+    room.hold("forgotten", "0")
+    room.hold("never remembered", "long" * 100)
+    room.hold("remembered", "1")
+    assert room.take() == ["remembered is refused"]
+
+
+def test_what_waits_is_bounded(room):
+    """A request fails immediately if the queue is full, and the capacity becomes available again later."""
+    room.hold("large", "a", HELD_MAX_BYTES - REQUEST_BYTES)
+    room.hold("small", "b")
+    assert room.take() == ["small is refused"]
+    room.early.registered("a", b"")
+    room.hold("small", "b")
+    assert room.take() == ["large goes on", "end of turn"]
+
+
+def test_silence(room):
+    """B401: a suspended node refuses no request until its lease is renewed."""
+    room.hold("a", "a")
+    room.may_send = False
+    room.loop.move(WAIT_S * 2)
+    assert room.take() == []
+    room.may_send = True
+    room.early.resume()
+    assert room.take() == ["a is refused", "end of turn"]
+
+
+def test_end_of_the_leadership(room):
+    """B396: no request is answered and no timer remains."""
+    room.hold("a", "a")
+    room.early.stop()
+    room.early.registered("a", b"")
+    assert room.take() == []
+    assert room.loop.timers() == []

@@ -1,0 +1,306 @@
+"""A server with partitioning, whose network and log are controlled by the test."""
+
+import pytest
+
+from server.broker.requests.partition import PUBLISH, ChannelRequest
+from server.cluster.partitioning.missed_connects import MissedConnects
+from server.config.channel_limits import ChannelLimits
+from server.config.model import StoreLimits
+from server.extensions.moves.transit import IncomingTransit
+from server.protocol import responses
+from server.protocol import stan_pb2 as pb
+from tests.support.leader_harness import CLUSTER_ID, Client, Leader, assert_ended, leading
+
+CHANNELS = ("foo", "bar.*", "*.baz", "bar.own", "deep.>")
+
+
+def limits(*names: str, **options: int) -> StoreLimits:
+    return StoreLimits(channels=dict.fromkeys(names, ChannelLimits()), **options)
+
+
+@pytest.fixture
+def leader():
+    """A server with some channels."""
+    with leading(limits=limits(*CHANNELS), partitioning=True) as leader:
+        yield leader
+
+
+def test_subjects(leader):
+    """B140: one subscription for each entry, less those that others include; everything else as ever (B141)."""
+    subjects = set(leader.nats.subjects.values())
+    prefix = f"_STAN.pub.{CLUSTER_ID}."
+    assert {one for one in subjects if one.startswith(prefix)} == {
+        prefix + entry for entry in ("foo", "bar.*", "*.baz", "deep.>")
+    }
+    assert {
+        f"_STAN.discover.{CLUSTER_ID}",
+        f"_STAN.discover.{CLUSTER_ID}.pings",
+        f"_STAN.close.{CLUSTER_ID}",
+    } < subjects
+
+
+def test_no_second_server_is_looked_for():
+    """B146: the others of the cluster id would answer."""
+    leader = Leader(limits=limits("foo"), partitioning=True)
+    try:
+        leader.begin()
+        assert leader.take(f"_STAN.discover.{CLUSTER_ID}") == []
+    finally:
+        leader.store.close()
+
+
+def test_other_channels_get_no_answer(leader, caplog):
+    """O466, B82, B101: subscribe, unsubscribe and close requests for other channels get no reply and no log line.
+
+    This holds for known and unknown clients.
+    """
+    known, unknown = leader.client(), Client(leader, "nobody")
+    caplog.clear()
+    for client in (known, unknown):
+        for channel in ("other", "bar", "bar.a.b", "deep"):
+            leader.feed(client.subscribe_bytes(channel, "in"))
+            leader.feed(client.end_bytes("unsub", channel, "in"))
+            leader.feed(client.end_bytes("subclose", channel, "in"))
+    leader.loop.move(2)
+    assert leader.take() == []
+    assert caplog.messages == []
+    assert leader.store.state.channels == {}
+
+
+def test_errors_before_the_look_at_the_channel(leader):
+    """B82, B101: what is wrong whatever the channel is answered by every server."""
+    client = leader.client()
+    leader.feed(client.subscribe_bytes("other", "in", ack_wait_s=0))
+    assert leader.answer("r.sub.in", pb.SubscriptionResponse).error == responses.INVALID_ACK_WAIT
+    leader.feed(leader.message(f"_STAN.unsub.{CLUSTER_ID}", b"\xff", "r"))
+    assert leader.answer("r", pb.SubscriptionResponse).error == responses.INVALID_UNSUBSCRIBE
+    assert client.end("unsub", "foo", "in").error == responses.UNKNOWN_CHANNEL
+
+
+def test_own_channels_are_served(leader):
+    """O465: by name and by pattern."""
+    client = leader.client()
+    for number, channel in enumerate(("foo", "bar.a", "deep.a.b")):
+        client.subscribe(channel, f"in{number}")
+        client.publish(channel, 2)
+        assert leader.seqs(f"in{number}") == [1, 2]
+    assert [ack.error for ack in leader.pub_acks()] == [""] * 6
+
+
+def test_publish_that_comes_twice_is_stored_once(leader):
+    """Two entries stand for `bar.baz`, and NATS sends a publish to both subscriptions."""
+    client = leader.client()
+    prefix = f"_STAN.pub.{CLUSTER_ID}."
+    sids = {subject: sid for sid, subject in leader.nats.subjects.items()}
+    before = leader.core.received_count
+    for number in range(3):
+        payload = pb.PubMsg(
+            clientID="me", guid=f"g{number}", subject="bar.baz", data=b"x", connID=client.conn_id
+        ).SerializeToString()
+        for entry in ("bar.*", "*.baz"):
+            line = f"MSG {prefix}bar.baz {sids[prefix + entry]} acks {len(payload)}\r\n"
+            leader.feed(line.encode() + payload + b"\r\n")
+            leader.core.forget_lines()  # as it may happen between both
+    assert [ack.guid for ack in leader.pub_acks()] == ["g0", "g1", "g2"]
+    assert leader.channel("bar.baz").last_seq == 3
+    assert leader.core.received_count - before == 3
+
+
+def test_publishes_wait_for_the_connect(leader):
+    """B143, O473: they are stored in their order, before what comes later, and each counts once."""
+    client = Client(leader, "me")
+    for guid in ("g1", "g2"):
+        leader.feed(client.publish_bytes("foo", guid=guid))
+    assert leader.take() == []
+    assert leader.core.received_count == 0
+    leader.log.is_applying_at_once = False
+    leader.feed(client.connect_bytes())
+    leader.feed(client.publish_bytes("foo", guid="g3"))
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.feed(client.publish_bytes("foo", guid="g4"))
+    assert leader.answer("r.connect.me", pb.ConnectResponse).error == ""
+    assert [(ack.guid, ack.error) for ack in leader.pub_acks()] == [("g1", ""), ("g2", ""), ("g3", ""), ("g4", "")]
+    assert leader.core.received_count == 4
+
+
+def test_publish_without_connect(leader):
+    """B143: after a second it is refused, the next one at once, until the client is there."""
+    client = Client(leader, "me")
+    leader.feed(client.publish_bytes("foo", guid="g1"))
+    leader.loop.move(0.9)
+    assert leader.take() == []
+    leader.loop.move(0.2)
+    assert [(ack.guid, ack.error) for ack in leader.pub_acks()] == [("g1", responses.INVALID_PUBLISH)]
+    leader.feed(client.publish_bytes("foo", guid="g2"))
+    assert [(ack.guid, ack.error) for ack in leader.pub_acks()] == [("g2", responses.INVALID_PUBLISH)]
+    assert leader.core.received_count == 2
+    assert client.connect().error == ""
+    leader.feed(client.publish_bytes("foo", guid="g3"))
+    assert [(ack.guid, ack.error) for ack in leader.pub_acks()] == [("g3", "")]
+
+
+def test_ping_waits_for_the_connect(leader):
+    """B76, B143: a ping waits for the client's connect; only an unknown client gets an error.
+
+    If another server has already answered the connect, an error would make the client give up.
+    """
+    me, stranger = Client(leader, "me"), Client(leader, "stranger")
+    leader.feed(me.ping_bytes() + stranger.ping_bytes())
+    assert leader.take("r.ping") == []
+    me.connect()
+    assert leader.answer("r.ping.me", pb.PingResponse) == pb.PingResponse()
+    leader.loop.move(1)
+    assert leader.answer("r.ping.stranger", pb.PingResponse).error == responses.CLIENT_REPLACED
+    leader.feed(stranger.ping_bytes())
+    assert leader.answer("r.ping.stranger", pb.PingResponse).error == responses.CLIENT_REPLACED
+
+
+def test_subscribe_and_the_connect(leader):
+    """B143: a subscribe request waits like a publish, in order of arrival."""
+    client = Client(leader, "me")
+    leader.feed(client.publish_bytes("foo"))
+    leader.feed(client.subscribe_bytes("foo", "new", start=pb.NewOnly))
+    leader.feed(client.subscribe_bytes("foo", "all"))
+    assert leader.take() == []
+    assert client.connect().error == ""
+    assert leader.answer("r.sub.new", pb.SubscriptionResponse).error == ""
+    assert leader.answer("r.sub.all", pb.SubscriptionResponse).error == ""
+    assert (leader.seqs("new"), leader.seqs("all")) == ([], [1])
+
+
+@pytest.mark.parametrize("is_old_there", [False, True])
+def test_subscribe_while_two_want_the_client_id(leader, is_old_there):
+    """B50, B143: it waits until that is decided, or it would end with the client that is replaced."""
+    assert Client(leader, "me").connect().error == ""
+    client = Client(leader, "me", "hb.new")
+    leader.feed(client.connect_bytes() + client.subscribe_bytes("foo", "in"))
+    (probe,) = leader.take()
+    leader.answer_request(probe, status="" if is_old_there else "503")
+    assert (leader.answer("r.connect.me", pb.ConnectResponse).error == "") is not is_old_there
+    assert leader.answer("r.sub.in", pb.SubscriptionResponse).error == ""
+    leader.feed(client.publish_bytes("foo") if not is_old_there else Client(leader, "me").publish_bytes("foo"))
+    assert leader.seqs("in") == [1]
+
+
+def test_subscribe_without_connect(leader):
+    """B82, B143: refused after a second, with a text of its own."""
+    leader.feed(Client(leader, "me").subscribe_bytes("foo", "in"))
+    leader.loop.move(0.9)
+    assert leader.take() == []
+    leader.loop.move(0.2)
+    assert leader.answer("r.sub.in", pb.SubscriptionResponse).error == responses.INVALID_SUBSCRIPTION_REQUEST
+
+
+def test_close_that_overtakes_its_connect(leader):
+    """B141: the client had the answer of another server; nothing of it may stay here."""
+    client = Client(leader, "me")
+    leader.log.is_applying_at_once = False
+    leader.feed(client.connect_bytes())
+    leader.feed(client.close_bytes())
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.loop.run()
+    assert leader.answer("r.close.me", pb.CloseResponse).error == ""
+    assert leader.store.state.clients == {}
+
+
+def test_close_does_not_end_the_next_connection(leader):
+    """B141: this server did not know the client when it closed, and the client connects again at once."""
+    client = Client(leader, "me")
+    leader.feed(client.close_bytes())
+    assert client.connect().error == ""
+    assert leader.answer("r.close.me", pb.CloseResponse).error == responses.UNKNOWN_CLIENT_ID
+    leader.feed(client.publish_bytes("foo"))
+    assert [ack.error for ack in leader.pub_acks()] == [""]
+
+
+def test_close_of_an_unknown_client(leader):
+    """B141: the answer of the server that knows it comes first."""
+    leader.feed(Client(leader, "me").close_bytes())
+    leader.loop.move(0.9)
+    assert leader.take() == []
+    leader.loop.move(0.2)
+    assert leader.answer("r.close.me", pb.CloseResponse).error == responses.UNKNOWN_CLIENT_ID
+
+
+def test_nobody_waits_for_an_unknown_client(leader):
+    """B143: other clients are served meanwhile."""
+    client = leader.client()
+    leader.feed(Client(leader, "nobody").publish_bytes("foo") + client.publish_bytes("foo", guid="mine"))
+    assert [ack.guid for ack in leader.pub_acks()] == ["mine"]
+
+
+def test_channels_that_left_the_list(leader, caplog):
+    """O465: a channel that is in the store only is named in the log; its subscriptions get what is left."""
+    client = leader.client()
+    client.subscribe("foo", "in", max_in_flight=1)
+    client.publish("foo", 2)
+    leader.take()
+    leader.leadership.end()
+    leader.options = leader.options.model_copy(update={"limits": limits("bar")})
+    leader.restart()
+    assert (
+        'Stored channels that are not in the channel list of this server receive no new messages: count=1 first="foo"'
+        in caplog.messages
+    )
+    (subscription,) = leader.store.state.subscriptions.values()
+    assert [message.sequence for message in leader.received("in")] == [1]
+    client.ack(subscription, 1)
+    assert [message.sequence for message in leader.received("in")] == [2]
+
+
+@pytest.mark.parametrize("is_orderly", [True, False])
+def test_end(leader, is_orderly):
+    """B396: nothing waits any more."""
+    leader.feed(Client(leader, "me").publish_bytes("foo"))
+    if is_orderly:
+        leader.stop()
+    leader.leadership.end()
+    leader.loop.run()
+    assert_ended(leader)
+
+
+def test_requests_for_a_channel_that_has_moved_here_may_come_early(leader):
+    """O476, O473: the client is not known yet, so they wait for it, and are not taken for what came twice."""
+    roles = leader.leadership.components
+
+    def serve(asked: ChannelRequest) -> None:
+        if asked.kind == PUBLISH:
+            roles.partition.publish("foo", asked)
+        else:
+            roles.partition.request(roles.subscriptions.subscribe, asked)
+
+    roles.partition.transits["foo"] = transit = IncomingTransit(serve, leader.loop.time)
+    transit.open()
+    client = Client(leader, "new")
+    leader.feed(client.publish_bytes("foo") + client.subscribe_bytes("foo", "in"))
+    assert leader.take() == []
+    client.connect()
+    assert [ack.error for ack in leader.pub_acks()] == [""]
+    assert leader.seqs("in") == [1]
+
+
+@pytest.mark.parametrize("subscribes", [True, False])
+def test_clients_that_connected_while_nats_was_away(leader, subscribes):
+    """O475: another cluster group's leader accepted these clients while this one was disconnected from NATS.
+
+    A client that reconnects and subscribes immediately loses nothing.
+    """
+    old, new = leader.client(), Client(leader, "me", "hb.new")
+    old.subscribe("foo", "old")
+    leader.take()
+    leader.leadership.components.clients.missed = missed = MissedConnects(lambda: 0)
+    request = pb.ConnectRequest(clientID="me", heartbeatInbox="hb.new", connID=new.conn_id)
+    leader.nats.disconnect()
+    missed.connect(request.SerializeToString(), b"late")
+    leader.nats.is_connected = True
+    leader.leadership.on_connected()
+    if subscribes:
+        leader.feed(new.subscribe_bytes("foo", "new"))
+        assert leader.take("r.sub.new") == []
+    leader.loop.move(1)
+    assert leader.store.state.clients["me"].conn_id == new.conn_id
+    assert [one.inbox for one in leader.store.state.subscriptions.values()] == ["new"] * subscribes
+    leader.feed(new.publish_bytes("foo"))
+    assert [ack.error for ack in leader.pub_acks()] == [""]

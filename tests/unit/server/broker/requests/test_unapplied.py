@@ -1,0 +1,134 @@
+"""How requests see clients and subscriptions whose changes are decided but not yet applied."""
+
+import pytest
+
+from server.broker.requests.unapplied import Unapplied
+from store.entries.operations import CloseSubscription
+from store.machine.state import group_key
+from tests.unit.store.builders import SETUP, Machine, connect, subscribe
+
+
+@pytest.fixture
+def machine():
+    """Create a state machine with the clients `me` and `other` and the channel `foo`.
+
+    The channel has a plain subscription, an offline durable, and a durable queue group with two members.
+    """
+    return Machine(
+        *SETUP,
+        connect("other", b"conn"),
+        subscribe(1),
+        subscribe(2, durable="d"),
+        CloseSubscription(2),
+        subscribe(3, durable="d", queue_group="g"),
+        subscribe(4, durable="d", queue_group="g", client_id="other"),
+    )
+
+
+@pytest.fixture
+def unapplied(machine):
+    """Nothing is decided yet."""
+    return Unapplied(machine.state)
+
+
+def applied(machine, subscription_id):
+    return machine.state.subscriptions[subscription_id]
+
+
+def test_client_that_leaves_is_unknown(unapplied):
+    """B345: from the decision on, by client id and by connection id; and again when the log refused that."""
+    other = unapplied.client("other")
+    assert unapplied.client_of_connection(b"conn") is other is not None
+    unapplied.begin_client_close("other")
+    assert unapplied.client("other") is unapplied.client_of_connection(b"conn") is None
+    unapplied.finish_client_close("other")
+    assert unapplied.client("other") is other
+    assert unapplied.client("nobody") is unapplied.client_of_connection(b"none") is None
+
+
+def test_subscription_ids_are_new(machine, unapplied):
+    """Each is given once, and what another leader gave is passed over."""
+    assert [unapplied.new_subscription_id() for _ in range(2)] == [5, 6]
+    machine.apply(subscribe(9))
+    assert unapplied.new_subscription_id() == 10
+
+
+def test_subscriptions_as_decided(machine, unapplied):
+    """B127: subscribes, ends and client closes are visible as soon as they are decided."""
+    plain, first, second = (applied(machine, one) for one in (1, 3, 4))
+    new = subscribe(5, client_id="other")
+    unapplied.register(new)
+    assert unapplied.online_in(1) == [plain, first, second, new]
+    assert unapplied.registering(1, new.ack_inbox) is new
+    unapplied.end(plain.ack_inbox, is_removed=True)
+    assert unapplied.online_in(1) == [first, second, new]
+    unapplied.begin_client_close("other")
+    assert unapplied.online_in(1) == [first]
+    assert unapplied.subscriptions_of(machine.state.clients["other"]) == [second, new]
+    unapplied.end(second.ack_inbox, is_removed=False)
+    assert unapplied.subscriptions_of(machine.state.clients["other"]) == [new]
+
+
+def test_channel_with_a_subscription_under_way_is_in_use(machine, unapplied):
+    """B337: it is not deleted."""
+    machine.apply(*(CloseSubscription(one) for one in (1, 3, 4)))
+    channel = machine.state.channels["foo"]
+    assert not unapplied.has_online(channel)
+    new = subscribe(5)
+    unapplied.register(new)
+    assert unapplied.has_online(channel)
+    unapplied.registered(new)
+    assert not unapplied.has_online(channel)
+
+
+def test_latest_life_of_a_durable(machine, unapplied):
+    """B282, B288: the one under way in counts, and none that ends for good."""
+    key = ("me", 1, "d")
+    assert unapplied.durable(key) is applied(machine, 2)
+    again = subscribe(2, durable="d", inbox="again")
+    unapplied.register(again)
+    assert unapplied.durable(key) is again
+    unapplied.end(again.ack_inbox, is_removed=False)
+    assert unapplied.durable(key) is again
+    unapplied.ended(again.ack_inbox)
+    unapplied.end(again.ack_inbox, is_removed=True)
+    assert unapplied.durable(key) is None
+
+
+def test_group_without_members(machine, unapplied):
+    """B315, B316: a queue group is offline from its last member's decided end until a join is decided."""
+    first, second = applied(machine, 3), applied(machine, 4)
+    key = group_key(first)
+    unapplied.end(first.ack_inbox, is_removed=False)
+    assert (unapplied.is_offline(key), unapplied.will_exist(key)) == (False, True)
+    unapplied.begin_client_close(second.client_id)
+    assert (unapplied.is_offline(key), unapplied.will_exist(key)) == (True, False)
+    unapplied.register(subscribe(5, durable="d", queue_group="g"))
+    assert not unapplied.is_offline(key)
+
+
+@pytest.mark.parametrize(
+    ("ending", "is_removed", "count"),
+    [((), False, 4), ((1,), True, 3), ((3,), False, 3), ((3, 4), False, 3), ((3, 4), True, 2)],
+)
+def test_places_in_a_channel(machine, unapplied, ending, is_removed, count):
+    """B330: every subscription counts towards the channel's limit, including an offline durable.
+
+    A subscription that ends stops counting immediately, before the operation is applied (B127).
+    """
+    for one in ending:
+        unapplied.end(applied(machine, one).ack_inbox, is_removed=is_removed)
+    assert [unapplied.can_add_subscription(1, maximum) for maximum in (count, count + 1)] == [False, True]
+    unapplied.register(subscribe(5))
+    assert not unapplied.can_add_subscription(1, count + 1)
+
+
+def test_place_of_a_durable_whose_next_life_ends_for_good(machine, unapplied):
+    """B127, B330: closed, resumed and unsubscribed before any of it is applied, it takes no place."""
+    machine.apply(subscribe(2, durable="d"))
+    again = subscribe(2, durable="d", inbox="again")
+    unapplied.end(applied(machine, 2).ack_inbox, is_removed=False)
+    unapplied.register(again)
+    assert not unapplied.can_add_subscription(1, 4)
+    unapplied.end(again.ack_inbox, is_removed=True)
+    assert unapplied.can_add_subscription(1, 4)

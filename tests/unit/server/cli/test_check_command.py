@@ -1,0 +1,63 @@
+"""Covers server/cli/check_command.py with the real nats-server (O622)."""
+
+import socket
+from pathlib import Path
+
+import pytest
+
+from server.cli.check_command import run
+from server.cli.evaluate import evaluate
+from tests.support.ports import HOST
+from tests.unit.server.config.nats_judge import judge
+
+
+def check(text: str, directory: Path) -> int:
+    path = directory / "stan.conf"
+    path.write_text(text)
+    return run(evaluate({"c": str(path)}, {}), as_json=False)
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("no_auth_user: ann", 'no_auth_user: "ann" present, but users/nkeys are not defined'),
+        ("system_account: SYS", "error resolving system account"),
+        (
+            'lame_duck_duration: "30s"\nlame_duck_grace_period: "1m"',
+            "lame duck grace period (1m0s) should be strictly lower",
+        ),
+        ("websocket { port: 8080 }", "websocket requires TLS configuration"),
+        ("gateway { port: 7222 }", "gateway has no name"),
+        ("jetstream: true\ncluster { port: 6222 }", "jetstream cluster requires `server_name` to be set"),
+    ],
+)
+def test_settings_that_fail_only_at_the_start(
+    text: str, error: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    """O622: `nats-server -t` accepts each of these."""
+    assert judge(text, tmp_path).is_accepted
+    assert check(text, tmp_path) == 1
+    assert error in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("keys", ['credentials: "{}"', 'nkey_seed_file: "{}"', 'tls {{ client_ca: "{}" }}'])
+def test_missing_files_of_the_connection(keys: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    """O622: a warning only, because pipelines test configurations without the secrets."""
+    missing = tmp_path / "missing"
+    assert check(f"streaming {{ {keys.format(missing)} }}", tmp_path) == 0
+    assert f'"{missing}" cannot be read' in capfd.readouterr().err
+
+
+def test_no_port_is_used_and_nothing_is_stored(tmp_path: Path) -> None:
+    """O622: the configuration of a running server can be tested beside it."""
+    with socket.create_server((HOST, 0)) as taken:
+        port = taken.getsockname()[1]
+        text = (
+            f'listen: "{HOST}:{port}"\nprof_port: {port}\nserver_name: a\njetstream {{ store_dir: "{tmp_path}/js" }}\n'
+            f'cluster {{ listen: "{HOST}:{port}", routes: ["nats://{HOST}:{port}"] }}'
+        )
+        assert check(text, tmp_path) == 0
+        taken.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            taken.accept()
+    assert [path.name for path in tmp_path.iterdir()] == ["stan.conf"]

@@ -1,0 +1,155 @@
+"""The effective configuration that `-t` prints."""
+
+import io
+import json
+from pathlib import Path
+
+import pytest
+
+from server.cli.effective_config import document, text
+from server.cli.evaluate import evaluate
+from server.cli.flag_table import FLAGS
+from server.cli.flags import parse
+from server.cli.main import main
+from server.config.model import Options
+
+FILE = """
+listen: "127.0.0.1:-1"
+http: 8222
+cluster { listen: "0.0.0.0:6222", authorization { user: u, password: qzjx } }
+leafnodes { port: 7422 }
+websocket { host: "::1", Port: 9222, no_tls: true }
+gateway { name: orders }
+streaming {
+  id: orders, store: file, dir: data
+  store_limits {
+    max_channels: 0, max_age: "24h", max_deliveries: 3
+    channels { ">": { max_subs: 50 }, "a.>": { max_age: "720h", dead_letters: "dead.{channel}" }, a.b: { max_msgs: 7 } }
+  }
+  jetstream { mirror: ["a.>"] }
+  cluster { node_id: a, peers: [a, b, c], log_path: /log }
+}
+"""
+"""Inheritance over three steps, and every kind of address."""
+
+
+def options(words: str, file: Path | None = None) -> Options:
+    """What a command line means."""
+    return evaluate(parse([*([] if file is None else ["-c", str(file)]), *words.split()], FLAGS).given, {}).options
+
+
+def test_a_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """O107: with what is inherited, and folders as they will be used."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "c").write_text(FILE)
+    found = document(options("", tmp_path / "c"))
+    limits = found.pop("store_limits")
+    assert limits.pop("max_channels") == 0
+    channels = limits.pop("channels")
+    assert found == {
+        "cluster_id": "orders",
+        "store": "FILE",
+        "dir": f"{tmp_path}/data",
+        "database": None,
+        "cluster": {"group": None, "node_id": "a", "peers": ("b", "c"), "log_path": "/log"},
+        "ft_group": None,
+        "partitioning": False,
+        "jetstream": {"mirror": ("a.>",), "source": ()},
+        "nats_servers": [],
+        "listens": {
+            "clients": "nats://127.0.0.1:-1",
+            "monitoring": "http://127.0.0.1:8222",
+            "routes": "0.0.0.0:6222",
+            "leafnodes": "0.0.0.0:7422",
+            "websockets": "[::1]:9222",
+        },
+    }
+    assert limits == {
+        "max_subs": 1000,
+        "max_msgs": 1_000_000,
+        "max_bytes": 1_024_000_000,
+        "max_age": "24h0m0s",
+        "max_inactivity": "0s",
+        "max_deliveries": 3,
+        "dead_letters": "",
+        "redelivery_backoff": [],
+    }
+    assert list(channels) == [">", "a.>", "a.b"]
+    inherited = {"max_subs": 50, "max_age": "720h0m0s", "dead_letters": "dead.{channel}"}
+    assert channels["a.b"] == limits | inherited | {"max_msgs": 7}
+
+
+def test_tables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """O107: one line for each setting and channel, however long; columns of policies only where there are some."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "c").write_text(FILE.replace("a.b", "a." + "b" * 200))
+    lines = [line.split() for line in text(document(options("", tmp_path / "c"))).splitlines()]
+    assert ["cluster", "ID", "orders"] in lines
+    assert ["max_channels", "unlimited"] in lines
+    assert ["channels", "mirrored", "in", "JetStream", "a.>"] in lines
+    assert ["address", "for", "clients", "nats://127.0.0.1,", "any", "free", "port"] in lines
+    assert ["all", "others", "1000", "1000000", "976.56", "MB", "24h0m0s", "unlimited", "3", "(dropped)"] in lines
+    assert ["a." + "b" * 200, "50", "7", "976.56", "MB", "720h0m0s", "unlimited", "3", "dead.{channel}"] in lines
+    assert "max_deliveries" not in text(document(options("")))
+    (tmp_path / "c").write_text("streaming { store_limits { channels { a: { max_deliveries: 3 } } } }")
+    *_, others, one, _ = text(document(options("", tmp_path / "c"))).splitlines()
+    assert (others.split()[-2:], one.split()[-2:]) == (["unlimited", "-"], ["3", "(dropped)"])
+
+
+@pytest.mark.parametrize(
+    ("words", "shown"),
+    [
+        ("-ns nats://u:qzjx@h:1,tls://qzjx@i", {"nats_servers": ["nats://h:1", "tls://i:4222"], "listens": {}}),
+        ("-ns nats://h:1 -m 1 -a ::1", {"listens": {"monitoring": "http://[::1]:1"}}),
+        ("-dir d", {"store": "MEMORY", "dir": None, "cluster": None}),
+        ("-st FILE -dir /d --ft_group g", {"store": "FILE", "dir": "/d", "ft_group": "g"}),
+        (
+            "-st SQL -sql_driver mysql -sql_source u:qzjx@tcp(db)/stan",
+            {"store": "SQL", "dir": None, "database": 'mysql database "stan" at db:3306'},
+        ),
+        ("--user u --pass qzjx --encryption_key qzjx --profile 7 -cluster nats://u:qzjx@:6222", {}),
+    ],
+)
+def test_other_servers(words: str, shown: dict[str, object]) -> None:
+    """O107, O243: an external NATS server, databases, groups; secrets are left out."""
+    found = document(options(words))
+    assert found | shown == found
+    assert "qzjx" not in json.dumps(found) + text(found)
+
+
+def test_a_group(tmp_path: Path) -> None:
+    """O107, O474: of a cluster that shares its ID; it has no other channels than those of its list."""
+    (tmp_path / "c").write_text(
+        "streaming { store: file, dir: d, partitioning: true, store_limits { channels { a: {} } }, "
+        "cluster { group: eu } }"
+    )
+    shown = text(document(options("", tmp_path / "c")))
+    assert [line.split()[-1] for line in shown.splitlines() if line.startswith("cluster group")] == ["eu"]
+    assert "all others" not in shown
+
+
+def test_streams_and_forms(capfd: pytest.CaptureFixture[str]) -> None:
+    """O107: what was understood is on stdout, and that it is valid on stderr, where scripts look for it."""
+    assert main(["-t"]) == 0
+    table, said = capfd.readouterr()
+    assert said == "nats-streaming-server: configuration is valid\n"
+    assert main(["-t", "--json", "-cid", "größe"]) == 0
+    found, said = capfd.readouterr()
+    assert said == "nats-streaming-server: configuration is valid\n"
+    assert json.loads(found)["cluster_id"] == "größe"
+    assert table == text(json.loads(found) | {"cluster_id": "test-cluster"})
+    assert main(["-t", "--json", "-mc", "-1"]) == 1
+    assert capfd.readouterr().out == ""
+
+
+def test_terminals_without_the_letters(monkeypatch: pytest.MonkeyPatch) -> None:
+    """O107: what a terminal cannot show is escaped, and no reason to fail."""
+    written = io.BytesIO()
+    monkeypatch.setattr("sys.stdout", io.TextIOWrapper(written, encoding="latin-1"))
+    assert main(["-t", "-cid", "größe世"]) == 0
+    assert "größe\\u4e16\n".encode("latin-1") in written.getvalue()
+
+
+def test_json_alone_is_named() -> None:
+    """O107: it changes nothing about a server."""
+    assert evaluate(parse(["--json"], FLAGS).given, {}).warnings == ("Options without effect: --json",)

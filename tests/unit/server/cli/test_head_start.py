@@ -1,0 +1,97 @@
+"""Which command lines open the ports before their options are validated (O610)."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from server.cli.evaluate import evaluate
+from server.cli.flag_table import BY_NAME, FLAGS
+from server.cli.flags import FlagKind, FlagValue, parse
+from server.cli.head_start import plan
+from server.node.component_options import child_config
+
+VALUES: dict[FlagKind, list[FlagValue]] = {
+    FlagKind.BOOL: [True, False],
+    FlagKind.INTEGER: [-2, -1, 0, 1, 65535, 65536],
+    FlagKind.DURATION: [-1, 0, 1, 10**9],
+    FlagKind.STRING: [
+        "",
+        "name",
+        "a b",
+        "a.b",
+        "127.0.0.1",
+        "::1",
+        "file",
+        "MEMORY",
+        "sql",
+        "\u00a0",
+        "\udcff",
+        "$HOME/x",
+    ],
+    FlagKind.DURATIONS: [(0,), (1, 10**9)],
+    FlagKind.SIZE: ["1MB", "x"],
+    FlagKind.LIST: [
+        ("a",),
+        (),
+        ("nats://localhost:1",),
+        ("nats://localhost:0",),
+        ("nats://localhost:65536",),
+        ("nats://u:p@localhost:1",),
+    ],
+}
+
+SIMPLE = [(name, value) for name, flag in BY_NAME.items() for value in VALUES[flag.kind] if plan({name: value}, {})]
+
+
+def assert_as_validated(flags: dict[str, FlagValue]) -> None:
+    """If there is a plan, validation accepts the flags and leads to the same ports."""
+    if found := plan(flags, {}):
+        options = evaluate(flags, {}).options
+        assert (found.child, found.http_port) == (child_config(options), options.http_port)
+        assert options.cluster is None
+        assert options.nats_urls == ((found.external.url,) if found.external else ())
+        assert not any((options.ft_group, options.http_host, options.https_port))
+
+
+def test_each_flag_leads_to_what_validation_decides() -> None:
+    """Every flag is tried with valid and invalid values, so a new flag or check cannot be overlooked."""
+    assert len(SIMPLE) > 50
+    for name, value in SIMPLE:
+        assert_as_validated({name: value})
+
+
+@given(st.lists(st.sampled_from([*SIMPLE, ("st", "file")]), max_size=6))
+def test_combinations_lead_to_what_validation_decides(pairs: list[tuple[str, FlagValue]]) -> None:
+    """Flags that override one another do so in the same way."""
+    assert_as_validated(dict(pairs))
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "",
+        "-p 1423 -SDV -log stan.log",
+        "-p 4222 -cid c -m 8222 -DV",
+        "--store FILE --dir absent -hbi 1s",
+        "-p 1 -ns nats://localhost:2",
+    ],
+)
+def test_usual_command_lines_get_a_head_start(words: str) -> None:
+    """These are the flags of the client libraries' test suites."""
+    assert plan(parse(words.split(), FLAGS).given, {}) is not None
+
+
+@pytest.mark.parametrize(
+    "words", ["-t", "-c a.conf", "--user u --pass p", "--auth t", "--tls", "-P pid", "-ns nats://u:p@localhost:1"]
+)
+def test_other_command_lines_are_validated_first(words: str) -> None:
+    """Above all, no port opens without the authentication or TLS that was requested."""
+    assert plan(parse(words.split(), FLAGS).given, {}) is None
+
+
+@pytest.mark.parametrize(
+    "name", ["NATS_STREAMING_ENCRYPTION_KEY", "NATS_STREAMING_ENCRYPTION_OLD_KEYS", "NOTIFY_SOCKET"]
+)
+def test_private_variables_are_removed_first(name: str) -> None:
+    """O572: the NATS server must not inherit them."""
+    assert plan({}, {name: "x"}) is None

@@ -1,0 +1,55 @@
+"""The database lock as an FT group uses it, on real database servers of both kinds."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from server.config.sql import SqlOptions
+from server.storage.database import connect
+from server.storage.database_lock import DatabaseLock
+from store.errors import DatabaseError, LockLostError
+from store.sql.database import Database
+from store.sql.lock_row import LockRow
+from tests.support.databases import DRIVERS, created
+from tests.support.ports import free_port
+
+
+@pytest.fixture(params=DRIVERS)
+def options(request: pytest.FixtureRequest) -> SqlOptions:
+    """Return the SQL options for a new database whose tables have been created."""
+    return SqlOptions.model_validate({"driver": request.param, "source": created(request.param)})
+
+
+@pytest.fixture
+def database(options: SqlOptions) -> Iterator[Database]:
+    """It."""
+    database = connect(options)
+    yield database
+    database.close()
+
+
+def test_server_that_hung_for_too_long(options: SqlOptions, database: Database) -> None:
+    """O566: another one takes its lock, and it learns so with its next renewal."""
+    lock, other = DatabaseLock(options), LockRow(database, "other", pause=lambda _seconds: None)
+    assert lock.acquire()
+    lock.renew()
+    locked = lock.held
+    assert locked is not None
+    locked.keeper.release()
+    assert other.acquire()
+    with pytest.raises(LockLostError):
+        lock.renew()
+    other.release()
+    assert lock.acquire()
+    lock.release()
+    locked.database.close()
+
+
+def test_database_that_is_down() -> None:
+    """O453: an error at each try."""
+    lock = DatabaseLock(
+        SqlOptions.model_validate({"driver": "mysql", "source": f"u:p@tcp(127.0.0.1:{free_port()})/nss"})
+    )
+    for _ in range(2):
+        with pytest.raises(DatabaseError):
+            lock.acquire()

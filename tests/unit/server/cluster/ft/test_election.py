@@ -1,0 +1,107 @@
+"""Election decisions of a server in an FT group."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from server.cluster.ft.election import (
+    HEARTBEAT_NS,
+    HEARTBEAT_TIMEOUT_NS,
+    RENEWAL_FAILURES_MAX,
+    SECOND_NS,
+    Heartbeat,
+    LogBackoff,
+    Tenure,
+    Watch,
+    is_later,
+    jittered,
+)
+
+ALMOST_ONE = 1 - 2**-53
+HEARTBEATS = st.builds(Heartbeat, server_id=st.sampled_from("abc"), activated_ns=st.integers(0, 3))
+
+
+def beat(**fields):
+    return Heartbeat(**{"server_id": "a", "activated_ns": 1, **fields})
+
+
+def test_intervals():
+    """O452: the intervals are 1 s and 1.25 s with 10 % jitter; the longest heartbeat gap never causes a timeout."""
+    assert [jittered(HEARTBEAT_NS, chance) / SECOND_NS for chance in (0, 0.5, ALMOST_ONE)] == [0.9, 1.0, 1.1]
+    assert [jittered(HEARTBEAT_TIMEOUT_NS, chance) / SECOND_NS for chance in (0, 0.5, ALMOST_ONE)] == [
+        1.125,
+        1.25,
+        1.375,
+    ]
+    assert jittered(HEARTBEAT_NS, ALMOST_ONE) < jittered(HEARTBEAT_TIMEOUT_NS, 0)
+
+
+@given(HEARTBEATS, HEARTBEATS)
+def test_exactly_one_of_two_active_servers_ends(one, other):
+    """O456: the later one; at the same time the ids decide, so that never both end, nor none."""
+    if one.server_id != other.server_id:
+        assert is_later(one, other) is not is_later(other, one)
+    if one.activated_ns > other.activated_ns:
+        assert is_later(one, other)
+
+
+def test_silence_makes_a_standby_try():
+    """O452: a standby tries 1.25 s after the last heartbeat from any server."""
+    watch = Watch(due_ns=0)
+    for heartbeat in (beat(), None):
+        watch.on_heartbeat(heartbeat, 10 * SECOND_NS, 0.5)
+        assert watch.has_active
+        assert not watch.is_due(10 * SECOND_NS + HEARTBEAT_TIMEOUT_NS - 1)
+        assert watch.is_due(10 * SECOND_NS + HEARTBEAT_TIMEOUT_NS)
+
+
+def test_last_heartbeat_needs_no_silence():
+    """A server that ends in order frees the lock and says so."""
+    watch = Watch(due_ns=0)
+    watch.on_heartbeat(beat(is_last=True), 10 * SECOND_NS, 0.5)
+    assert not watch.has_active
+    assert watch.is_due(10 * SECOND_NS)
+
+
+@pytest.mark.parametrize(
+    ("told", "seen", "is_other"),
+    [
+        (["x"], "x", False),
+        (["x"], "y", True),
+        (["x"], "", True),
+        (["x", ""], "y", True),
+        ([""], "y", False),
+        ([], "", False),
+        (["x"], None, False),
+    ],
+)
+def test_other_data_than_the_active_servers(told, seen, is_other):
+    """O460: an empty directory under the mount point is not the store.
+
+    The last active server's announcement stays valid until another server sends one.
+    """
+    watch = Watch(due_ns=0)
+    for store_id in told:
+        watch.on_heartbeat(beat(store_id=store_id), 0, 0.5)
+    assert watch.is_other_store(seen) is is_other
+
+
+def test_lock_is_lost_after_failures_in_a_row():
+    """O566: three."""
+    tenure = Tenure()
+    found = []
+    for _ in range(RENEWAL_FAILURES_MAX):
+        tenure.failures += 1
+        found.append(tenure.is_lost)
+    assert found == [False, False, True]
+
+
+def test_same_line_comes_at_growing_intervals():
+    """O452: 1 s, doubled up to a minute; another text, or the same one after it was over, comes at once."""
+    repeats = LogBackoff()
+    moments = [second for second in range(200) if repeats.admit("x", second * SECOND_NS)]
+    assert moments == [0, 1, 3, 7, 15, 31, 63, 123, 183]
+    assert repeats.admit("y", 200 * SECOND_NS)
+    assert not repeats.admit("y", 200 * SECOND_NS)
+    repeats.reset()
+    assert repeats.admit("y", 200 * SECOND_NS)

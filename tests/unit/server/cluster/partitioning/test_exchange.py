@@ -1,0 +1,172 @@
+"""The exchange of channel lists between servers, over a real NATS server."""
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+
+from server.cluster.partitioning import lists
+from server.cluster.partitioning.exchange import Exchange
+from server.cluster.partitioning.ownership import Ownership
+from server.errors import PartitioningError
+from server.nats.dial import Security
+from server.protocol.subjects import Subjects
+from tests.support.nats_process import NatsProcess
+from tests.support.raw_nats import NatsMessage, RawNats
+
+SUBJECT = "_STAN.part.c"
+DEADLINE_S = 20.0
+OTHER = "o" * 22
+
+
+@pytest.fixture(scope="module")
+def nats():
+    with NatsProcess() as process:
+        yield process
+
+
+class Side:
+    """One server's side, and what was fatal for it."""
+
+    def __init__(
+        self,
+        nats: NatsProcess,
+        server_id: str,
+        *channels: str,
+        leads: bool = True,
+        homes: Mapping[str, str] | None = None,
+    ) -> None:
+        """With `homes` it is the leader of a cluster group."""
+        self.leads = leads
+        self.fatal: asyncio.Queue[PartitioningError] = asyncio.Queue()
+        self.exchange = Exchange(
+            Ownership(channels) if homes is None else Ownership(channels, server_id, lambda: homes),
+            cluster_id="c",
+            server_id=server_id,
+            may_send=lambda: self.leads,
+            clients=None if homes is None else Subjects("c"),
+            servers=[nats.url],
+            security=Security(),
+            follows_announced=True,
+            loop=asyncio.get_running_loop(),
+            on_fatal=self.fatal.put_nowait,
+            on_closed=lambda _reason: None,
+        )
+
+
+@asynccontextmanager
+async def begun(
+    nats: NatsProcess, server_id: str, *channels: str, homes: Mapping[str, str] | None = None
+) -> AsyncIterator[Side]:
+    """A participant to which no other server objected."""
+    side = Side(nats, server_id, *channels, homes=homes)
+    try:
+        await side.exchange.begin()
+        yield side
+    finally:
+        await side.exchange.close()
+
+
+@asynccontextmanager
+async def listening(nats: NatsProcess) -> AsyncIterator[tuple[RawNats, "asyncio.Queue[NatsMessage]"]]:
+    """The messages between the servers, as a third party receives them."""
+    questions: asyncio.Queue[NatsMessage] = asyncio.Queue()
+    async with await RawNats.connect(nats.url) as connection:
+        connection.subscribe(SUBJECT, questions.put_nowait)
+        await connection.flush()
+        yield connection, questions
+
+
+@pytest.mark.asyncio
+async def test_conflict_ends_the_later_one(nats):
+    """O467: the server that already has the channel keeps running."""
+    async with begun(nats, "first", "foo.*") as first:
+        late = Side(nats, "late", "other", "*.bar")
+        try:
+            await late.exchange.begin()
+        except PartitioningError as error:
+            text = str(error)
+        else:  # on a busy machine the objection may take more than the second
+            async with asyncio.timeout(DEADLINE_S):
+                text = str(await late.fatal.get()).removeprefix("Partitioning error: ")
+        await late.exchange.close()
+        assert text == 'channel "*.bar" causes conflict with channels on server "first"'
+        assert first.fatal.empty()
+
+
+@pytest.mark.asyncio
+async def test_others_are_answered(nats):
+    """O467: the reply names the shared channel, if any, and a server does not reply to its own list."""
+    async with begun(nats, "first", "foo.*"), listening(nats) as (connection, _):
+        for channels, common in ((["bar"], b""), (["bar", "foo.a"], b"foo.a")):
+            (question,) = lists.requests(OTHER, channels, 1024)
+            assert lists.decode((await connection.request(SUBJECT, question)).data) == ("first", common)
+
+
+@pytest.mark.asyncio
+async def test_objections_count_whenever_they_come(nats):
+    """O467, O469: a late objection is fatal; one about a channel that this server does not own is ignored (O470)."""
+    async with listening(nats) as (connection, questions), begun(nats, "first", "foo") as first:
+        question = await questions.get()
+        connection.publish(question.reply, lists.answer(OTHER, "bar"))
+        connection.publish(question.reply, lists.answer(OTHER, None))
+        connection.publish(question.reply, lists.answer(OTHER, "foo"))
+        async with asyncio.timeout(DEADLINE_S):
+            error = await first.fatal.get()
+        assert str(error) == f'Partitioning error: channel "foo" causes conflict with channels on server "{OTHER}"'
+        assert first.fatal.empty()
+
+
+@pytest.mark.asyncio
+async def test_servers_that_start_at_the_same_time(nats):
+    """O467: the list of each may be sent before its NATS server knows that the other one listens."""
+    async with listening(nats) as (_, questions):
+        first = Side(nats, "first", "foo")
+        beginning = asyncio.create_task(first.exchange.begin())
+        await questions.get()
+        async with listening(nats) as (late, missed), asyncio.timeout(DEADLINE_S):
+            late.publish((await missed.get()).reply, lists.answer(OTHER, "foo"))
+            with pytest.raises(PartitioningError, match='"foo" causes conflict'):
+                await beginning
+        await first.exchange.close()
+
+
+@pytest.mark.asyncio
+async def test_more_channels_have_moved_than_one_message_holds(nats):
+    """O476: the first message says that we have all channels, and only the second one which of them have moved."""
+    homes = {f"{number}.{'x' * 240}": "b" for number in range(5000)}
+    async with begun(nats, "b", homes=homes), begun(nats, "a", ">", homes=homes) as first:
+        first.exchange.send_again_soon()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(first.fatal.get(), 2)
+
+
+@pytest.mark.asyncio
+async def test_only_leaders_speak(nats):
+    """O474: a node that starts asks, too. A new leader asks again: when the others started there may have been none."""
+    follower = Side(nats, "cluster group a", "foo", leads=False)
+    await follower.exchange.begin()
+    async with begun(nats, "cluster group b", "foo") as other:
+        follower.leads = True
+        follower.exchange.send_again_soon()
+        async with asyncio.timeout(DEADLINE_S):
+            text = str(await follower.fatal.get())
+        assert text.endswith('channel "foo" causes conflict with channels on server "cluster group b"')
+        assert other.fatal.empty()
+    await follower.exchange.close()
+
+
+@pytest.mark.asyncio
+async def test_list_is_sent_again_after_a_reconnect():
+    """O469: servers that started while this one was disconnected have not received the list."""
+    with NatsProcess() as nats:
+        async with begun(nats, "first", "foo"):
+            question = None
+            while question is None:  # it may come before we listen
+                await asyncio.to_thread(nats.stop)
+                await asyncio.to_thread(nats.start)
+                async with listening(nats) as (_, questions):
+                    with suppress(TimeoutError):
+                        question = await asyncio.wait_for(questions.get(), 5)
+        assert lists.decode(question.data) == ("first", b"\x03\x00foo")

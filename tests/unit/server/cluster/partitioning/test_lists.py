@@ -1,0 +1,74 @@
+"""Messages between partitioned servers, byte by byte."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from server.cluster.partitioning import lists
+from server.errors import PartitioningError
+
+QUESTION = b"\x08\x04\x12\x03abc\x1a\x0c\x03\x00foo\x05\x00bar.*"
+"""Kind 4, server id, then the data: each name behind its length, little-endian."""
+
+
+def test_question_of_the_original():
+    """O467: what the original's servers send and read."""
+    assert list(lists.requests("abc", ["foo", "bar.*"], 1024)) == [QUESTION]
+    server_id, data = lists.decode(QUESTION)
+    assert (server_id, lists.decode_channels(data)) == ("abc", ["foo", "bar.*"])
+
+
+@pytest.mark.parametrize(
+    ("common", "payload"), [("foo", b"\x08\x04\x12\x03abc\x1a\x03foo"), (None, b"\x08\x04\x12\x03abc")]
+)
+def test_answer_of_the_original(common, payload):
+    """O467: the channel that both have, or nothing."""
+    assert lists.answer("abc", common) == payload
+    assert lists.decode(payload) == ("abc", (common or "").encode())
+
+
+@given(st.lists(st.text(min_size=1, max_size=40), max_size=50), st.integers(300, 1000))
+def test_lists_are_split(channels, max_payload):
+    """O467: however long the list is, every message fits, and all of it arrives."""
+    questions = list(lists.requests("s" * 22, channels, max_payload))
+    assert max(map(len, questions)) <= max_payload
+    received = [lists.decode(question) for question in questions]
+    assert {server_id for server_id, _ in received} == {"s" * 22}
+    assert [name for _, data in received for name in lists.decode_channels(data)] == channels
+
+
+def test_name_that_fits_in_no_message():
+    """O468: it is refused, and the longest one that fits is not."""
+    with pytest.raises(PartitioningError, match=r"^message payload too small to send channels list$"):
+        list(lists.requests("s" * 22, ["short", "n" * 200], 128))
+    room = 128 - len(lists.answer("s" * 22, None)) - 8
+    (question,) = lists.requests("s" * 22, ["n" * room], 128)
+    assert len(question) <= 128
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [b"\xff", b"junk", b"\x12\x03abc", b"\x08\x03\x12\x03abc", b"\x08\x04\x12\x02\xff\xfe"],
+    ids=["no message", "text", "no kind", "heartbeat", "id is no text"],
+)
+def test_malformed_message(payload):
+    """O470: it is refused with a reason."""
+    with pytest.raises(ValueError, match=r"."):
+        lists.decode(payload)
+
+
+@pytest.mark.parametrize("data", [b"\x01", b"\x05\x00foo", b"\x03\x00foo\x01", b"\x02\x00\xff\xfe"])
+def test_malformed_list(data):
+    """O470: a list that is truncated or contains invalid text is refused as a whole."""
+    with pytest.raises(ValueError, match=r"."):
+        lists.decode_channels(data)
+
+
+@given(st.binary(max_size=60))
+def test_any_bytes(data):
+    """O470: nothing but a ValueError comes of bytes from outside."""
+    for read in (lists.decode, lists.decode_channels):
+        try:
+            read(data)
+        except ValueError:
+            continue

@@ -1,0 +1,61 @@
+"""Connect requests that arrived while a node was not the leader."""
+
+from server.cluster.partitioning.missed_connects import KEPT_MAX, KEPT_NS, MissedConnects
+from server.protocol.stan_pb2 import CloseRequest, ConnectRequest
+
+
+def connect(client_id: str, inbox: str = "i") -> bytes:
+    return ConnectRequest(clientID=client_id, heartbeatInbox=inbox).SerializeToString()
+
+
+def taken(missed: MissedConnects) -> list[tuple[bytes, bytes]]:
+    return list(iter(missed.take_first, None))
+
+
+def test_what_is_kept() -> None:
+    """O475: the last request of each unclosed client is kept, once and in order; malformed requests are dropped."""
+    missed = MissedConnects(lambda: 0)
+    for payload, reply in (
+        (connect("a"), b"1"),
+        (connect("b"), b"2"),
+        (connect("a", "new"), b"3"),
+        (connect("c"), b"4"),
+    ):
+        missed.connect(payload, reply)
+    missed.connect(b"\xff", b"5")
+    missed.close(b"\xff", b"6")
+    missed.close(CloseRequest(clientID="c").SerializeToString(), b"7")
+    missed.close(CloseRequest(clientID="unknown").SerializeToString(), b"8")
+    assert missed.take_one("c") is None
+    assert taken(missed) == [(connect("b"), b"2"), (connect("a", "new"), b"3")]
+    missed.connect(connect("d"), b"9")
+    assert (missed.take_one("d"), missed.take_one("d")) == ((connect("d"), b"9"), None)
+
+
+def test_answered_requests_are_not_kept() -> None:
+    """Answered connects are dropped, whichever connection was faster.
+
+    Otherwise a refused client could later replace one that is briefly unresponsive.
+    """
+    missed = MissedConnects(lambda: 0)
+    missed.connect(connect("a"), b"1")
+    missed.answered("a", b"other")
+    missed.answered("a", b"1")
+    missed.answered("b", b"2")
+    missed.connect(connect("b"), b"2")
+    missed.connect(connect("b"), b"3")
+    assert taken(missed) == [(connect("b"), b"3")]
+
+
+def test_bounds() -> None:
+    """Neither old requests nor more than a number of them are kept."""
+    now_ns = 0
+    missed = MissedConnects(lambda: now_ns)
+    missed.connect(connect("old"), b"")
+    now_ns = KEPT_NS + 1
+    missed.connect(connect("new"), b"")
+    assert taken(missed) == [(connect("new"), b"")]
+    for number in range(KEPT_MAX + 2):
+        missed.connect(connect(str(number)), b"")
+    kept = taken(missed)
+    assert (len(kept), kept[0][0]) == (KEPT_MAX, connect("2"))

@@ -1,0 +1,54 @@
+"""The warning about an unknown key suggests the nearest key, or the block in which the key is valid."""
+
+from pathlib import Path
+
+import pytest
+
+from server.config.file_keys import CHANNEL_KEYS, KEYS, SECTIONS
+from server.config.files import read_files
+from server.config.nats_keys import OWN_KEYS
+from server.config.unknown_keys import CHANNEL, STREAMING, TOP, place_of, suggestion
+
+
+@pytest.mark.parametrize("has_own_file", [False, True])
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("streaming { store_limits { dead_letter: d } }", ': did you mean "dead_letters"?'),
+        ("streaming { limits { channels { a { maxDeliveries: 1 } } } }", ': did you mean "max_deliveries"?'),
+        ("streaming { limits { backoff: [] } }", ': did you mean "redelivery_backoff"?'),
+        ("streaming { limits { chanels { a { mm: 1 } } } }", ': did you mean "channels"?'),
+        ("streaming { store_limit { mm: 1 } }", ': did you mean "store_limits"?'),
+        ("streaming { cluster { peer: [] } }", ': did you mean "peers"?'),
+        ("streming { id: a }", ': did you mean "streaming"?'),
+        ("max_paylod: 1", ': did you mean "max_payload"?'),
+        ("stor: file", ': did you mean "store"?'),
+        ("streaming { max_deliveries: 1 }", ": it belongs in streaming.store_limits"),
+        ("streaming { dead_letter: d }", ': did you mean "dead_letters" in streaming.store_limits?'),
+        ("streaming { limits { channels { a { max_channels: 1 } } } }", ": it belongs in streaming.store_limits"),
+        ("streaming { sync: true }", ": it belongs in streaming.cluster or in streaming.file_options"),
+        ("streaming { port: 1 }", ": it belongs at the top level"),
+        ("streaming { id: a }\nstore_limits { mm: 1 }", ": it belongs in streaming"),
+        ("max_deliveries: 1", ": it belongs in store_limits"),
+        ("limits { hb_interval: 1 }", ": it belongs at the top level"),
+        ("limits { orders { max_deliveries: 1 } }", ": limits of a channel belong in store_limits.channels"),
+        ("streaming { colour: red }", ""),
+    ],
+)
+def test_suggestions(text: str, expected: str, has_own_file: bool, tmp_path: Path) -> None:
+    """O681: the file is still accepted, and the warning is the same if the NATS server has a file of its own."""
+    path, nats_path = tmp_path / "stan.conf", tmp_path / "nats.conf"
+    path.write_text(text)
+    nats_path.write_text("port: 1")
+    found = read_files(str(nats_path) if has_own_file else "", str(path), {})
+    (warning,) = (*found.warnings, *found.streaming.warnings, *found.nats.own.warnings)
+    assert warning.endswith(f" is ignored{expected}")
+
+
+def test_every_key_is_suggested_for_a_doubled_letter() -> None:
+    """O681: in every block."""
+    blocks = {TOP: OWN_KEYS, STREAMING: KEYS, CHANNEL: CHANNEL_KEYS} | {place_of(one): one.keys for one in SECTIONS}
+    for place, keys in blocks.items():
+        for key in keys:
+            name = max(key.names, key=len)
+            assert suggestion(name[0] + name, place, is_flat=False) in [f': did you mean "{one}"?' for one in key.names]

@@ -1,0 +1,383 @@
+"""Inspecting, deleting and purging channels, and the effect on clients."""
+
+import pytest
+
+from server.config.channel_limits import ChannelLimits
+from server.config.model import StoreLimits
+from server.extensions.data_api.channels import PURGE_BUDGET_NS, REPLY_MAX_CHANNELS
+from server.protocol import responses
+from server.protocol import stan_pb2 as pb
+from store.entries.operations import DeleteChannel, Expire
+from store.errors import CorruptionError
+from tests.support.data_requests import answers, ask, refusal, send
+from tests.support.leader_harness import assert_ended, leading
+
+S = 10**9
+
+LARGE = b"x" * 900_000
+
+
+@pytest.fixture
+def leader():
+    """A leader that takes requests of operators."""
+    with leading(allow_data_requests=True) as leader:
+        yield leader
+
+
+def look(leader, channel, **purge):
+    """The channels that a name or pattern stands for."""
+    return ask(leader, "read.channels", channel=channel, **purge)["channels"]
+
+
+def named(leader, name="foo", **fields):
+    """The fields that name a channel."""
+    return {"channel": name, "id": leader.channel(name).channel_id, **fields}
+
+
+def applied(leader, kind):
+    return [one for operations in leader.log.applied for one in operations if isinstance(one, kind)]
+
+
+def held(leader, name="foo"):
+    channel = leader.channel(name)
+    return channel.first_seq, channel.last_seq
+
+
+# ---- look
+
+
+def test_patterns_as_in_limits(leader):
+    """`*` matches one token and `>` all remaining ones. Internal channels are deleted only if they are targeted."""
+    me = leader.client()
+    for name in ("a", "a.b", "a.c", "a.b.c", "b.b", "_STAN.source.a"):
+        me.publish(name)
+    for pattern, found in (
+        ("a", ["a"]),
+        ("a.*", ["a.b", "a.c"]),
+        ("a.>", ["a.b", "a.c", "a.b.c"]),
+        ("*.b", ["a.b", "b.b"]),
+        (">", ["a", "a.b", "a.c", "a.b.c", "b.b"]),
+        ("x.>", []),
+        ("*.source.a", []),
+        ("_STAN.>", ["_STAN.source.a"]),
+        ("_STAN.source.a", ["_STAN.source.a"]),
+    ):
+        assert [one["name"] for one in look(leader, pattern)] == found, pattern
+
+
+def test_what_would_go_is_counted(leader):
+    """Messages, and subscriptions as max_subs counts them: durable groups without members, too."""
+    me = leader.client()
+    me.publish("foo", 10)
+    me.subscribe("foo", "one")
+    me.subscribe("foo", "two", durable="d")
+    me.subscribe("foo", "three", durable="d", group="g")
+    me.end("subclose", "foo", "two")
+    me.end("subclose", "foo", "three")
+    (found,) = look(leader, "foo")
+    assert (found["messages"], found["first"], found["last"]) == (10, 1, 10)
+    assert (found["subscriptions"], found["online"]) == (3, 1)
+
+
+@pytest.mark.parametrize(
+    ("purge", "first_kept"),
+    [
+        ({}, 11),
+        ({"keep": 3}, 8),
+        ({"keep": 10}, 1),
+        ({"keep": 11}, 1),
+        ({"to": 4}, 5),
+        ({"to": 10}, 11),
+        ({"before": 1}, 1),
+    ],
+)
+def test_where_a_purge_would_end(leader, purge, first_kept):
+    leader.client().publish("foo", 10)
+    assert look(leader, "foo", **purge)[0]["first_kept"] == first_kept
+
+
+def test_purge_by_time(leader):
+    """Messages from that time on stay."""
+    me = leader.client()
+    for _ in range(5):
+        me.publish("foo")
+        leader.loop.move(1)
+    assert look(leader, "foo", before=leader.wall_ns() - 2 * S)[0]["first_kept"] == 4
+
+
+def test_many_channels_take_several_answers():
+    with leading(allow_data_requests=True, limits=StoreLimits(max_channels=0)) as leader:
+        me = leader.client()
+        names = [f"c.{number}" for number in range(REPLY_MAX_CHANNELS + 1)]
+        leader.feed(b"".join(map(me.publish_bytes, names)))
+        first = ask(leader, "read.channels", channel="c.*")
+        assert (len(first["channels"]), first["is_cut"]) == (REPLY_MAX_CHANNELS, True)
+        rest = ask(leader, "read.channels", channel="c.*", after=first["channels"][-1]["id"])
+        assert not rest["is_cut"]
+        assert [one["name"] for one in first["channels"] + rest["channels"]] == names
+
+
+@pytest.mark.parametrize(
+    ("fields", "error"),
+    [
+        ({}, "channel cannot be null, allowed: a string"),
+        ({"channel": ["foo"]}, 'channel cannot be ["foo"], allowed: a string'),
+        ({"channel": "nope"}, 'there is no channel "nope"'),
+        ({"channel": "a.>.b"}, 'channel cannot be "a.>.b", allowed: 1 to 255 bytes'),
+        ({"channel": "\ud800"}, 'channel cannot be "\\ud800", allowed: 1 to 255 bytes'),
+        ({"channel": "x" * 10**5}, f'channel cannot be "{"x" * 199}..., allowed: 1 to 255 bytes'),
+        ({"channel": "foo", "keep": -1}, "keep cannot be -1, allowed: a non-negative integer"),
+        ({"channel": "foo", "keep": True}, "keep cannot be true, allowed: a non-negative integer"),
+        ({"channel": "foo", "to": 2**63}, f"to cannot be {2**63}, allowed: a non-negative integer"),
+        ({"channel": "foo", "to": 0}, 'to cannot be 0, allowed: 1 to 1, the sequences in channel "foo"'),
+        ({"channel": "*", "to": 2}, 'to cannot be 2, allowed: 1 to 1, the sequences in channel "foo"'),
+        ({"channel": "foo", "before": 0}, "before cannot be 0, allowed: a time in the past, 1 to "),
+        ({"channel": "foo", "before": 2**62}, f"before cannot be {2**62}, allowed: a time in the past, 1 to "),
+        ({"channel": "foo", "to": 3, "keep": 1}, "to cannot be 3, allowed: either keep or to, not both"),
+    ],
+)
+def test_bad_requests(leader, fields, error):
+    """The answer names the field, its value, and what is allowed."""
+    leader.client().publish("foo")
+    assert refusal(leader, "read.channels", **fields).startswith(error)
+
+
+def test_unreadable_messages(leader):
+    """A time cannot be looked up in a damaged channel: it is named."""
+    leader.client().publish("foo", 10)
+
+    def first_message_at_or_after(channel, _time_ns):
+        raise CorruptionError(f"channel {channel.name}", "a block", "none")
+
+    leader.store.first_message_at_or_after = first_message_at_or_after
+    assert refusal(leader, "read.channels", channel="foo", before=5).startswith('channel "foo" cannot be searched: ')
+
+
+# ---- delete
+
+
+def test_deleted_channel_under_use(leader):
+    """O582, B336, B339: subscribers of a deleted channel receive nothing more, and their requests find no channel.
+
+    The next use recreates the channel, starting at sequence 1.
+    """
+    me = leader.client()
+    me.publish("foo", 5)
+    me.subscribe("foo", "plain")
+    me.subscribe("foo", "durable", durable="d")
+    me.subscribe("foo", "one", group="g")
+    me.subscribe("foo", "two", group="g")
+    leader.take()
+    assert ask(leader, "change.channels.delete", **named(leader)) == {"messages": 5, "subscriptions": 4}
+    state, roles = leader.store.state, leader.leadership.components
+    assert (state.channels, state.subscriptions, state.groups) == ({}, {}, {})
+    assert (roles.engine.dispatchers, leader.core.ack_subjects) == ({}, {})
+    assert me.end("unsub", "foo", "plain").error == responses.UNKNOWN_CHANNEL
+    assert me.end("subclose", "foo", "durable").error == responses.UNKNOWN_CHANNEL
+    leader.take()
+    me.publish("foo", 2)
+    assert [frame.subject for frame in leader.take()] == ["acks", "acks"]
+    me.subscribe("foo", "durable", durable="d")
+    assert leader.seqs("durable") == [1, 2]
+
+
+def test_what_is_under_way_when_a_channel_is_deleted(leader):
+    """O582: earlier operations succeed and are deleted with the channel; later ones are refused (B339)."""
+    me = leader.client()
+    for _ in range(3):
+        me.publish("foo")
+    leader.take()
+    leader.log.is_applying_at_once = False
+    me.publish("foo", 2)
+    leader.feed(me.subscribe_bytes("foo", "in"))
+    send(leader, "change.channels.delete", **named(leader))
+    me.publish("foo")
+    leader.feed(me.subscribe_bytes("foo", "late"))
+    assert refusal(leader, "change.channels.delete", **named(leader)) == responses.CHANNEL_IS_BEING_DELETED
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.loop.run()
+    assert answers(leader) == [{"result": {"messages": 5, "subscriptions": 0}}]
+    assert [ack.error for ack in leader.pub_acks()] == [responses.CHANNEL_IS_BEING_DELETED, "", ""]
+    assert leader.answer("r.sub.in", pb.SubscriptionResponse).error == ""
+    assert leader.answer("r.sub.late", pb.SubscriptionResponse).error == responses.CHANNEL_IS_BEING_DELETED
+    assert leader.seqs("in") == []
+    assert leader.delivery().subscriptions == 0
+    assert leader.store.state.channels == {}
+
+
+def test_subscriptions_that_come_before_the_deletion(leader):
+    """O582: their entry is on its way when it is decided: they are answered, and get nothing."""
+    me = leader.client()
+    me.publish("foo", 2)
+    leader.log.is_applying_at_once = False
+    leader.feed(me.subscribe_bytes("foo", "plain") + me.subscribe_bytes("foo", "member", group="g"))
+    send(leader, "change.channels.delete", **named(leader))
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.loop.run()
+    assert leader.answer("r.sub.plain", pb.SubscriptionResponse).error == ""
+    assert leader.seqs("plain") + leader.seqs("member") == []
+    assert (leader.leadership.components.engine.dispatchers, leader.core.ack_subjects) == ({}, {})
+    assert answers(leader) == [{"result": {"messages": 2, "subscriptions": 0}}]
+
+
+def test_deletion_spares_messages_that_the_operator_has_not_seen(leader):
+    """O661: a message counts as soon as the leader has accepted it, even before its entry is applied."""
+    me = leader.client()
+    me.publish("foo", 2)
+    leader.log.is_applying_at_once = False
+    me.publish("foo")
+    refused = refusal(leader, "change.channels.delete", **named(leader), last=2)
+    assert refused.startswith("its last sequence is now 3, not 2")
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    assert ask(leader, "change.channels.delete", **named(leader), last=3) == {"messages": 3, "subscriptions": 0}
+
+
+def test_deleted_while_its_client_leaves(leader):
+    """No state is left, whether the channel or the client is removed first."""
+    me = leader.client()
+    me.publish("foo", 3)
+    for number in range(5):
+        me.subscribe("foo", f"in{number}", durable=f"d{number}")
+    leader.log.is_applying_at_once = False
+    leader.feed(me.close_bytes())
+    send(leader, "change.channels.delete", **named(leader))
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.loop.run()
+    state = leader.store.state
+    assert (state.channels, state.subscriptions, state.clients) == ({}, {}, {})
+    assert leader.leadership.components.engine.dispatchers == {}
+
+
+def test_repeated_deletion_spares_the_next_channel_of_that_name(leader):
+    """A requester that got no reply retries the deletion."""
+    me = leader.client()
+    me.publish("foo")
+    request = named(leader)
+    ask(leader, "change.channels.delete", **request)
+    me.publish("foo", 2)
+    assert ask(leader, "change.channels.delete", **request) == {"messages": 0, "subscriptions": 0}
+    assert ask(leader, "change.channels.purge", **request, first=2) == {"messages": 0, "first": 2, "is_deleted": True}
+    assert held(leader) == (1, 2)
+
+
+@pytest.mark.parametrize("is_told_first", [True, False])
+def test_leadership_ends_before_a_deletion_is_applied(leader, is_told_first):
+    """The channel stays with its subscriptions, and the next leader serves them."""
+    me = leader.client()
+    me.subscribe("foo", "in", durable="d")
+    me.publish("foo", 2)
+    leader.take()
+    leader.log.is_applying_at_once = False
+    send(leader, "change.channels.delete", **named(leader))
+    leader.lose(is_told_first=is_told_first)
+    leader.loop.run()
+    assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN}]
+    assert_ended(leader)
+    leader.log.is_applying_at_once = True
+    leader.regain()
+    me.publish("foo")
+    assert leader.seqs("in")[-1] == 3
+
+
+def test_leadership_ends_while_subscriptions_are_stopped(leader):
+    """Nothing was proposed, and that is said."""
+    me = leader.client()
+    for number in range(20):
+        me.subscribe("foo", f"in{number}")
+    leader.take()
+    send(leader, "change.channels.delete", runs=False, **named(leader))
+    leader.lose()
+    leader.loop.run()
+    assert answers(leader) == [{"error": responses.NOT_LEADER}]
+    assert_ended(leader)
+    assert len(leader.store.state.subscriptions) == 20
+
+
+def test_clocks_of_a_deleted_channel_stop():
+    """Neither its age nor its inactivity is looked at any more."""
+    limits = StoreLimits(channels={"foo": ChannelLimits(max_age_ns=5 * S, max_inactivity_ns=5 * S)})
+    with leading(allow_data_requests=True, limits=limits, hb_interval_ns=10**15) as leader:
+        leader.client().publish("foo")
+        ask(leader, "change.channels.delete", **named(leader))
+        leader.loop.move(10)
+        assert applied(leader, Expire) == []
+        assert len(applied(leader, DeleteChannel)) == 1
+
+
+# ---- purge
+
+
+def test_subscribers_of_a_purged_channel_go_on(leader):
+    """O583: what is gone counts as acked; the next message comes."""
+    me = leader.client()
+    subscription = me.subscribe("foo", "in", max_in_flight=2)
+    me.publish("foo", 5)
+    assert leader.seqs("in") == [1, 2]
+    assert ask(leader, "change.channels.purge", **named(leader), first=6) == {"messages": 5, "first": 6}
+    me.publish("foo")
+    leader.loop.move(31)
+    me.ack(subscription, 1, 2)
+    assert 6 in leader.seqs("in")
+    assert held(leader) == (6, 6)
+
+
+def test_purge_in_parts(leader):
+    """O583: one entry removes at most 16 MB.
+
+    After one second the reply reports the progress, and the next request continues from there.
+    """
+    leader.client().publish("foo", 60, LARGE)
+    leader.log.is_applying_at_once = False
+    send(leader, "change.channels.purge", **named(leader), first=56)
+    while leader.log.proposed:
+        leader.loop.move(0.6 * PURGE_BUDGET_NS / S)
+        leader.log.apply_next()
+        leader.loop.run()
+    (answer,) = answers(leader)
+    reached = answer["result"]["first"]
+    assert 1 < reached < 56
+    assert held(leader) == (reached, 60)
+    leader.log.is_applying_at_once = True
+    assert ask(leader, "change.channels.purge", **named(leader), first=56) == {"messages": 56 - reached, "first": 56}
+    removed = [one.first_seq for one in applied(leader, Expire)]
+    assert len(removed) == 3
+
+
+def test_leadership_ends_during_a_purge(leader):
+    """What was applied is gone, the rest is there, and the next leader is asked for it."""
+    leader.client().publish("foo", 60, LARGE)
+    leader.log.is_applying_at_once = False
+    send(leader, "change.channels.purge", **named(leader), first=56)
+    leader.log.apply_next()
+    leader.loop.run()
+    reached = held(leader)[0]
+    assert 1 < reached < 56
+    leader.lose()
+    leader.loop.run()
+    assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN}]
+    assert held(leader) == (reached, 60)
+    leader.log.is_applying_at_once = True
+    leader.regain()
+    assert ask(leader, "change.channels.purge", **named(leader), first=56) == {"messages": 56 - reached, "first": 56}
+
+
+def test_orderly_stop_during_a_purge(leader):
+    """It does not wait for the rest; the answer says how far it came."""
+    leader.client().publish("foo", 60, LARGE)
+    send(leader, "change.channels.purge", runs=False, **named(leader), first=56)
+    leader.stop()
+    (answer,) = answers(leader)
+    assert answer["result"]["first"] == held(leader)[0] < 56
+
+
+def test_purge_behind_the_end(leader):
+    leader.client().publish("foo", 3)
+    assert refusal(leader, "change.channels.purge", **named(leader), first=5) == (
+        "first cannot be 5, allowed: 1 to 4 (the last sequence plus one)"
+    )
+    assert ask(leader, "change.channels.purge", **named(leader), first=1) == {"messages": 0, "first": 1}
+    assert held(leader) == (1, 3)

@@ -1,0 +1,22 @@
+"""Operators close clients."""
+
+from server.protocol import responses
+from server.protocol import stan_pb2 as pb
+from tests.support.data_requests import ask, refusal
+from tests.support.leader_harness import leading
+
+
+def test_closed_as_when_heartbeats_fail():
+    """O586, B71, B350: the library finds out at its next ping; plain subscriptions are removed, durables are kept."""
+    with leading(allow_data_requests=True) as leader:
+        me = leader.client()
+        me.subscribe("foo", "plain")
+        me.subscribe("foo", "durable", durable="d")
+        assert ask(leader, "read.clients", client="me") == {"subscriptions": 2}
+        assert ask(leader, "change.clients.close", client="me") == {"subscriptions": 2}
+        assert leader.store.state.clients == {}
+        assert [one.durable_name for one in leader.store.state.subscriptions.values()] == ["d"]
+        leader.feed(me.ping_bytes())
+        assert leader.answer("r.ping.me", pb.PingResponse).error == responses.CLIENT_REPLACED
+        assert refusal(leader, "change.clients.close", client="me") == 'client "me" is not connected'
+        assert refusal(leader, "change.clients.close") == "client cannot be null, allowed: a string"

@@ -1,0 +1,382 @@
+"""Removing and repositioning durables, and what their clients see when they resume."""
+
+import pytest
+
+from raft.node.proposals import Applied
+from server.extensions.data_api import durables
+from server.protocol import responses
+from server.protocol import stan_pb2 as pb
+from store.machine.state import FormerMember
+from tests.support.data_requests import answers, ask, refusal, send
+from tests.support.leader_harness import leading
+
+S = 10**9
+
+SEQUENCES = "a sequence from 1 to 11 (the last sequence plus one)"
+TIMES = "a time in the past and after 1970-01-01T00:00:00Z, in Unix nanoseconds"
+
+KINDS = ({"durable": "d"}, {"durable": "d", "group": "g"})
+
+
+@pytest.fixture
+def leader():
+    """A leader that takes requests of operators."""
+    with leading(allow_data_requests=True) as leader:
+        yield leader
+
+
+@pytest.fixture(params=KINDS, ids=["plain", "group"])
+def kind(request):
+    """A durable, and a durable queue group."""
+    return request.param
+
+
+@pytest.fixture(params=[True, False], ids=["connected", "away"])
+def is_connected(request):
+    """Whether the client of the durable is still there."""
+    return request.param
+
+
+def left(leader, kind, *, is_connected, count=10):
+    """A client with an offline durable that has acked 1 and 2, and was sent 4 of `count`."""
+    me = leader.client()
+    subscription = me.subscribe("foo", "in", **kind, max_in_flight=2, ack_wait_s=7)
+    me.publish("foo", count)
+    me.ack(subscription, 1, 2)
+    assert leader.seqs("in") == [1, 2, 3, 4]
+    if is_connected:
+        me.end("subclose", "foo", "in")
+    else:
+        me.close()
+    leader.take()
+    return me
+
+
+def found(leader, **more):
+    """The fields that name the only durable."""
+    (one,) = ask(leader, "read.durables", channel="foo", durable="d", **more)
+    return {"channel": "foo", "id": one["id"]}
+
+
+def back(leader, me, kind, inbox="back"):
+    """What the durable gets when its client has returned."""
+    if me.client_id not in leader.store.state.clients:
+        me.connect()
+    me.subscribe("foo", inbox, **kind, start=pb.First)
+    return leader.seqs(inbox)
+
+
+def picture(leader):
+    """All that is replicated of clients and subscriptions, but for what has to be new."""
+    state = leader.store.state
+    return (
+        sorted(state.clients),
+        [(list(one.subscription_ids), one.client_id) for one in state.clients.values()],
+        [
+            (one.client_id, one.inbox, one.durable_name, one.max_in_flight, one.ack_wait_s, one.is_online)
+            for one in state.subscriptions.values()
+        ],
+        [(one.name, one.durable_name, one.last_member.client_id, one.members) for one in state.groups.values()],
+        leader.channel("foo").offline_groups,
+    )
+
+
+def test_what_is_shown(leader, kind, is_connected):
+    left(leader, kind, is_connected=is_connected)
+    (one,) = ask(leader, "read.durables", channel="foo", durable="d")
+    assert (one["durable"], one["group"], one["unacked"], one["unsent"]) == ("d", kind.get("group", ""), 2, 6)
+    assert one["client"] == ("" if "group" in kind else "me")
+    name = "d:g" if "group" in kind else "d"
+    assert ask(leader, "read.durables", channel="foo", durable=name) == [one]
+    assert ask(leader, "read.durables", channel="foo", durable="other") == []
+    assert ask(leader, "read.durables", channel="foo", durable="d", client="you") == []
+    assert ask(leader, "read.durables", channel="foo", durable="d", group="h") == []
+
+
+def test_removed(leader, kind, is_connected):
+    """O584, B288: as if it had never been; what others have is as before."""
+    me = left(leader, kind, is_connected=is_connected)
+    request = found(leader)
+    entries = len(leader.log.applied)
+    assert ask(leader, "change.durables.remove", **request) == {"removed": 1}
+    assert len(leader.log.applied) == entries + 1
+    state = leader.store.state
+    assert (state.subscriptions, state.durables, state.groups) == ({}, {}, {})
+    assert list(state.clients) == ["me"] * is_connected
+    assert ask(leader, "change.durables.remove", **request) == {"removed": 0}
+    assert back(leader, me, kind) == list(range(1, 11))
+
+
+@pytest.mark.parametrize(
+    ("to", "first"),
+    [
+        ({"to": "first"}, 1),
+        ({"to": "last"}, 10),
+        ({"to": "new"}, 11),
+        ({"to": "sequence", "value": 7}, 7),
+        ({"to": "sequence", "value": 11}, 11),
+        ({"to": "time", "value": 1}, 1),
+    ],
+)
+def test_reset(leader, kind, is_connected, to, first):
+    """O585: one entry changes only the durable's next message; its client resumes there as if the messages were new."""
+    me = left(leader, kind, is_connected=is_connected)
+    before, entries = picture(leader), len(leader.log.applied)
+    assert ask(leader, "change.durables.reset", **found(leader), **to) == {"next": first}
+    assert len(leader.log.applied) == entries + 1
+    assert picture(leader) == before
+    assert back(leader, me, kind) == list(range(first, 11))
+    me.publish("foo")
+    assert leader.seqs("back") == [11]
+
+
+def test_reset_survives_a_restart(leader, kind, is_connected):
+    """The next leader has it from the log."""
+    me = left(leader, kind, is_connected=is_connected)
+    ask(leader, "change.durables.reset", **found(leader), to="sequence", value=9)
+    leader.stop()
+    leader.restart()
+    leader.take()
+    assert back(leader, me, kind) == [9, 10]
+
+
+def test_group_whose_last_member_is_unknown(leader):
+    """An earlier version wrote it."""
+    kind = KINDS[1]
+    me = left(leader, kind, is_connected=False)
+    (group,) = leader.store.state.groups.values()
+    group.last_member = FormerMember()
+    ask(leader, "change.durables.reset", **found(leader), to="last")
+    assert leader.store.state.clients == {}
+    assert back(leader, me, kind) == [10]
+
+
+def test_online_ones_are_refused(leader, kind):
+    """The clients that use it are named."""
+    me = leader.client()
+    me.subscribe("foo", "in", **kind)
+    for verb, more in (("remove", {}), ("reset", {"to": "first"})):
+        error = refusal(leader, f"change.durables.{verb}", **found(leader), **more)
+        assert ask(leader, "read.durables", channel="foo", durable="d")[0]["refused"] == error
+        assert error == f'durable "{"d:g" if "group" in kind else "d"}" is online: used by "me"'
+    me.publish("foo")
+    assert leader.seqs("in") == [1]
+
+
+def test_one_that_is_about_to_be_used(leader, kind):
+    """Its client has asked first."""
+    me = left(leader, kind, is_connected=True)
+    request = found(leader)
+    leader.log.is_applying_at_once = False
+    leader.feed(me.subscribe_bytes("foo", "back", **kind))
+    assert "is online: used by" in refusal(leader, "change.durables.remove", **request)
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.loop.run()
+    assert leader.seqs("back")[:2] == ["3r1", "4r1"]
+
+
+def test_one_that_was_just_closed(leader, kind):
+    """Where a database is the commit point (O522) that may be applied, and not told yet."""
+    me = leader.client()
+    me.subscribe("foo", "in", **kind)
+    leader.log.is_applying_at_once = False
+    leader.feed(me.end_bytes("subclose", "foo", "in"))
+    (closing,) = leader.log.proposed
+    results = leader.log._commit(closing)
+    request = found(leader)
+    send(leader, "change.durables.remove", **request)
+    leader.log.proposed.clear()
+    leader.log.is_applying_at_once = True
+    closing.done(Applied(results))
+    leader.loop.run()
+    answers(leader)
+    ask(leader, "change.durables.remove", **request)
+    assert (leader.store.state.subscriptions, leader.store.state.groups) == ({}, {})
+
+
+@pytest.mark.parametrize("verb", ["remove", "reset"])
+def test_its_client_returns_while_it_is_changed(leader, kind, is_connected, verb):
+    """Requests that follow the change see its result."""
+    me = left(leader, kind, is_connected=is_connected)
+    request = found(leader)
+    leader.log.is_applying_at_once = False
+    send(leader, f"change.durables.{verb}", **request, **({"to": "last"} if verb == "reset" else {}))
+    if not is_connected:
+        leader.feed(me.connect_bytes())
+        leader.log.apply_next()
+        leader.loop.run()
+        leader.log.apply_next()
+        leader.loop.run()
+    leader.feed(me.subscribe_bytes("foo", "back", **kind, start=pb.SequenceStart, fields={"startSequence": 5}))
+    leader.log.is_applying_at_once = True
+    while leader.log.proposed:
+        leader.log.apply_next()
+        leader.loop.run()
+    assert "error" not in answers(leader)[0]
+    assert leader.answer("r.sub.back", pb.SubscriptionResponse).error == ""
+    assert leader.seqs("back") == ([10] if verb == "reset" else [5, 6, 7, 8, 9, 10])
+    assert list(leader.store.state.clients) == ["me"]
+
+
+def test_client_that_is_just_connecting_or_leaving(leader):
+    """Whether it is there when the entry is applied is not known: nothing is changed."""
+    me = left(leader, KINDS[0], is_connected=False)
+    request = found(leader)
+    leader.log.is_applying_at_once = False
+    leader.feed(me.connect_bytes())
+    error = refusal(leader, "change.durables.reset", **request, to="last")
+    assert error == 'client "me" is connecting or closing: try again'
+    leader.log.apply_next()
+    leader.loop.run()
+    leader.feed(me.close_bytes())
+    error = refusal(leader, "change.durables.reset", **request, to="last")
+    assert error == 'durable "d" is online: used by "me"'
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.loop.run()
+    assert ask(leader, "change.durables.reset", **request, to="last") == {"next": 10}
+
+
+@pytest.mark.parametrize("committed", [0, 1])
+@pytest.mark.parametrize("verb", ["remove", "reset"])
+def test_leadership_ends_meanwhile(leader, kind, is_connected, verb, committed):
+    """All of it is done, or nothing."""
+    me = left(leader, kind, is_connected=is_connected)
+    before, request = picture(leader), found(leader)
+    leader.log.is_applying_at_once = False
+    send(leader, f"change.durables.{verb}", **request, **({"to": "last"} if verb == "reset" else {}))
+    leader.lose(committed=committed)
+    leader.loop.run()
+    assert answers(leader) == [{"error": responses.OUTCOME_UNKNOWN}]
+    if verb == "reset" or not committed:
+        assert picture(leader) == before
+    leader.log.is_applying_at_once = True
+    leader.regain()
+    leader.take()
+    received = back(leader, me, kind)
+    if not committed:
+        assert received[:2] == ["3r1", "4r1"]
+    else:
+        assert received == ([10] if verb == "reset" else list(range(1, 11)))
+
+
+@pytest.mark.parametrize(
+    ("fields", "error"),
+    [
+        ({"to": "soon"}, 'to cannot be "soon", allowed: first, last, new, sequence, time'),
+        ({}, "to cannot be null, allowed: first, last, new, sequence, time"),
+        ({"to": "sequence"}, "value cannot be null, allowed: a non-negative integer"),
+        ({"to": "sequence", "value": -3}, "value cannot be -3, allowed: a non-negative integer"),
+        ({"to": "sequence", "value": 0}, f"value cannot be 0, allowed: {SEQUENCES}"),
+        ({"to": "sequence", "value": 12}, f"value cannot be 12, allowed: {SEQUENCES}"),
+        ({"to": "time", "value": 0}, f"value cannot be 0, allowed: {TIMES}"),
+        ({"to": "time", "value": 2**62}, f"value cannot be {2**62}, allowed: {TIMES}"),
+        ({"to": "new", "value": 3}, "value cannot be 3, allowed: no value when to is new"),
+        ({"to": "first", "id": 77}, "the durable was removed or reset in the meantime: run the command again"),
+        ({"to": "first", "channel": "bar"}, 'there is no channel "bar"'),
+    ],
+)
+def test_bad_requests(leader, fields, error):
+    """Nothing is changed."""
+    me = left(leader, KINDS[0], is_connected=True)
+    assert refusal(leader, "change.durables.reset", **found(leader) | fields) == error
+    assert back(leader, me, KINDS[0])[:2] == ["3r1", "4r1"]
+
+
+def test_plain_subscriptions_are_no_durables(leader):
+    me = leader.client()
+    me.subscribe("foo", "in")
+    me.subscribe("foo", "member", group="g")
+    for key in leader.store.state.subscriptions:
+        assert ask(leader, "change.durables.remove", channel="foo", id=key) == {"removed": 0}
+    assert len(leader.store.state.subscriptions) == 2
+
+
+def offline_since(leader):
+    """The stored time of the only durable."""
+    state = leader.store.state
+    (one,) = [*state.durables.values(), *(group.last_member for group in state.groups.values())]
+    return one.offline_since_ns
+
+
+def test_the_time_of_going_offline_is_stored(leader, kind, is_connected):
+    """It is the leader's time of the close, survives a restart, and is cleared when the durable is resumed."""
+    me = left(leader, kind, is_connected=is_connected)
+    closed_ns = leader.leadership.components.data_requests.context.wall_ns()
+    assert offline_since(leader) == closed_ns
+    leader.loop.move(1)
+    leader.stop()
+    leader.restart()
+    leader.take()
+    assert offline_since(leader) == closed_ns
+    back(leader, me, kind)
+    assert offline_since(leader) == 0
+
+
+def test_reset_to_the_time_of_a_message(leader, kind):
+    """O651: the result does not depend on how far the clock advances during the request."""
+    me = left(leader, kind, is_connected=True)
+    for _ in range(2):
+        leader.loop.move(1)
+        me.publish("foo")
+    time_ns = leader.store.timestamp_of(leader.channel("foo"), 11)
+    subscriptions = leader.leadership.components.subscriptions
+    subscriptions.wall_ns = lambda: leader.wall_ns() + 1000
+    assert ask(leader, "change.durables.reset", **found(leader), to="time", value=time_ns) == {"next": 11}
+    assert ask(leader, "change.durables.reset", **found(leader), to="time", value=time_ns + 1) == {"next": 12}
+
+
+def test_the_effect_of_a_reset_is_counted(leader, kind):
+    """O652: of 10 messages, 1 to 5 were sent and 1, 2 and 4 are acknowledged. Removed messages do not count."""
+    me = leader.client()
+    subscription = me.subscribe("foo", "in", **kind)
+    me.publish("foo", 5)
+    me.ack(subscription, 1, 2, 4)
+    me.end("subclose", "foo", "in")
+    me.publish("foo", 5)
+    leader.take()
+
+    def effect(following):
+        (one,) = ask(leader, "read.durables", channel="foo", durable="d", next=following)
+        return one["skipped"], one["repeated"]
+
+    assert [effect(one) for one in (1, 3, 4, 5, 6, 11)] == [(0, 5), (0, 3), (1, 2), (1, 1), (2, 0), (7, 0)]
+    ask(leader, "change.channels.purge", channel="foo", id=leader.channel("foo").channel_id, first=5)
+    assert [effect(one) for one in (1, 11)] == [(0, 1), (6, 0)]
+
+
+@pytest.mark.parametrize(("verb", "more"), [("remove", {}), ("reset", {"to": "new"})])
+def test_a_durable_that_was_used_during_the_prompt_is_refused(leader, kind, verb, more):
+    """O652: the effect that the operator confirmed is out of date."""
+    me = left(leader, kind, is_connected=True)
+    since_ns = offline_since(leader)
+    leader.loop.move(1)
+    back(leader, me, kind)
+    me.end("subclose", "foo", "back")
+    leader.take()
+    error = refusal(leader, f"change.durables.{verb}", **found(leader), offline_since_ns=since_ns, **more)
+    assert error == 'durable "d" was used in the meantime: run the command again'
+    ask(leader, f"change.durables.{verb}", **found(leader), offline_since_ns=offline_since(leader), **more)
+
+
+def test_all_durables_are_listed_in_pages(leader, monkeypatch):
+    """O653: a queue group appears once, and subscriptions that are not durable do not appear."""
+    monkeypatch.setattr(durables, "REPLY_MAX_DURABLES", 2)
+    me = leader.client()
+    me.subscribe("foo", "plain")
+    me.subscribe("foo", "member", group="g")
+    for number, kind in enumerate((KINDS[1], KINDS[1], KINDS[0], {"durable": "e"})):
+        me.subscribe("foo", f"in.{number}", **kind)
+    first = ask(leader, "read.durables.all", channel="foo")
+    second = ask(leader, "read.durables.all", channel="foo", after=first["durables"][-1]["id"])
+    assert (first["is_cut"], second["is_cut"]) == (True, False)
+    names = [(one["durable"], one["group"]) for one in first["durables"] + second["durables"]]
+    assert names == [("d", "g"), ("d", ""), ("e", "")]
+
+
+def test_the_log_may_be_in_utc():
+    """O651: with `logtime_utc` the zone of the machine does not matter."""
+    with leading(allow_data_requests=True, logtime_utc=True) as leader:
+        assert leader.leadership.components.data_requests.context.is_log_utc
+        assert ask(leader, "read.log_time", reading=1_700_000_000) == [1_700_000_000]

@@ -1,0 +1,130 @@
+"""Operators can read stored messages, whatever state they are in."""
+
+from base64 import b64decode
+
+import pytest
+
+from server.extensions.data_api.messages import REPLY_MAX_BYTES
+from server.protocol.stan_pb2 import MsgProto
+from store.entries.operations import Expire
+from store.errors import UnreadableError
+from tests.support.data_requests import ask, refusal
+from tests.support.leader_harness import EPOCH_NS, Leader, damage, leading
+from tests.support.moved_loop import NS
+
+READ = "read.messages"
+
+
+@pytest.fixture
+def leader():
+    """Channel foo has messages 1 to 5, one each second."""
+    with leading(allow_data_requests=True) as leader:
+        me = leader.client()
+        for number in range(1, 6):
+            me.publish("foo", data=b"%d" % number)
+            leader.loop.move(1)
+        leader.take()
+        yield leader
+
+
+def sequences(answer) -> list[int]:
+    return [MsgProto.FromString(b64decode(one)).sequence for one in answer["messages"]]
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected", "behind"),
+    [
+        ({}, [1, 2, 3, 4, 5], 6),
+        ({"first": 0, "count": 2}, [1, 2], 3),
+        ({"first": 4}, [4, 5], 6),
+        ({"first": 2, "to": 3}, [2, 3], 4),
+        ({"last": 2}, [4, 5], 6),
+        ({"last": 99}, [1, 2, 3, 4, 5], 6),
+        ({"since": 0}, [1, 2, 3, 4, 5], 6),
+        ({"since": 2**63 - 1}, [], 6),
+        ({"count": 0}, [], 1),
+    ],
+)
+def test_what_is_asked_for(leader: Leader, fields, expected, behind):
+    """O590: a request selects a range, the newest messages or a start time; the reply shows where to continue."""
+    answer = ask(leader, READ, channel="foo", **fields)
+    assert (sequences(answer), answer["next"]) == (expected, behind)
+
+
+def test_from_a_time_on(leader: Leader):
+    """That of a message includes it."""
+    times = [MsgProto.FromString(b64decode(one)).timestamp for one in ask(leader, READ, channel="foo")["messages"]]
+    assert times[0] >= EPOCH_NS
+    assert times[2] - times[1] >= NS
+    assert sequences(ask(leader, READ, channel="foo", since=times[2])) == [3, 4, 5]
+    assert sequences(ask(leader, READ, channel="foo", since=times[2] + 1)) == [4, 5]
+
+
+def test_a_long_range_takes_several_answers(leader: Leader):
+    """Each is small enough for NATS."""
+    leader.client("you").publish("big", 20, b"x" * (REPLY_MAX_BYTES // 8))
+    first = ask(leader, READ, channel="big")
+    assert 0 < len(first["messages"]) < 20
+    assert first["end"] == 20
+    assert sequences(ask(leader, READ, channel="big", first=first["next"]))[0] == first["next"]
+
+
+def test_a_large_message_comes_in_parts(leader: Leader):
+    """Together they are what is stored."""
+    data = bytes(range(256)) * 3900
+    leader.client("you").publish("big", 1, data)
+    found, size = b"", 1
+    while len(found) < size:
+        answer = ask(leader, READ, channel="big", first=1, offset=len(found))
+        size = answer["size"]
+        (part,) = answer["messages"]
+        found += b64decode(part)
+    assert MsgProto.FromString(found).data == data
+
+
+def test_damage_is_told_and_what_is_behind_it_shown(leader: Leader):
+    """O590: Where it ends is where the next block begins."""
+    damage(leader, [2])
+    assert sequences(ask(leader, READ, channel="foo")) == [1]
+    answer = ask(leader, READ, channel="foo", first=2)
+    assert (answer["first"], answer["messages"]) == (2, [])
+    assert "channel foo, sequence 2 is damaged" in answer["damage"]
+    assert answer["next"] > 2
+
+
+def test_a_store_that_does_not_answer_is_no_damage(leader: Leader, monkeypatch):
+    """A database may be away."""
+
+    def read_messages(*_: object) -> None:
+        raise UnreadableError("channel foo, sequence 1", "gone")
+
+    monkeypatch.setattr(leader.store, "read_messages", read_messages)
+    assert "sequence 1" in refusal(leader, READ, channel="foo")
+
+
+def test_removed_messages(leader: Leader):
+    """The answer begins behind them; of none that is asked for nothing is left."""
+    leader.leadership.components.batches.add(Expire(leader.channel("foo").channel_id, 4))
+    leader.loop.run()
+    answer = ask(leader, READ, channel="foo", first=2)
+    assert (answer["first"], sequences(answer)) == (4, [4, 5])
+    answer = ask(leader, READ, channel="foo", first=2, to=2)
+    assert (answer["first"], answer["next"], answer["messages"]) == (3, 3, [])
+
+
+@pytest.mark.parametrize(
+    ("fields", "text"),
+    [
+        ({}, "channel cannot be null, allowed: a string"),
+        ({"channel": 7}, "channel cannot be 7, allowed: a string"),
+        ({"channel": "no"}, 'there is no channel "no"'),
+        ({"channel": "foo", "first": 6}, 'there is no message 6 in channel "foo", which has messages 1 to 5'),
+        ({"channel": "foo", "first": "x"}, 'first cannot be "x", allowed: a non-negative integer'),
+        ({"channel": "foo", "count": -1}, "count cannot be -1, allowed: a non-negative integer"),
+        ({"channel": "foo", "last": 1.5}, "last cannot be 1.5, allowed: a non-negative integer"),
+        ({"channel": "foo", "since": [1]}, "since cannot be [1], allowed: a non-negative integer"),
+    ],
+)
+def test_bad_requests(leader: Leader, fields, text):
+    """The answer names what is wrong, and what is allowed."""
+    assert refusal(leader, READ, **fields) == text

@@ -1,0 +1,45 @@
+"""Covers server/extensions/jetstream/api.py with a real NATS server; more is in tests/integration/test_jetstream.py."""
+
+import asyncio
+
+import pytest
+
+from server.extensions.jetstream import api
+from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.nats.dial import Security
+from server.nats.link import Link
+from tests.support.nats_process import NatsProcess
+
+
+@pytest.mark.asyncio
+async def test_question_waits_for_the_connection() -> None:
+    """A server that starts asks at once, perhaps before it is connected: the question is put when it is."""
+    with NatsProcess() as nats:
+        link = Link(name="test", servers=[nats.url], security=Security())
+
+        def answer(_payload: bytes, reply: bytes) -> None:
+            link.publish(reply, b'{"type": "info"}')
+
+        link.listen("$JS.API.INFO", answer)
+        question = asyncio.create_task(JetStream(link).request("INFO"))
+        await asyncio.sleep(0)
+        try:
+            await link.connect()
+            assert await question == {"type": "info"}
+        finally:
+            await link.close()
+
+
+@pytest.mark.asyncio
+async def test_turned_off_under_a_wildcard_subscriber(monkeypatch: pytest.MonkeyPatch) -> None:
+    """O624: without a 503, the error still names the likely cause."""
+    monkeypatch.setattr(api, "REQUEST_TIMEOUT_S", 0.05)
+    with NatsProcess() as nats:
+        link = Link(name="test", servers=[nats.url], security=Security())
+        link.listen(">", lambda _payload, _reply: None)
+        await link.connect()
+        try:
+            with pytest.raises(JetStreamError, match="it may be disabled"):
+                await JetStream(link).request("INFO")
+        finally:
+            await link.close()

@@ -1,0 +1,77 @@
+"""All streaming endpoints are compared with a slow reference, for states built from random logs."""
+
+import random
+
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from server.monitoring.endpoints.query import LIMIT_DEFAULT
+from tests.support.monitoring_source import CLUSTERED
+from tests.unit.server.monitoring import page_reference as reference
+from tests.unit.server.monitoring.page_harness import odd, page, source_of, text_of
+from tests.unit.store.random_log import RandomLog
+
+logs = st.tuples(st.integers(0, 1 << 32), st.integers(0, 120))
+queries = st.tuples(st.integers(0, 5), st.integers(1, 5), st.booleans())
+
+
+def logged(seed: int, length: int):
+    """A node that has applied a random log."""
+    log = RandomLog(random.Random(seed))
+    log.extend(length)
+    return source_of(log.machine.state)
+
+
+@settings(max_examples=150)
+@given(logs, queries)
+def test_lists_are_the_reference(log, query):
+    """O325, O330: every byte of each page of a list, with and without subscriptions."""
+    source = logged(*log)
+    offset, limit, has_subs = query
+    asked = f"offset={offset}&limit={limit}&subs={int(has_subs)}"
+    channels = reference.channelsz(source, offset, limit, has_subs=has_subs)
+    assert text_of(source, "channelsz", asked) == reference.text(channels)
+    clients = reference.clientsz(source, offset, limit, has_subs=has_subs)
+    assert text_of(source, "clientsz", asked) == reference.text(clients)
+
+
+@settings(max_examples=75)
+@example((77, 74))  # a durable that came back
+@given(logs)
+def test_single_entries_and_sums_are_the_reference(log):
+    """O317, O323, O328, O332: every byte."""
+    source = logged(*log)
+    assert text_of(source, "serverz") == reference.text(reference.serverz(source))
+    assert text_of(source, "storez") == reference.text(reference.storez(source))
+    for subs, has_subs in (("", False), ("&subs=1", True)):
+        for name in source.known.channels:
+            expected = reference.channelz(source.known, name, has_subs=has_subs)
+            assert text_of(source, "channelsz", f"channel={name}{subs}") == reference.text(expected)
+        for client_id, client in source.known.clients.items():
+            expected = reference.clientz(source.known, client, has_subs=has_subs)
+            assert text_of(source, "clientsz", f"client={client_id}{subs}") == reference.text(expected)
+
+
+@settings(max_examples=75)
+@given(logs)
+def test_the_count_of_subscriptions_is_that_of_the_lists(log):
+    """O321, O334: `subscriptions` of the server is the sum over the channels, however they are asked for."""
+    source = logged(*log)
+    channels = page(source, "channelsz", "subs=1").get("channels", [])
+    counts = [page(source, "channelsz", f"channel={channel['name']}")["subs_count"] for channel in channels]
+    assert counts == [channel["subs_count"] for channel in channels]
+    assert counts == [len(channel.get("subscriptions", [])) for channel in channels]
+    assert page(source, "serverz")["subscriptions"] == sum(counts)
+
+
+def test_odd_names_are_the_reference():
+    """O324: names that JSON or HTML must not take literally, wherever they stand."""
+    source = source_of(odd().state)
+    source.process = CLUSTERED
+    channels = reference.channelsz(source, 0, LIMIT_DEFAULT, has_subs=True)
+    assert text_of(source, "channelsz", "subs=1") == reference.text(channels)
+    names = reference.channelsz(source, 0, LIMIT_DEFAULT, has_subs=False)
+    assert text_of(source, "channelsz") == reference.text(names)
+    clients = reference.clientsz(source, 0, LIMIT_DEFAULT, has_subs=True)
+    assert text_of(source, "clientsz", "subs=1") == reference.text(clients)
+    assert text_of(source, "serverz") == reference.text(reference.serverz(source))

@@ -1,0 +1,241 @@
+"""Covers server/monitoring/endpoints/channelsz.py."""
+
+import json
+import random
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from server.monitoring.endpoints.channelsz import channel_list_fragments
+from server.monitoring.endpoints.query import read_query
+from store.entries.operations import DeleteChannel, Expire, SetLimits
+from store.machine.state import State
+from tests.unit.server.monitoring.page_harness import (
+    INVOICES,
+    ORDERS,
+    OVERHEAD,
+    ZONE,
+    busy,
+    page,
+    pages,
+    source_of,
+    text_of,
+    unique,
+)
+from tests.unit.store.builders import UNLIMITED, messages, subscribe
+from tests.unit.store.random_log import RandomLog
+
+NAMES = """\
+{
+  "cluster_id": "orders",
+  "server_id": "k3Jd81Lw0ZQpVx7RtYb2Nc",
+  "now": "2031-03-28T10:20:30.5+02:00",
+  "offset": 1,
+  "limit": 2,
+  "count": 2,
+  "total": 4,
+  "names": [
+    "expired",
+    "invoices"
+  ]
+}"""
+
+CHANNELS = """\
+{
+  "cluster_id": "orders",
+  "server_id": "k3Jd81Lw0ZQpVx7RtYb2Nc",
+  "now": "2031-03-28T10:20:30.5+02:00",
+  "offset": 1,
+  "limit": 2,
+  "count": 2,
+  "total": 4,
+  "channels": [
+    {
+      "name": "expired",
+      "msgs": 0,
+      "bytes": 0,
+      "first_seq": 4,
+      "last_seq": 3,
+      "subs_count": 0
+    },
+    {
+      "name": "invoices",
+      "msgs": 3,
+      "bytes": 198,
+      "first_seq": 3,
+      "last_seq": 5,
+      "subs_count": 1,
+      "subscriptions": [
+        {
+          "client_id": "gone",
+          "inbox": "in.7",
+          "ack_inbox": "ack.7.in.7",
+          "queue_name": "d:late",
+          "is_durable": true,
+          "is_offline": true,
+          "max_inflight": 10,
+          "ack_wait": 30,
+          "last_sent": 5,
+          "pending_count": 4,
+          "is_stalled": false,
+          "lost_count": 0
+        }
+      ]
+    }
+  ]
+}"""
+
+NOTHING = """\
+{
+  "cluster_id": "orders",
+  "server_id": "k3Jd81Lw0ZQpVx7RtYb2Nc",
+  "now": "2031-03-28T10:20:30.5+02:00",
+  "offset": 4,
+  "limit": 1024,
+  "count": 0,
+  "total": 4
+}"""
+
+ONE = """\
+{
+  "name": "orders",
+  "msgs": 10,
+  "bytes": 660,
+  "first_seq": 1,
+  "last_seq": 10,
+  "subs_count": 6
+}"""
+
+
+@pytest.fixture
+def source():
+    """Four channels."""
+    return source_of(busy().state)
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("offset=1&limit=2", NAMES),
+        ("offset=1&limit=2&subs=1", CHANNELS),
+        ("offset=4", NOTHING),
+        ("offset=4&subs=1", NOTHING),
+        ("channel=orders", ONE),
+    ],
+)
+def test_every_byte(source, query, expected):
+    """O306, O330, O332: keys, order, layout, and which keys are absent."""
+    assert text_of(source, "channelsz", query) == expected
+
+
+@pytest.mark.parametrize("query", ["", "subs=1"])
+def test_no_channels(query):
+    """O330: neither names nor channels."""
+    for state in (State(), None):
+        assert text_of(source_of(state), "channelsz", query).endswith('"count": 0,\n  "total": 0\n}')
+
+
+@pytest.mark.parametrize("query", ["subs=1", "subs=01"])
+def test_a_list_has_names_or_channels(source, query):
+    """O330: never both."""
+    assert page(source, "channelsz")["names"] == ["audit", "expired", "invoices", "orders"]
+    assert "channels" not in page(source, "channelsz")
+    assert [one["name"] for one in page(source, "channelsz", query)["channels"]] == page(source, "channelsz")["names"]
+    assert "names" not in page(source, "channelsz", query)
+
+
+def test_pages_make_up_the_list(source):
+    """O327, O331: every channel on one page, in order, until the first empty one."""
+    found, offset = [], 0
+    while True:
+        document = page(source, "channelsz", f"subs=1&limit=3&offset={offset}")
+        assert (document["offset"], document["limit"], document["total"]) == (offset, 3, 4)
+        assert document["count"] == len(document.get("channels", []))
+        if not document["count"]:
+            break
+        found += document["channels"]
+        offset += 3
+    assert found == page(source, "channelsz", "subs=1")["channels"]
+
+
+def sequences(source):
+    """First and last sequence of channel invoices."""
+    document = page(source, "channelsz", "channel=invoices")
+    return document["first_seq"], document["last_seq"], document["msgs"]
+
+
+def test_sequences_of_an_empty_channel():
+    """O333: 0 and 0 when nothing was ever stored; first is last + 1 when everything expired."""
+    machine = busy()
+    source = source_of(machine.state)
+    audit = page(source, "channelsz", "channel=audit")
+    assert (audit["first_seq"], audit["last_seq"], audit["msgs"]) == (0, 0, 0)
+    assert sequences(source) == (3, 5, 3)
+    machine.apply(Expire(INVOICES, 6))
+    assert sequences(source) == (6, 5, 0)
+    machine.publish(INVOICES, messages(6, 2))
+    assert sequences(source) == (6, 7, 2)
+
+
+def test_bytes_are_what_limits_count():
+    """O336: the encoded size, and with a FILE store the overhead of each message."""
+    machine = busy()
+    source = source_of(machine.state)
+    with_overhead = page(source, "channelsz", "channel=orders")["bytes"]
+    machine.apply(SetLimits(ORDERS, UNLIMITED))
+    assert page(source, "channelsz", "channel=orders")["bytes"] == with_overhead - 10 * OVERHEAD.message_overhead
+    assert page(source, "serverz")["total_bytes"] == 858 - 400
+
+
+def test_a_channel_without_subscriptions_does_not_list_them(source):
+    """O332: the key is absent, and so it is unless they are asked for."""
+    assert "subscriptions" not in page(source, "channelsz", "channel=audit&subs=1")
+    assert "subscriptions" not in page(source, "channelsz", "channel=orders&subs=2")
+    assert len(page(source, "channelsz", "channel=orders&subs=1")["subscriptions"]) == 6
+
+
+def test_a_channel_that_is_deleted_meanwhile_is_shown():
+    """O311, O325: as many entries as were announced."""
+    machine = busy()
+    source = source_of(machine.state)
+    parts = channel_list_fragments(source, machine.state, read_query("subs=1"), ZONE)
+    text = next(parts).text
+    machine.apply(DeleteChannel(INVOICES), DeleteChannel(ORDERS))
+    document = json.loads(text + "".join(part.text for part in parts))
+    assert [(one["name"], one["last_seq"], one["subs_count"]) for one in document["channels"]] == [
+        ("audit", 0, 0),
+        ("expired", 3, 0),
+        ("invoices", 5, 0),
+        ("orders", 10, 0),
+    ]
+    assert document["count"] == 4
+
+
+@settings(max_examples=60)
+@given(st.integers(0, 1 << 32), st.integers(5, 80), st.integers(1, 12))
+def test_lists_are_as_long_as_they_say_while_the_state_changes(seed, length, turn):
+    """O311, O334: entries are applied between any two parts of the page; it stays a document that fits together."""
+    log = RandomLog(random.Random(seed))
+    log.extend(length)
+    source = source_of(log.machine.state)
+    names = sorted(log.machine.state.channels)
+    texts = []
+    for number, part in enumerate(channel_list_fragments(source, log.machine.state, read_query("subs=1"), ZONE)):
+        texts.append(part.text)
+        if number % turn == 0:
+            log.add([])
+    document = json.loads("".join(texts), object_pairs_hook=unique)
+    channels = document.get("channels", [])
+    assert [one["name"] for one in channels] == names
+    assert document["count"] == len(names)
+    assert all(one["subs_count"] == len(one.get("subscriptions", [])) for one in channels)
+
+
+def test_a_long_list_comes_in_pieces():
+    """O311: no piece has more than about 64 subscriptions."""
+    machine = busy()
+    machine.apply(*(subscribe(number, client_id="shop") for number in range(8, 1008)))
+    pieces = list(pages(source_of(machine.state)).respond("/streaming/channelsz", "subs=1&channel=orders").body)
+    assert len(pieces) >= 1000 / 70
+    assert max(piece.count('"client_id"') for piece in pieces) <= 70

@@ -1,0 +1,131 @@
+"""Covers server/monitoring/endpoints/health.py."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from server.monitoring.endpoints.health import LAG_MAX_ENTRIES, NOT_A_MEMBER, live, ready, respond
+from server.monitoring.source import Health
+from tests.unit.server.monitoring.http_harness import HEALTHY
+
+FOLLOWER = replace(HEALTHY, is_clustered=True, is_serving=False)
+
+
+def asked(query: str, health: Health) -> tuple[int, str]:
+    """Status and body of the page."""
+    answer = respond(query, lambda: health)
+    return answer.status, "".join(answer.body)
+
+
+@pytest.mark.parametrize("query", ["", "kind=live", "kind=ready", "kind=ready&leader=1", "kind=ready&kind=live", "x=1"])
+def test_a_healthy_node_is_ok(query: str) -> None:
+    """O304: 200 and exactly this document, which the NATS server's page has, too."""
+    assert asked(query, HEALTHY) == (200, '{"status":"ok"}')
+
+
+def test_health_is_json_that_pages_of_others_may_read() -> None:
+    """O306: content type and CORS header of JSON pages."""
+    answer = respond("", lambda: HEALTHY)
+    assert answer.content_type == "application/json"
+    assert answer.headers == (("Access-Control-Allow-Origin", "*"),)
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"is_failed": True}, "the server has failed, or is shutting down"),
+        ({"is_recovered": False}, "the state is not recovered yet"),
+        ({"is_nats_connected": False}, "not connected to the NATS server"),
+        (
+            {"nats_refusal": "no", "is_serving": False},
+            "the NATS server rejected an operation that this server requires: no",
+        ),
+        ({"is_member": False}, NOT_A_MEMBER),
+        ({"is_serving": False}, "the server is not serving clients yet"),
+        (
+            {"lag_entries": LAG_MAX_ENTRIES + 1},
+            f"{LAG_MAX_ENTRIES + 1} committed log entries are not applied yet (maximum {LAG_MAX_ENTRIES})",
+        ),
+    ],
+)
+@pytest.mark.parametrize("query", ["", "kind=ready"])
+def test_what_makes_a_node_unready(query: str, change: dict[str, bool], reason: str) -> None:
+    """O304: 503 with the reason."""
+    status, body = asked(query, replace(HEALTHY, **change))
+    assert status == 503
+    assert json.loads(body) == {"status": "unavailable", "error": reason}
+
+
+@pytest.mark.parametrize(
+    "health",
+    [
+        replace(HEALTHY, is_recovered=False, is_serving=False),
+        replace(HEALTHY, is_nats_connected=False),
+        replace(FOLLOWER, is_leader_known=False),
+        replace(FOLLOWER, lag_entries=10**9),
+        replace(FOLLOWER, is_member=False),
+    ],
+)
+def test_only_failure_ends_life(health: Health) -> None:
+    """A restart mends neither a missing leader nor a lag nor a lost connection: the node lives."""
+    assert live(health) == ""
+    assert live(replace(health, is_failed=True)) != ""
+
+
+def test_a_standby_is_ready() -> None:
+    """O304: it has read nothing, and is there when it is needed; with `leader=1` another server must be active."""
+    standby = replace(HEALTHY, is_recovered=False, is_serving=False, is_standby=True)
+    assert asked("", standby)[0] == asked("leader=1", standby)[0] == 200
+    assert asked("leader=1", replace(standby, is_leader_known=False))[0] == 503
+    assert asked("", replace(standby, is_nats_connected=False))[0] == 503
+
+
+def test_a_follower_is_ready() -> None:
+    """O304: a healthy follower returns 200, even at the maximum allowed lag."""
+    assert ready(replace(FOLLOWER, lag_entries=LAG_MAX_ENTRIES), needs_leader=True) == ""
+
+
+@pytest.mark.parametrize(
+    ("query", "status"), [("kind=ready", 200), ("kind=ready&leader=1", 503), ("kind=ready&leader=yes", 200), ("", 200)]
+)
+def test_a_leader_is_demanded_on_request(query: str, status: int) -> None:
+    """Without a leader a node is unready only for who asked with `leader=1`."""
+    assert asked(query, replace(FOLLOWER, is_leader_known=False))[0] == status
+
+
+@pytest.mark.parametrize("kind", ["", "alive", "LIVE", "%3Cscript%3E"])
+def test_an_unknown_kind_is_refused(kind: str) -> None:
+    """400, with what is allowed; never taken for a good answer."""
+    answer = respond(f"kind={kind}", lambda: HEALTHY)
+    assert answer.status == 400
+    assert answer.content_type == "text/plain; charset=utf-8"
+    assert "must be one of live, ready, writable\n" in "".join(answer.body)
+    assert answer.headers == (("X-Content-Type-Options", "nosniff"),)  # it shows what was asked
+
+
+def test_a_wrong_kind_is_shown_in_part() -> None:
+    """What comes from outside is cut."""
+    assert len("".join(respond("kind=" + "x" * 5000, lambda: HEALTHY).body)) < 200
+
+
+@pytest.mark.parametrize(
+    ("query", "status", "document"),
+    [
+        ("kind=live", 200, {"status": "ok"}),
+        ("", 200, {"status": "degraded", "error": "no room"}),
+        ("kind=ready", 200, {"status": "degraded", "error": "no room"}),
+        ("kind=ready&leader=1", 200, {"status": "degraded", "error": "no room"}),
+        ("kind=writable", 503, {"status": "unavailable", "error": "no room"}),
+    ],
+)
+def test_node_without_space_is_degraded_but_ready(query: str, status: int, document: dict[str, str]) -> None:
+    """O602: a readiness probe must not cut off the clients that can free the space."""
+    found, body = asked(query, replace(HEALTHY, space_shortage="no room"))
+    assert (found, json.loads(body)) == (status, document)
+
+
+def test_writable_includes_ready() -> None:
+    """O602: free disk space alone is not enough."""
+    assert asked("kind=writable", HEALTHY) == (200, '{"status":"ok"}')
+    assert asked("kind=writable", replace(HEALTHY, is_nats_connected=False))[0] == 503

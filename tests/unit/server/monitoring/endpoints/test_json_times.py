@@ -1,0 +1,94 @@
+"""Covers server/monitoring/endpoints/json_times.py."""
+
+import time
+from datetime import UTC, timedelta, timezone
+
+import pytest
+
+from server.monitoring.endpoints.json_times import rfc3339, uptime
+
+SECOND_NS = 10**9
+MOMENT_NS = 1_932_452_430 * SECOND_NS
+EAST = timezone(timedelta(hours=2))
+
+
+@pytest.mark.parametrize(
+    ("part_ns", "fraction"),
+    [
+        (0, ""),
+        (1, ".000000001"),
+        (123_456_789, ".123456789"),
+        (500_000_000, ".5"),
+        (10_000_000, ".01"),
+        (999_999_990, ".99999999"),
+        (100_000, ".0001"),
+    ],
+)
+def test_fractions_have_no_zeros_at_their_end(part_ns, fraction):
+    """O309: up to nanoseconds, all of them exact."""
+    assert rfc3339(MOMENT_NS + part_ns, EAST) == f"2031-03-28T10:20:30{fraction}+02:00"
+
+
+@pytest.mark.parametrize(
+    ("offset", "expected"),
+    [
+        (timedelta(0), "2031-03-28T08:20:30Z"),
+        (timedelta(hours=-3, minutes=-30), "2031-03-28T04:50:30-03:30"),
+        (timedelta(hours=5, minutes=45), "2031-03-28T14:05:30+05:45"),
+        (timedelta(hours=-8), "2031-03-28T00:20:30-08:00"),
+    ],
+)
+def test_the_zone_is_written(offset, expected):
+    """O309: as hours and minutes; UTC is `Z`."""
+    assert rfc3339(MOMENT_NS, timezone(offset)) == expected
+
+
+@pytest.mark.parametrize(
+    ("zone", "expected"), [("UTC", "2031-03-28T08:20:30Z"), ("XYZ-2", "2031-03-28T10:20:30+02:00")]
+)
+def test_without_a_zone_it_is_that_of_the_machine(monkeypatch, zone, expected):
+    """O309: local time."""
+    monkeypatch.setenv("TZ", zone)
+    time.tzset()
+    try:
+        assert rfc3339(MOMENT_NS, None) == expected
+    finally:
+        monkeypatch.undo()
+        time.tzset()
+
+
+def test_times_before_the_epoch_are_exact():
+    """Not that there were any servers."""
+    assert rfc3339(-1, UTC) == "1969-12-31T23:59:59.999999999Z"
+
+
+MINUTE, HOUR, DAY = 60, 3600, 86_400
+YEAR = 365 * DAY
+
+
+@pytest.mark.parametrize(
+    ("seconds", "expected"),
+    [
+        (0, "0s"),
+        (5, "5s"),
+        (MINUTE, "1m0s"),
+        (MINUTE + 2, "1m2s"),
+        (HOUR - 1, "59m59s"),
+        (HOUR, "1h0m0s"),
+        (HOUR + 2 * MINUTE + 3, "1h2m3s"),
+        (DAY + 10, "1d0h0m10s"),
+        (DAY + 2 * HOUR + 3 * MINUTE + 4, "1d2h3m4s"),
+        (YEAR - 1, "364d23h59m59s"),
+        (YEAR, "1y0d0h0m0s"),
+        (YEAR + 2 * DAY + 3 * HOUR + 4 * MINUTE + 5, "1y2d3h4m5s"),
+    ],
+)
+def test_uptime(seconds, expected):
+    """O320: whole seconds, leading units that are zero dropped, years of 365 days."""
+    assert uptime(seconds * SECOND_NS) == expected
+    assert uptime(seconds * SECOND_NS + SECOND_NS - 1) == expected
+
+
+def test_uptime_is_not_negative():
+    """A clock that was set back shows none."""
+    assert uptime(-1) == "0s"

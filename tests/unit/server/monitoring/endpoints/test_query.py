@@ -1,0 +1,146 @@
+"""Covers server/monitoring/endpoints/query.py."""
+
+from urllib.parse import quote, quote_plus
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from server.monitoring.endpoints.query import LIMIT_DEFAULT, PAIRS_MAX, QUERY_MAX_BYTES, Query, QueryError, read_query
+
+INT64_MAX = (1 << 63) - 1
+NOTHING = Query(offset=0, limit=LIMIT_DEFAULT, has_subs=False, client="", channel="", callback="")
+
+
+@pytest.mark.parametrize(
+    "raw", ["", "&", "&&=&", "x=1", "offset", "offset=", "limit=&subs=&client=&channel=&callback="]
+)
+def test_nothing_is_asked_for(raw):
+    """O327, O328: without a value, everything is as by default."""
+    assert read_query(raw) == NOTHING
+
+
+def test_everything_is_asked_for():
+    """O307, O327, O328, O332: all parameters in one query."""
+    assert read_query("offset=5&limit=7&subs=1&client=a&channel=b&callback=f") == Query(5, 7, True, "a", "b", "f")
+
+
+@pytest.mark.parametrize(
+    ("text", "offset", "limit"),
+    [
+        ("0", 0, LIMIT_DEFAULT),
+        ("1", 1, 1),
+        ("007", 7, 7),
+        ("%2B7", 7, 7),
+        ("%31", 1, 1),
+        ("-1", 0, LIMIT_DEFAULT),
+        ("-0", 0, LIMIT_DEFAULT),
+        ("abc", 0, LIMIT_DEFAULT),
+        ("1.5", 0, LIMIT_DEFAULT),
+        ("1e3", 0, LIMIT_DEFAULT),
+        ("0x10", 0, LIMIT_DEFAULT),
+        ("1_0", 0, LIMIT_DEFAULT),
+        ("+7", 0, LIMIT_DEFAULT),
+        ("7+", 0, LIMIT_DEFAULT),
+        ("7%0A", 0, LIMIT_DEFAULT),
+        ("%2B", 0, LIMIT_DEFAULT),
+        ("%D9%A1", 0, LIMIT_DEFAULT),
+        (str(INT64_MAX), INT64_MAX, INT64_MAX),
+        (str(INT64_MAX + 1), INT64_MAX, INT64_MAX),
+        ("-" + "9" * 30, 0, LIMIT_DEFAULT),
+        ("9" * 4000, INT64_MAX, INT64_MAX),
+        ("0" * 4000 + "3", 3, 3),
+    ],
+)
+def test_numbers(text, offset, limit):
+    """O327: a negative or non-numeric value means 0 for `offset` and 1024 for `limit`.
+
+    Numbers have 64 bits, and a value with a space is not a number.
+    """
+    query = read_query(f"offset={text}&limit={text}")
+    assert (query.offset, query.limit) == (offset, limit)
+
+
+@pytest.mark.parametrize("text", ["1", "01", "%2B1"])
+def test_subscriptions_are_asked_for(text):
+    """O328: with 1."""
+    assert read_query(f"subs={text}").has_subs
+
+
+@pytest.mark.parametrize("text", ["", "0", "2", "11", "-1", "true", "yes", "1.0"])
+def test_subscriptions_are_not_asked_for(text):
+    """O328: any other value means no."""
+    assert not read_query(f"subs={text}").has_subs
+
+
+@pytest.mark.parametrize(
+    ("raw", "channel"),
+    [
+        ("channel=a&channel=b", "a"),
+        ("channel=&channel=b", ""),
+        ("channel=%zz&channel=b", "b"),
+        ("channel=%&channel=b", "b"),
+        ("channel=%4&channel=b", "b"),
+        ("%zz=1&channel=b", "b"),
+        ("channel=a;x&channel=b", "b"),
+        ("channel=a%3Bx", "a;x"),
+        ("cha%6Enel=b", "b"),
+        ("channel=a+b%20c%2B", "a b c+"),
+        ("channel=a=b", "a=b"),
+        ("channel=%26%3D", "&="),
+        ("channel=caf%C3%A9", "caf\u00e9"),
+        ("channel=%FF", "\ufffd"),
+        ("channel=a%00b", "a\x00b"),
+        ("Channel=a", ""),
+    ],
+)
+def test_pairs_are_read_as_go_reads_them(raw, channel):
+    """O327: the first value counts; a pair that cannot be decoded, or has a bare semicolon, does not count at all."""
+    assert read_query(raw).channel == channel
+
+
+@given(st.text(max_size=50), st.sampled_from([quote, quote_plus]))
+def test_names_arrive(name, encode):
+    """O328, O332: any name, in both ways to write blanks."""
+    assert read_query(f"client={encode(name)}").client == name
+
+
+@given(st.text(max_size=60) | st.text("%&=;+-019aF", max_size=30))
+def test_any_query_is_read(raw):
+    """O327: no text makes it fail, but for a callback."""
+    query = read_query(raw.replace("callback", ""))
+    assert 0 <= query.offset <= INT64_MAX
+    assert 1 <= query.limit <= INT64_MAX
+
+
+@pytest.mark.parametrize("name", ["f", "jQuery_123.ready", "a[0].$b", "x" * 64])
+def test_usable_callbacks(name):
+    """O307: names, also of members and elements."""
+    assert read_query(f"callback={quote(name)}").callback == name
+
+
+@pytest.mark.parametrize("name", ["f()", "a b", "<script>", "x" * 65, "caf\u00e9", "f\n", "a;b", "a-b"])
+def test_unusable_callbacks_are_refused(name):
+    """O307: everything else could be a script of its own. The name is not repeated."""
+    with pytest.raises(QueryError) as caught:
+        read_query(f"callback={quote(name)}")
+    assert caught.value.status == 400
+    assert (
+        str(caught.value) == "invalid parameter callback: must be 1 to 64 letters, digits or characters from _ . $ [ ]"
+    )
+
+
+def test_long_queries_are_refused():
+    """O311: a bound on what is decoded."""
+    assert read_query("x" * QUERY_MAX_BYTES) == NOTHING
+    with pytest.raises(QueryError, match=r"the query is too long \(maximum 8192 bytes\)") as caught:
+        read_query("x" * (QUERY_MAX_BYTES + 1))
+    assert caught.value.status == 414
+
+
+def test_many_parameters_are_refused():
+    """O311: a bound on how many are decoded."""
+    assert read_query("&".join(["x=1"] * (PAIRS_MAX - 1) + ["offset=3"])).offset == 3
+    with pytest.raises(QueryError, match=r"the query has too many parameters \(maximum 100\)") as caught:
+        read_query("&".join(["x=1"] * (PAIRS_MAX + 1)))
+    assert caught.value.status == 400

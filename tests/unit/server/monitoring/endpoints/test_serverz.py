@@ -1,0 +1,145 @@
+"""Covers server/monitoring/endpoints/serverz.py."""
+
+import json
+import platform
+from dataclasses import replace
+
+import pytest
+
+from server.monitoring.channel_totals import SLICE_SIZE
+from server.monitoring.endpoints.streaming import StreamingEndpoints
+from server.monitoring.source import ServerState
+from server.version import VERSION
+from store.entries.operations import CloseClient, CloseSubscription, Unsubscribe
+from store.machine.state import State
+from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE
+from tests.unit.server.monitoring.page_harness import ORDERS, busy, page, source_of, text_of
+from tests.unit.server.monitoring.test_channel_totals import crowded
+from tests.unit.store.builders import subscribe
+
+GOLDEN = f"""\
+{{
+  "cluster_id": "orders",
+  "server_id": "k3Jd81Lw0ZQpVx7RtYb2Nc",
+  "version": "{VERSION}",
+  "go": "python{platform.python_version()}",
+  "state": "CLUSTERED",
+  "role": "Leader",
+  "node_id": "b",
+  "now": "2031-03-28T10:20:30.5+02:00",
+  "start_time": "2031-03-27T09:20:20+02:00",
+  "uptime": "1d1h0m10s",
+  "clients": 2,
+  "subscriptions": 7,
+  "channels": 4,
+  "total_msgs": 13,
+  "total_bytes": 858,
+  "in_msgs": 400,
+  "in_bytes": 51200,
+  "out_msgs": 800,
+  "out_bytes": 64000,
+  "open_fds": 41,
+  "max_fds": 1024
+}}"""
+
+
+def test_every_byte_of_a_clustered_server():
+    """O306, O317: keys, order and layout."""
+    source = source_of(busy().state)
+    source.process = CLUSTERED
+    assert text_of(source, "serverz") == GOLDEN
+
+
+def test_group():
+    """O474: beside the id that it shares with others; its members are those of one cluster."""
+    source = source_of(State())
+    source.process, source.current = CLUSTERED, GROUPED
+    assert list(page(source, "serverz").items())[:2] == [("cluster_id", "orders"), ("cluster_group", "eu")]
+
+
+@pytest.mark.parametrize("state", list(ServerState))
+def test_state(state):
+    """O318: in the words of the original."""
+    source = source_of(State())
+    source.process = replace(STANDALONE, state=state)
+    assert page(source, "serverz")["state"] == state.value
+
+
+def test_a_standalone_server_has_no_role():
+    """O317: the keys are absent unless clustered."""
+    document = page(source_of(State()), "serverz")
+    assert "role" not in document
+    assert "node_id" not in document
+
+
+def test_a_node_that_is_not_recovered_has_no_id_yet():
+    """O310, O317: the role is known, the id is not."""
+    source = source_of(None)
+    source.process = replace(CLUSTERED, role="Follower", node_id="")
+    document = page(source, "serverz")
+    assert document["role"] == "Follower"
+    assert "node_id" not in document
+
+
+def test_before_recovery_everything_is_zero():
+    """O310: what is not known is shown as nothing; traffic is this process's and known."""
+    document = page(source_of(None), "serverz")
+    keys = ("clients", "subscriptions", "channels", "total_msgs", "total_bytes")
+    assert [document[key] for key in keys] == [0] * len(keys)
+    assert (document["in_msgs"], document["out_msgs"]) == (400, 800)
+
+
+@pytest.mark.parametrize(
+    ("descriptors", "shown"),
+    [((41, 1024), {"open_fds": 41, "max_fds": 1024}), ((41, 0), {"open_fds": 41}), ((0, 0), {})],
+)
+def test_descriptors_that_are_not_known_are_absent(descriptors, shown):
+    """O317: absent if 0."""
+    answer = StreamingEndpoints(source_of(State()), lambda: descriptors).respond("/streaming/serverz", "")
+    document = json.loads("".join(answer.body))
+    assert {key: document[key] for key in ("open_fds", "max_fds") if key in document} == shown
+
+
+def test_closing_keeps_what_is_durable_and_unsubscribing_does_not():
+    """O321: plain ones and members go, offline durables stay, and a durable group stays as one."""
+    machine = busy()
+    source = source_of(machine.state)
+
+    def count():
+        return page(source, "serverz")["subscriptions"]
+
+    assert count() == 7
+    machine.apply(subscribe(8, channel_id=ORDERS, client_id="billing", queue_group="paid", durable="d"))
+    assert count() == 8
+    machine.apply(CloseSubscription(6))
+    assert count() == 7
+    machine.apply(CloseSubscription(8))
+    assert count() == 7
+    machine.apply(CloseSubscription(3))
+    assert count() == 7
+    machine.apply(CloseSubscription(1))
+    assert count() == 6
+    machine.apply(Unsubscribe(2), Unsubscribe(3))
+    assert count() == 4
+    machine.apply(subscribe(9, channel_id=ORDERS, client_id="shop", queue_group="paid", durable="d"), Unsubscribe(9))
+    assert count() == 3
+    machine.apply(CloseClient("shop"), CloseClient("billing"))
+    assert count() == 1
+
+
+def test_each_request_shows_the_figures_of_its_time():
+    """O317: nothing is kept from the request before."""
+    machine = busy()
+    source = source_of(machine.state)
+    text_of(source, "serverz")
+    source.counters = replace(source.counters, in_msgs=7)
+    source.known = State()
+    document = page(source, "serverz")
+    assert (document["in_msgs"], document["channels"], document["total_msgs"]) == (7, 0, 0)
+
+
+@pytest.mark.parametrize(("channels", "pieces"), [(0, 1), (SLICE_SIZE, 1), (3 * SLICE_SIZE, 3)])
+def test_few_channels_are_one_piece(channels, pieces):
+    """O311: probes ask for this page, so it is sent at once unless summing takes long."""
+    answer = StreamingEndpoints(source_of(crowded(channels)), lambda: (1, 2)).respond("/streaming/serverz", "")
+    assert len(list(answer.body)) == pieces

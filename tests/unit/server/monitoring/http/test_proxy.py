@@ -1,0 +1,400 @@
+"""Covers server/monitoring/http/proxy.py: the endpoints of a real NATS server and of a faulty one."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from server.monitoring.http.limits import HttpLimits
+from tests.support.nats_process import NatsProcess
+from tests.support.ports import HOST, free_port
+from tests.unit.server.monitoring.http_harness import Client, Reply, fetch, serving, until
+
+PAGES = ("/varz", "/connz", "/routez", "/gatewayz", "/leafz", "/subsz", "/accountz", "/accstatz", "/jsz", "/ipqueuesz")
+
+
+@pytest.fixture(scope="module")
+def monitored() -> Iterator[int]:
+    """Monitoring port of a real nats-server."""
+    port = free_port()
+    with NatsProcess(options=("-m", str(port))):
+        yield port
+
+
+def page_headers(reply: Reply) -> dict[str, str]:
+    """The headers that are about the page."""
+    names = ("content-type", "content-length", "access-control-allow-origin", "x-content-type-options", "location")
+    return {name: reply.headers[name] for name in names if name in reply.headers}
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("page", PAGES)
+async def test_pages_of_the_nats_server(monitored: int, page: str) -> None:
+    """O303: each of its pages, with what is in it."""
+    async with serving(has_child=True, child_port=lambda: monitored) as server:
+        direct, proxied = await fetch(monitored, page), await fetch(server.port, page)
+    assert (proxied.status, proxied.headers["content-type"]) == (200, "application/json")
+    assert proxied.headers["access-control-allow-origin"] == "*"
+    assert json.loads(proxied.body).keys() == json.loads(direct.body).keys()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    "target",
+    [
+        "/",
+        "/healthz",
+        "/healthz?js-enabled-only=1",
+        "/healthz?callback=f",
+        "/subsz?callback=f%20g",
+        "/no-such-page",
+        "/varz/",
+        "//varz",
+        "/a/../varz?x",
+    ],
+)
+@pytest.mark.parametrize("method", ["GET", "HEAD"])
+async def test_pages_are_untouched(monitored: int, target: str, method: str) -> None:
+    """O303: status, content type, CORS header, length, redirect and body are those of the NATS server."""
+    async with serving(has_child=True, child_port=lambda: monitored) as server:
+        direct, proxied = await fetch(monitored, target, method), await fetch(server.port, target, method)
+    assert proxied.status == direct.status
+    if "subsz" in target:  # it has the time, with more digits or less
+        for reply in (proxied, direct):
+            reply.body = b""
+            del reply.headers["content-length"]
+    assert page_headers(proxied) == page_headers(direct)
+    assert proxied.body == direct.body
+
+
+@pytest.mark.asyncio
+async def test_our_health_beside_the_nats_servers(monitored: int) -> None:
+    """O303, O304: the NATS server answers a plain `/healthz`, and this server answers it when `kind` is given."""
+    async with serving(has_child=True, child_port=lambda: monitored) as server:
+        theirs = await fetch(server.port, "/healthz?js-server-only=true")
+        ours = await fetch(server.port, "/healthz?kind=no")
+    assert theirs.body == b'{"status":"ok"}'
+    assert ours.status == 400
+    assert "must be one of live, ready" in ours.text
+
+
+@pytest.mark.asyncio
+async def test_a_child_that_comes_back_elsewhere(monitored: int) -> None:
+    """O303: the reply is a one-line 502 while the child is down or not listening; afterwards its new port is used."""
+    port = 0
+    async with serving(has_child=True, child_port=lambda: port) as server, Client(server.port) as client:
+
+        async def asked() -> Reply:
+            client.ask("/varz")
+            return await client.reply()
+
+        down = await asked()
+        port = free_port()
+        refused = await asked()
+        port = monitored
+        assert (await asked()).status == 200
+    assert (down.status, down.text) == (502, "502 the NATS server is not running at the moment\n")
+    assert (refused.status, refused.text) == (502, "502 the NATS server did not respond: connection refused\n")
+
+
+Upstream = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+
+
+@asynccontextmanager
+async def upstream(serve: Upstream) -> AsyncIterator[int]:
+    """Port of a server that does this with each connection, and closes it."""
+    running: set[asyncio.Task[None] | None] = set()
+
+    async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        running.add(asyncio.current_task())
+        writer.transport.set_write_buffer_limits(0)  # drain() must empty the buffer, which abort() discards
+        try:
+            await serve(reader, writer)
+        except (OSError, asyncio.CancelledError):
+            pass
+        finally:
+            writer.transport.abort()
+            running.discard(asyncio.current_task())
+
+    listening = await asyncio.start_server(handle, HOST, 0)
+    try:
+        yield listening.sockets[0].getsockname()[1]
+    finally:
+        listening.close()
+        for task in list(running):
+            assert task is not None
+            task.cancel()
+        await until(lambda: not running)
+
+
+async def head(reader: asyncio.StreamReader) -> bytes:
+    """A request's head."""
+    return await reader.readuntil(b"\r\n\r\n")
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("target", "line"),
+    [
+        ("/connz?sort=a%2Fb&x=%C3%BC+c&&=", b"GET /connz?sort=a%2Fb&x=%C3%BC+c&&= HTTP/1.1"),
+        ("//elsewhere.example/x", b"GET //elsewhere.example/x HTTP/1.1"),
+        ("http://elsewhere.example:1/x", b"GET /x HTTP/1.1"),
+        ("/a%0d%0aX:y", b"GET /a%0d%0aX:y HTTP/1.1"),
+        ("/{a}|'\"<>`^\\", b"GET /{a}|'\"<>`^\\ HTTP/1.1"),
+        ("/../../x", b"GET /../../x HTTP/1.1"),
+    ],
+)
+async def test_the_child_sees_path_and_query_only(target: str, line: bytes) -> None:
+    """O303: both as the client wrote them, whatever host it names; and none of its headers."""
+    seen = b""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        nonlocal seen
+        seen = await head(reader)
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+        await writer.drain()
+
+    async with upstream(serve) as port, serving(has_child=True, child_port=lambda: port) as server:
+        lines = ("Authorization: secret", "Cookie: secret", "X-Forwarded-For: secret")
+        reply = await fetch(server.port, target, "GET", *lines)
+    assert reply.body == b"ok"
+    assert seen == line + b"\r\nHost: %s:%d\r\nConnection: close\r\n\r\n" % (HOST.encode(), port)
+
+
+@pytest.mark.asyncio
+async def test_headers_of_the_page_pass_and_those_of_the_connection_do_not() -> None:
+    """RFC 9110, 7.6.1; a compressed body stays compressed."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await head(reader)
+        writer.write(
+            b"HTTP/1.1 418 Teapot\r\nServer: theirs/1.0\r\nContent-Type: text/x\r\nContent-Encoding: gzip\r\n"
+            b"Access-Control-Allow-Origin: *\r\nKeep-Alive: timeout=5\r\nConnection: close\r\n"
+            b"Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"
+        )
+        await writer.drain()
+
+    async with (
+        upstream(serve) as port,
+        serving(has_child=True, child_port=lambda: port) as server,
+        Client(server.port) as client,
+    ):
+        for _ in range(2):  # our connection does not close with theirs
+            client.ask("/x")
+            reply = await client.reply()
+    assert (reply.status, reply.body) == (418, b"abc")
+    assert (
+        reply.headers.items()
+        >= {
+            "content-type": "text/x",
+            "content-encoding": "gzip",
+            "access-control-allow-origin": "*",
+            "server": "nats-streaming-server",
+        }.items()
+    )
+    assert "keep-alive" not in reply.headers
+
+
+@pytest.mark.asyncio
+async def test_a_page_is_passed_on_while_it_comes() -> None:
+    """Nothing is kept back until its end."""
+    more = asyncio.Event()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await head(reader)
+        writer.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n")
+        await more.wait()
+        writer.write(b"4\r\nlast\r\n0\r\n\r\n")
+        await writer.drain()
+
+    async with (
+        upstream(serve) as port,
+        serving(has_child=True, child_port=lambda: port) as server,
+        Client(server.port) as client,
+    ):
+        client.ask("/x")
+        await client.reader.readuntil(b"first")
+        more.set()
+        assert b"last" in await client.reader.readuntil(b"\r\n0\r\n\r\n")
+
+
+@pytest.mark.asyncio
+async def test_a_large_page_of_the_child() -> None:
+    """It passes whole; with a client that does not read, the child is not read either, and the client cut off."""
+    size = 50_000_000
+    written = 0
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        nonlocal written
+        await head(reader)
+        written = 0
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % size)
+        while written < size:
+            writer.write(b"x" * 100_000)
+            written += 100_000
+            await writer.drain()
+
+    async with upstream(serve) as port:
+        async with serving(has_child=True, child_port=lambda: port) as server:
+            assert (await fetch(server.port, "/x")).body == b"x" * size
+        async with (
+            serving(has_child=True, child_port=lambda: port, limits=HttpLimits(write_s=0.3)) as server,
+            Client(server.port) as client,
+        ):
+            client.writer.transport.pause_reading()
+            client.ask("/x")
+            await until(lambda: written < size)
+            await until(lambda: server.connection_count == 0)
+    assert written < size
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("answer", "reason"),
+    [
+        (b"", "invalid HTTP response"),
+        (b"garbage\r\n\r\n", "invalid HTTP response"),
+        (b"HTTP/1.1 200 OK\r\nContent-Le", "invalid HTTP response"),
+        (b"HTTP/1.1 200 OK\r\nX: " + b"x" * 100_000 + b"\r\n\r\n", "invalid HTTP response"),
+    ],
+)
+async def test_a_child_that_speaks_no_http(answer: bytes, reason: str) -> None:
+    """O303: the reply is a one-line 502, and the client's connection stays open."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await head(reader)
+        writer.write(answer)
+        await writer.drain()
+        writer.close()
+        await writer.wait_closed()
+
+    async with (
+        upstream(serve) as port,
+        serving(has_child=True, child_port=lambda: port) as server,
+        Client(server.port) as client,
+    ):
+        client.ask("/x")
+        reply = await client.reply()
+        client.ask("/metrics")
+        assert (await client.reply()).status == 200
+    assert (reply.status, reply.text) == (502, f"502 the NATS server did not respond: {reason}\n")
+
+
+@pytest.mark.asyncio
+async def test_a_child_that_hangs() -> None:
+    """O303: 502 after a time, and our own pages meanwhile."""
+    asked = asyncio.Event()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await head(reader)
+        asked.set()
+        await reader.read()
+
+    async with (
+        upstream(serve) as port,
+        serving(has_child=True, child_port=lambda: port, limits=HttpLimits(child_read_s=0.5)) as server,
+    ):
+        waiting = asyncio.create_task(fetch(server.port, "/x"))
+        await asked.wait()
+        assert (await fetch(server.port, "/healthz?kind=live")).status == 200
+        reply = await waiting
+    assert (reply.status, reply.text) == (502, "502 the NATS server did not respond: timeout\n")
+
+
+@pytest.mark.asyncio
+async def test_an_answer_may_take_longer_than_a_head() -> None:
+    """The time for a request's head is over once it is complete."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.read()
+
+    limits = HttpLimits(head_s=0.5, child_read_s=1)
+    async with upstream(serve) as port, serving(has_child=True, child_port=lambda: port, limits=limits) as server:
+        assert (await fetch(server.port, "/x")).status == 502
+
+
+@pytest.mark.asyncio
+async def test_a_client_that_leaves_is_not_served_on() -> None:
+    """The child's page is given up with the client, not when the child answers at last."""
+    asked, left = asyncio.Event(), asyncio.Event()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await head(reader)
+        asked.set()
+        await reader.read()
+        left.set()
+
+    limits = HttpLimits(child_read_s=1000, response_s=1000)
+    async with upstream(serve) as port, serving(has_child=True, child_port=lambda: port, limits=limits) as server:
+        async with Client(server.port) as client:
+            client.ask("/x")
+            await asked.wait()
+        async with asyncio.timeout(20):
+            await left.wait()
+
+
+@pytest.mark.asyncio
+async def test_a_crowd_before_a_hanging_child() -> None:
+    """O303: connections to the child are limited, and a request that gets none in time receives 502.
+
+    This server's own endpoints do not wait for those requests.
+    """
+    connections = 0
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        nonlocal connections
+        connections += 1
+        await reader.read()
+
+    limits = HttpLimits(child_connections_max=2, child_connect_s=0.3, child_read_s=1)
+    async with upstream(serve) as port, serving(has_child=True, child_port=lambda: port, limits=limits) as server:
+        crowd = [asyncio.create_task(fetch(server.port, "/x")) for _ in range(20)]
+        await until(lambda: connections == 2)
+        assert (await fetch(server.port, "/streaming/small")).status == 200
+        replies = await asyncio.gather(*crowd)
+    assert {reply.status for reply in replies} == {502}
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("ends", [True, False])
+async def test_a_child_that_fails_amid_a_page(ends: bool) -> None:
+    """The client must see that it has not got everything, whether the child dies or hangs."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await head(reader)
+        writer.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n")
+        await writer.drain()
+        if not ends:
+            await reader.read()
+
+    async with (
+        upstream(serve) as port,
+        serving(has_child=True, child_port=lambda: port, limits=HttpLimits(child_read_s=0.3)) as server,
+    ):
+        with pytest.raises(asyncio.IncompleteReadError):
+            await fetch(server.port, "/x")
+        assert (await fetch(server.port, "/metrics")).status == 200
+
+
+@pytest.mark.asyncio
+async def test_stop_amid_a_hanging_page() -> None:
+    """A child that hangs does not keep the server."""
+    asked = asyncio.Event()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await head(reader)
+        asked.set()
+        await reader.read()
+
+    async with (
+        upstream(serve) as port,
+        serving(has_child=True, child_port=lambda: port) as server,
+        Client(server.port) as client,
+    ):
+        client.ask("/x")
+        await asked.wait()
+        async with asyncio.timeout(10):
+            await server.stop()
+        assert await client.end() == b""

@@ -1,0 +1,508 @@
+"""Covers server/monitoring/http/server.py, handler.py and chunked.py: responses as HTTP clients see them."""
+
+import asyncio
+import json
+import logging
+from collections.abc import Iterator
+
+import pytest
+
+from server.monitoring.http.limits import CHUNK_BYTES, PRODUCE_NS, HttpLimits
+from server.monitoring.http.listener import MonitorPortError
+from server.monitoring.response import EndpointResponse
+from tests.support.ports import HOST, is_served
+from tests.unit.server.monitoring.http_harness import Client, Pages, Producer, fetch, serving, text_page, until
+
+TIME_SLICE_NS = 500_000
+HEAD_PIECES = CHUNK_BYTES // 1000 + 1
+"""The number of `Producer` chunks after which a response counts as long."""
+
+
+@pytest.mark.asyncio
+async def test_a_page_is_sent_as_it_was_made() -> None:
+    """O305, O306: path and raw query reach the page; status, content type, headers and body reach the client."""
+    pages = Pages()
+    async with serving(pages) as server:
+        reply = await fetch(server.port, "/streaming/serverz?a=%20&b")
+    assert reply.status == 200
+    assert json.loads(reply.body) == {"q": "a=%20&b"}
+    assert reply.headers["content-type"] == "application/json"
+    assert reply.headers["access-control-allow-origin"] == "*"
+    assert pages.asked == ["/streaming/serverz"]
+
+
+@pytest.mark.asyncio
+async def test_a_page_of_one_piece_has_a_length() -> None:
+    """Small pages come whole, with their length."""
+    async with serving() as server:
+        reply = await fetch(server.port, "/streaming/small")
+    assert reply.headers["content-length"] == "5"
+    assert "transfer-encoding" not in reply.headers
+    assert reply.body == b"small"
+
+
+@pytest.mark.asyncio
+async def test_a_page_of_many_pieces_is_streamed() -> None:
+    """Longer pages come in chunks of a useful size, whole and in order."""
+    pages = Pages()
+    pages.pages["/streaming/long"] = lambda query: text_page(f"{number:06}\n" for number in range(100_000))
+    async with serving(pages) as server:
+        reply = await fetch(server.port, "/streaming/long")
+    assert reply.headers["transfer-encoding"] == "chunked"
+    assert reply.text == "".join(f"{number:06}\n" for number in range(100_000))
+    assert len(reply.chunks) < 1000
+
+
+@pytest.mark.asyncio
+async def test_empty_pieces_do_not_end_a_page() -> None:
+    """A chunk of no bytes would be the last one."""
+    pages = Pages()
+    pages.pages["/streaming/gaps"] = lambda query: text_page(["", "", "a", *[""] * 1000, "b", "", "c"])
+    async with serving(pages) as server:
+        assert (await fetch(server.port, "/streaming/gaps")).body == b"abc"
+
+
+@pytest.mark.asyncio
+async def test_an_old_client_gets_no_chunks() -> None:
+    """HTTP/1.0 knows none: the end of the connection is the end of the page."""
+    pages = Pages()
+    pages.pages["/streaming/long"] = Producer(100).page
+    async with serving(pages) as server, Client(server.port) as client:
+        client.send(b"GET /streaming/long HTTP/1.0\r\n\r\n")
+        reply = await client.reply()
+    assert "transfer-encoding" not in reply.headers
+    assert reply.body == b"x" * 100_000
+
+
+@pytest.mark.asyncio
+async def test_text_beyond_ascii_is_utf8() -> None:
+    """Lengths are of bytes."""
+    pages = Pages()
+    pages.pages["/streaming/text"] = lambda query: text_page(["\u00fc\u4e2d"])
+    async with serving(pages) as server:
+        reply = await fetch(server.port, "/streaming/text")
+    assert reply.body == "\u00fc\u4e2d".encode()
+
+
+@pytest.mark.asyncio
+async def test_a_page_without_a_body() -> None:
+    """O316: 204 has none, and the connection can be used on."""
+    async with serving() as server, Client(server.port) as client:
+        client.ask("/streaming/nothing")
+        assert (await client.reply()).status == 204
+        client.ask("/streaming/small")
+        assert (await client.reply()).body == b"small"
+
+
+@pytest.mark.asyncio
+async def test_metrics() -> None:
+    """`/metrics` is asked with the raw query."""
+    pages = Pages()
+    async with serving(pages) as server:
+        reply = await fetch(server.port, "/metrics?name=a%20b")
+    assert (reply.status, reply.body) == (200, b"up 1\n")
+    assert reply.headers["content-type"] == "text/plain; version=0.0.4"
+    assert pages.metrics_queries == ["name=a%20b"]
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("target", ["/healthz", "/healthz?kind=ready", "/healthz?kind=live"])
+async def test_health_without_a_child(target: str) -> None:
+    """O304: with `-ns`, this server also answers the plain health endpoint."""
+    async with serving() as server:
+        reply = await fetch(server.port, target)
+    assert (reply.status, reply.body) == (200, b'{"status":"ok"}')
+    assert reply.headers["content-type"] == "application/json"
+
+
+@pytest.mark.asyncio
+async def test_unknown_streaming_page() -> None:
+    """O305: 404 with the original's text."""
+    async with serving() as server:
+        reply = await fetch(server.port, "/streaming/")
+    assert (reply.status, reply.body) == (404, b"404 page not found\n")
+    assert reply.headers["content-type"] == "text/plain; charset=utf-8"
+
+
+@pytest.mark.asyncio
+async def test_pages_of_an_external_nats_server() -> None:
+    """O304: 404 with a hint where to look, in one line."""
+    async with serving() as server:
+        reply = await fetch(server.port, "/varz")
+    assert reply.status == 404
+    assert "its own monitoring port" in reply.text
+    assert reply.text.count("\n") == 1
+
+
+@pytest.mark.asyncio
+async def test_streaming_pages_are_not_moved() -> None:
+    """O305: whatever the base path is."""
+    async with serving(base_path="/nats") as server:
+        assert (await fetch(server.port, "/streaming/small")).body == b"small"
+        assert (await fetch(server.port, "/metrics")).status == 200
+        assert (await fetch(server.port, "/nats/streaming/small")).status == 404
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    "target", ["/streaming/small", "/streaming/long", "/metrics", "/healthz", "/varz", "/streaming/nothing"]
+)
+async def test_head_has_no_body(target: str) -> None:
+    """O305: HEAD returns the same status and headers as GET, and the next reply follows immediately.
+
+    This holds however many time slices it took to find that the response is long.
+    """
+    pages = Pages()
+    long = Producer(1000, costs_ns=TIME_SLICE_NS)
+    pages.pages["/streaming/long"] = long.page
+    async with serving(pages) as server, Client(server.port) as client:
+        client.ask(target, "HEAD")
+        head = await client.reply(to_head=True)
+        produced = long.produced
+        client.ask(target)
+        reply = await client.reply()
+    assert head.status == reply.status
+    assert head.headers["server"] == "nats-streaming-server"
+    assert head.headers.get("content-type") == reply.headers.get("content-type")
+    assert head.headers.get("content-length") == reply.headers.get("content-length")
+    assert produced <= HEAD_PIECES
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE", "CONNECT"])
+async def test_other_methods_are_refused(method: str) -> None:
+    """A deliberate difference from O305: 405, which names the methods that are allowed."""
+    pages = Pages()
+    async with serving(pages) as server:
+        reply = await fetch(server.port, "/streaming/small" if method != "CONNECT" else "host:80", method)
+    assert reply.status == 405
+    assert reply.headers["allow"] == "GET, HEAD"
+    assert pages.asked == []
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    "lines", [("Content-Length: 3", "", "abc"), ("Transfer-Encoding: chunked", "", "3\r\nabc\r\n0", "")]
+)
+@pytest.mark.parametrize(("method", "status"), [("GET", 413), ("HEAD", 413), ("POST", 405)])
+async def test_bodies_are_refused(method: str, status: int, lines: tuple[str, ...]) -> None:
+    """A request with a body is refused, and its connection closed."""
+    pages = Pages()
+    async with serving(pages) as server, Client(server.port) as client:
+        client.ask("/streaming/small", method, *lines)
+        reply = await client.reply(to_head=method == "HEAD")
+        assert reply.status == status
+        assert reply.headers["connection"] == "close"
+        assert await client.end() == b""
+    assert pages.asked == []
+
+
+@pytest.mark.asyncio
+async def test_a_long_body_is_not_awaited() -> None:
+    """The refusal comes before the body, of which nothing is kept: the connection is closed before its end."""
+    async with serving() as server, Client(server.port) as client:
+        client.ask("/streaming/small", "GET", f"Content-Length: {1 << 40}")
+        assert (await client.reply()).status == 413
+
+        async def sends() -> None:
+            while True:
+                client.send(b"x" * CHUNK_BYTES)
+                await client.writer.drain()
+
+        async with asyncio.timeout(30):
+            with pytest.raises(OSError):
+                await sends()
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    "request_bytes",
+    [
+        b"secret-token\r\n\r\n",
+        b"GET / secret-token\r\n\r\n",
+        b"GET / HTTP/1.1\r\nAuthorization secret-token\r\n\r\n",
+        b"GET / HTTP/1.1\r\nContent-Length: secret-token\r\n\r\n",
+        b"GET / HTTP/1.1\r\nX: " + b"secret-token" * 1000 + b"\r\n\r\n",
+        b"GET /" + b"secret-token" * 1000 + b" HTTP/1.1\r\n\r\n",
+        b"GET / HTTP/1.1\r\n" + b"X: secret-token\r\n" * 100 + b"\r\n",
+        b"GET secret-token HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
+    ],
+)
+async def test_bad_requests(request_bytes: bytes, caplog: pytest.LogCaptureFixture) -> None:
+    """400 in one line that shows nothing of the request, the connection ends, and nothing is logged."""
+    async with serving() as server, Client(server.port) as client:
+        client.send(request_bytes)
+        answer = await client.end()
+    assert answer.split(b" ", 2)[1] == b"400"
+    assert b"secret" not in answer
+    assert answer.partition(b"\r\n\r\n")[2].count(b"\n") == 1
+    assert caplog.records == []
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("version", ["HTTP/0.9", "HTTP/2.0"])
+async def test_other_versions_are_refused(version: str) -> None:
+    """505, and the connection ends: what would follow is not what we understand."""
+    async with serving() as server, Client(server.port) as client:
+        client.send(f"GET /streaming/small {version}\r\nHost: x\r\n\r\n".encode())
+        assert (await client.reply()).status == 505
+        assert await client.end() == b""
+
+
+@pytest.mark.asyncio
+async def test_the_port_does_not_tell_what_it_runs_with() -> None:
+    """Responses, including errors, name this server and give no version."""
+    async with serving() as server:
+        replies = [await fetch(server.port, target) for target in ("/metrics", "/varz", "x")]
+        async with Client(server.port) as client:
+            client.send(b"bad\r\n\r\n")
+            replies.append(await client.reply())
+    assert {reply.headers["server"] for reply in replies} == {"nats-streaming-server"}
+
+
+@pytest.mark.asyncio
+async def test_a_connection_serves_many_requests() -> None:
+    """Keep-alive, with requests one by one and all at once; the answers come in order."""
+    async with serving() as server, Client(server.port) as client:
+        for number in range(3):
+            client.ask(f"/streaming/serverz?{number}")
+            assert json.loads((await client.reply()).body) == {"q": str(number)}
+        client.send(b"".join(b"GET /streaming/serverz?%d HTTP/1.1\r\nHost: x\r\n\r\n" % n for n in range(200)))
+        assert [json.loads((await client.reply()).body)["q"] for _ in range(200)] == [str(n) for n in range(200)]
+
+
+@pytest.mark.asyncio
+async def test_a_client_may_ask_for_the_end() -> None:
+    """`Connection: close` closes after the response; an upgrade request is not honoured and also closes."""
+    async with serving() as server:
+        for lines in (("Connection: close",), ("Connection: Upgrade", "Upgrade: websocket")):
+            async with Client(server.port) as client:
+                client.ask("/streaming/small", "GET", *lines)
+                assert (await client.reply()).body == b"small"
+                assert await client.end() == b""
+
+
+@pytest.mark.asyncio
+async def test_a_page_that_fails(caplog: pytest.LogCaptureFixture) -> None:
+    """A bug in an endpoint is logged once and answered with a generic line, and the port keeps serving."""
+    pages = Pages()
+
+    def fails(_query: str) -> EndpointResponse:
+        raise ValueError("secret")
+
+    pages.pages["/streaming/bad"] = fails
+    async with serving(pages) as server, Client(server.port) as client:
+        client.ask("/streaming/bad?token=secret")
+        reply = await client.reply()
+        client.ask("/streaming/small")
+        assert (await client.reply()).status == 200
+    assert reply.status == 500
+    assert "secret" not in reply.text
+    assert [record.getMessage() for record in caplog.records] == ["monitoring request failed: path=/streaming/bad"]
+
+
+@pytest.mark.asyncio
+async def test_a_page_that_fails_midway(caplog: pytest.LogCaptureFixture) -> None:
+    """The client must see that it has not got everything: the connection ends without the last chunk."""
+    pages = Pages()
+
+    def pieces() -> Iterator[str]:
+        for _ in range(200):
+            yield "x" * 1000
+        raise ValueError("broken")
+
+    pages.pages["/streaming/bad"] = lambda query: text_page(pieces())
+    async with serving(pages) as server:
+        with pytest.raises(asyncio.IncompleteReadError):
+            await fetch(server.port, "/streaming/bad")
+        assert (await fetch(server.port, "/streaming/small")).status == 200
+    assert [record.levelno for record in caplog.records] == [logging.ERROR]
+
+
+async def ticks(loop_turns: list[int]) -> None:
+    """Count loop iterations, as a background task."""
+    while True:
+        loop_turns[0] += 1
+        await asyncio.sleep(0)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("readers", [1, 4])
+async def test_producing_gives_the_loop_its_turns(readers: int) -> None:
+    """O311: one loop iteration produces a bounded number of chunks, however many responses are being sent."""
+    turns = [0]
+    made_in: list[int] = []
+    pages = Pages()
+
+    def pieces() -> Iterator[str]:
+        for piece in Producer(100, costs_ns=TIME_SLICE_NS).page("").body:
+            made_in.append(turns[0])
+            yield piece
+
+    pages.pages["/streaming/slow"] = lambda query: text_page(pieces())
+    async with serving(pages) as server:
+        ticking = asyncio.create_task(ticks(turns))
+        replies = await asyncio.gather(*(fetch(server.port, "/streaming/slow") for _ in range(readers)))
+        ticking.cancel()
+    assert {reply.body for reply in replies} == {b"x" * 100_000}
+    most = max(made_in.count(turn) for turn in set(made_in))
+    assert (
+        most <= 2 * PRODUCE_NS // TIME_SLICE_NS
+    )  # one page's turn; a second one may begin in the turn the first one ends
+    assert len(made_in) == 100 * readers
+
+
+@pytest.mark.asyncio
+async def test_a_page_of_50_mb_is_produced_as_it_is_read() -> None:
+    """O311: a client that reads gets it whole; one that does not read stops the producing, and is cut off."""
+    pages = Pages()
+    producer = Producer(800, "x" * CHUNK_BYTES)
+    pages.pages["/streaming/huge"] = producer.page
+    turns = [0]
+    async with serving(pages, limits=HttpLimits(write_s=0.3, large_responses_max=1)) as server:
+        ticking = asyncio.create_task(ticks(turns))
+        async with Client(server.port) as client:
+            client.writer.transport.pause_reading()
+            client.ask("/streaming/huge")
+            await until(lambda: producer.is_closed)
+            assert 0 < producer.produced < 400  # what the kernel holds, and not the page
+            assert turns[0] > 100
+        assert server.connection_count == 0
+        whole = await fetch(server.port, "/streaming/huge")  # the only place is free again
+        ticking.cancel()
+    assert len(whole.body) == 800 * CHUNK_BYTES
+
+
+@pytest.mark.asyncio
+async def test_a_steady_drip_reader_is_cut_off_as_well() -> None:
+    """A page has a time for all of it."""
+    pages = Pages()
+    producer = Producer(10**9, "x" * CHUNK_BYTES)
+    pages.pages["/streaming/endless"] = producer.page
+    async with serving(pages, limits=HttpLimits(response_s=0.3)) as server:
+        with pytest.raises(asyncio.IncompleteReadError):
+            await fetch(server.port, "/streaming/endless")
+        await until(lambda: producer.is_closed)
+        assert (await fetch(server.port, "/streaming/small")).status == 200
+
+
+@pytest.mark.asyncio
+async def test_production_ends_when_the_client_leaves() -> None:
+    """O311: no work is spent on a response that has no reader."""
+    pages = Pages()
+    producer = Producer(10**9)
+    pages.pages["/streaming/endless"] = producer.page
+    async with serving(pages) as server:
+        async with Client(server.port) as client:
+            client.ask("/streaming/endless")
+            await client.reader.readexactly(100_000)
+        await until(lambda: producer.is_closed)
+        await until(lambda: server.connection_count == 0)
+
+
+@pytest.mark.asyncio
+async def test_few_long_pages_at_a_time() -> None:
+    """Further long pages wait until one is sent; small pages and health do not."""
+    pages = Pages()
+    stuck = Producer(800, "x" * CHUNK_BYTES)
+    pages.pages["/streaming/huge"] = stuck.page
+    later = Producer(100)
+    pages.pages["/streaming/long"] = later.page
+    async with serving(pages, limits=HttpLimits(large_responses_max=1)) as server, Client(server.port) as first:
+        first.writer.transport.pause_reading()
+        first.ask("/streaming/huge")
+        await until(lambda: stuck.produced > 2)
+        async with Client(server.port) as second:
+            second.ask("/streaming/long")
+            await until(lambda: later.produced == HEAD_PIECES)
+            assert (await fetch(server.port, "/streaming/small")).status == 200
+            assert (await fetch(server.port, "/healthz?kind=live")).status == 200
+            assert later.produced == HEAD_PIECES
+            first.writer.transport.abort()
+            assert (await second.reply()).body == b"x" * 100_000
+
+
+@pytest.mark.asyncio
+async def test_waiting_for_a_long_page_is_bounded() -> None:
+    """A request that waits too long gets 503."""
+    pages = Pages()
+    stuck = Producer(800, "x" * CHUNK_BYTES)
+    pages.pages["/streaming/huge"] = stuck.page
+    async with (
+        serving(pages, limits=HttpLimits(large_responses_max=1, response_wait_s=0.1)) as server,
+        Client(server.port) as first,
+    ):
+        first.writer.transport.pause_reading()
+        first.ask("/streaming/huge")
+        await until(lambda: stuck.produced > 2)
+        reply = await fetch(server.port, "/streaming/huge")
+    assert reply.status == 503
+    assert reply.text == "503 too many concurrent large responses, try again later\n"
+
+
+@pytest.mark.asyncio
+async def test_a_taken_port() -> None:
+    """O302: the error has the text for the log, and the server that holds the port keeps serving."""
+    async with serving() as first:
+        with pytest.raises(MonitorPortError, match=f"listen tcp {HOST}:{first.port}: bind: address already in use$"):
+            async with serving(port=first.port):
+                pass
+        assert (await fetch(first.port, "/metrics")).status == 200
+
+
+@pytest.mark.asyncio
+async def test_stop_ends_everything() -> None:
+    """Idle connections, half a request, a reader that is stuck: all end, the port is free, twice is harmless."""
+    pages = Pages()
+    stuck = Producer(800, "x" * CHUNK_BYTES)
+    pages.pages["/streaming/huge"] = stuck.page
+    async with (
+        serving(pages) as server,
+        Client(server.port) as idle,
+        Client(server.port) as partial,
+        Client(server.port) as reader,
+    ):
+        idle.ask("/streaming/small")
+        await idle.reply()
+        partial.send(b"GET /streaming/small HT")
+        reader.writer.transport.pause_reading()
+        reader.ask("/streaming/huge")
+        await until(lambda: stuck.produced > 2 and server.connection_count == 3)
+        async with asyncio.timeout(10):
+            await server.stop()
+        assert server.connection_count == 0
+        assert await idle.end() == b""
+        assert await partial.end() == b""
+        assert stuck.is_closed
+        assert not is_served(server.port)
+        await server.stop()
+
+
+@pytest.mark.asyncio
+async def test_stop_lets_an_answer_finish() -> None:
+    """What is being sent, and read, is sent to its end; nothing else is waited for."""
+    pages = Pages()
+    producer = Producer(100, costs_ns=TIME_SLICE_NS)
+    pages.pages["/streaming/slow"] = producer.page
+    async with (
+        serving(pages, limits=HttpLimits(stop_s=1000)) as server,
+        Client(server.port) as idle,
+        Client(server.port) as client,
+    ):
+        idle.ask("/streaming/small")
+        await idle.reply()
+        client.ask("/streaming/slow")
+        await until(lambda: producer.produced > 2)
+        async with asyncio.timeout(20):
+            reply, _ = await asyncio.gather(client.reply(), server.stop())
+        assert reply.body == b"x" * 100_000
+        assert await client.end() == b""
+        assert await idle.end() == b""
+
+
+@pytest.mark.asyncio
+async def test_stop_before_start_is_harmless() -> None:
+    """The composition root stops what it has, started or not."""
+    async with serving() as server:
+        pass
+    await server.stop()

@@ -1,0 +1,66 @@
+"""Covers server/monitoring/metrics/process.py."""
+
+import os
+import resource
+
+import pytest
+
+from server.monitoring.metrics import process
+from server.monitoring.metrics.process import STATM_PATH, ProcessStatistics, read_process
+
+PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+
+
+class Used:
+    """A result of getrusage."""
+
+    ru_maxrss = 3000
+
+
+@pytest.fixture
+def told(monkeypatch):
+    """An operating system with figures of the test's choice."""
+    monkeypatch.setattr(resource, "getrusage", {resource.RUSAGE_SELF: Used}.__getitem__)
+    monkeypatch.setattr(process.time, "process_time", lambda: 1.75)
+    monkeypatch.setattr(process.descriptors, "open_count", lambda: 12)
+    monkeypatch.setattr(process.descriptors, "soft_limit", lambda: 4096)
+
+
+def test_all_figures(told, tmp_path):
+    """Processor time; the second size of statm, in bytes; descriptors."""
+    memory = tmp_path / "statm"
+    memory.write_text("9000 120 40 1 0 80 0\n")
+    assert read_process(memory) == ProcessStatistics(
+        cpu_s=1.75, resident_bytes=120 * PAGE_BYTES, open_fds=12, max_fds=4096
+    )
+
+
+@pytest.mark.parametrize("content", [None, "", "9000\n", "9000 many 40\n", "9000 \u00b2\n"])
+@pytest.mark.parametrize(("platform", "factor"), [("linux", 1024), ("darwin", 1)])
+def test_peak_stands_in_for_memory(told, tmp_path, monkeypatch, content, platform, factor):
+    """Without a readable statm it is the most there ever was: in bytes on macOS, in units of 1024 bytes elsewhere."""
+    monkeypatch.setattr(process.sys, "platform", platform)
+    memory = tmp_path / "statm"
+    if content is not None:
+        memory.write_text(content, encoding="utf-8")
+    assert read_process(memory).resident_bytes == 3000 * factor
+
+
+def test_figures_of_this_process():
+    """The real ones: each is there, and within what the system allows."""
+    figures = read_process()
+    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    assert figures.cpu_s > 0
+    assert figures.open_fds > 0
+    if STATM_PATH.exists():
+        assert 1024 * 1024 < figures.resident_bytes <= peak * 1024 + 64 * 1024 * 1024
+    assert figures.max_fds in (0, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+
+
+def test_time_goes_up():
+    """A counter: work between two looks is seen in the second."""
+    before, used = read_process().cpu_s, 0.0
+    while used <= before:
+        now = resource.getrusage(resource.RUSAGE_SELF)
+        used = now.ru_utime + now.ru_stime
+    assert read_process().cpu_s > before

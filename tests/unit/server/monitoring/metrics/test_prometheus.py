@@ -1,0 +1,543 @@
+"""Covers server/monitoring/metrics/prometheus.py, and the metrics that node.py adds to its endpoint."""
+
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from raft.engine import Role
+from raft.node.statistics import NodeStatistics, PeerStatistics
+from server.broker.delivery.engine import DeliveryStatistics
+from server.extensions.jetstream.status import CopyStatus
+from server.monitoring.endpoints.serverz import RUNTIME
+from server.monitoring.metrics.exposition import CONTENT_TYPE
+from server.monitoring.metrics.process import ProcessStatistics
+from server.monitoring.metrics.prometheus import METRICS, metrics
+from server.monitoring.source import Internals, ServerState, StorageStatistics
+from server.nats.embedded.supervisor import Statistics as ChildStatistics
+from server.version import COMMIT, VERSION
+from store.entries.operations import CreateChannel
+from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE, MonitoringSource
+from tests.unit.server.monitoring.metrics_harness import Family, read
+from tests.unit.server.monitoring.page_harness import OVERHEAD, busy, odd, page, source_of
+from tests.unit.store.builders import Machine
+
+PROCESS = ProcessStatistics(cpu_s=12.5, resident_bytes=90_000_000, open_fds=41, max_fds=1024)
+
+VARZ = {
+    "server_id": "NCHILD", "cpu": 2.5, "mem": 11, "in_bytes": 12, "in_msgs": 13, "out_bytes": 14, "out_msgs": 15,
+    "connections": 16, "subscriptions": 17, "slow_consumers": 18,
+}  # fmt: skip
+
+RAFT = NodeStatistics(
+    role=Role.LEADER,
+    term=7,
+    leader_id="b",
+    is_serving=True,
+    is_suspended=False,
+    members=("a", "b", "c"),
+    last_index=1000,
+    durable_index=999,
+    commit_index=998,
+    last_applied=997,
+    waiting_proposals=6,
+    journal_bytes_in_memory=5000,
+    ticks=4,
+    writes=3,
+    peers=(PeerStatistics("a", True, 990, 991, 2048), PeerStatistics("c", False, 1002, 1003, 0)),
+)
+
+STORAGE = StorageStatistics(
+    durable_index=900,
+    pending_bytes=800,
+    file_bytes=700_000,
+    map_bytes=1_000_000,
+    disk_free_bytes=5_000_000_000,
+    is_disk_low=True,
+    journal_first_index=600,
+    journal_bytes=123_456,
+    journal_sync_count=50,
+    journal_sync_ns=2_500_000_000,
+)
+
+INTERNALS = Internals(
+    raft=RAFT,
+    delivery=DeliveryStatistics(subscriptions=6, pending=21, delivered=797, redelivered=3, stalled=1, waiting=2),
+    storage=STORAGE,
+    child=ChildStatistics(is_running=True, pid=77, port=4222, http_port=8223, starts=3, last_exit=""),
+    is_nats_connected=True,
+    nats_reconnects=4,
+    silent_subscriptions=5,
+    last_loop_lag_ns=1_500_000,
+    longest_iteration_s=0.012,
+    loop_load=0.83,
+    jetstream=(
+        SimpleNamespace(copy_status=lambda: CopyStatus("a", "A", "to", 7, 2, "")),
+        SimpleNamespace(copy_status=lambda: CopyStatus("b", "B", "from", 7, None, "it is away")),
+    ),
+)
+
+_SERVER = ("server_id",)
+_CHANNEL = ("server_id", "server_role", "channel")
+_SUBSCRIPTION = (*_CHANNEL, "client_id", "inbox", "queue_name", "is_durable", "is_offline", "durable_name")
+
+INHERITED = {
+    **dict.fromkeys(("nss_chan_bytes_total", "nss_chan_msgs_total", "nss_chan_last_seq"), ("gauge", _CHANNEL)),
+    **dict.fromkeys(
+        ("nss_chan_subs_last_sent", "nss_chan_subs_pending_count", "nss_chan_subs_max_inflight"),
+        ("gauge", _SUBSCRIPTION),
+    ),
+    **dict.fromkeys(
+        (
+            "nss_server_bytes_total", "nss_server_bytes_in", "nss_server_bytes_out", "nss_server_msgs_total",
+            "nss_server_msgs_in", "nss_server_msgs_out", "nss_server_channels", "nss_server_subscriptions",
+            "nss_server_clients",
+        ),
+        ("counter", _SERVER),
+    ),
+    "nss_server_active": ("gauge", _SERVER),
+    "nss_server_info": (
+        "gauge", ("server_id", "cluster_id", "version", "go_version", "state", "role", "start_time"),
+    ),
+}  # fmt: skip
+"""Types and labels of the exporter 0.16, by name, from its published code."""
+
+
+@pytest.fixture
+def source() -> MonitoringSource:
+    """A clustered leader with everything there can be."""
+    source = source_of(busy().state)
+    source.process, source.rest, source.current = CLUSTERED, INTERNALS, GROUPED
+    return source
+
+
+def text_of(
+    source: MonitoringSource, query: str = "", process: ProcessStatistics = PROCESS, varz: dict | None = VARZ
+) -> str:
+    """The page."""
+    answer = metrics(source, query, process, varz)
+    assert (answer.status, answer.content_type) == (200, CONTENT_TYPE)
+    return "".join(answer.body)
+
+
+def shown(source: MonitoringSource, query: str = "", **how: object) -> dict[str, Family]:
+    """Parse the metrics, checking for duplicate metrics or label sets and that samples follow HELP and TYPE."""
+    return read(text_of(source, query, **how))
+
+
+def plain(source: MonitoringSource, **how: object) -> dict[str, float]:
+    """All figures without labels."""
+    found = shown(source, **how)
+    return {
+        name: family.value()
+        for name, family in found.items()
+        if family.label_names() == {()} and len(family.samples) == 1
+    }
+
+
+# ---- the list
+
+
+def test_every_metric_of_the_list_is_shown_and_no_other(source):
+    """What is documented is what there is: type, help and labels as the list has them."""
+    found = shown(source)
+    assert set(found) == {metric.name for metric in METRICS}
+    for metric in METRICS:
+        family = found[metric.name]
+        assert (family.kind, family.help) == (metric.kind, metric.help)
+        assert family.label_names() == {metric.labels}
+
+
+def test_names_are_unique_and_of_the_usual_form():
+    """Own counters end in _total and own names in the unit where there is one that Prometheus knows."""
+    assert len({metric.name for metric in METRICS}) == len(METRICS)
+    for metric in METRICS:
+        assert metric.help.endswith(".")
+        assert metric.help.isprintable()
+        if not metric.name.startswith(("nss_", "gnatsd_")):
+            assert metric.name.endswith("_total") == (metric.kind == "counter")
+            if metric.unit in ("bytes", "seconds"):
+                assert metric.name.removesuffix("_total").endswith(f"_{metric.unit}")
+
+
+def test_inherited_metrics_are_those_of_the_exporter(source):
+    """Names, types and label order are the same, so that existing dashboards and alerts keep working."""
+    found = {name: family for name, family in shown(source).items() if name.startswith("nss_")}
+    assert {name: family.kind for name, family in found.items()} == {
+        name: kind for name, (kind, _) in INHERITED.items()
+    }
+    assert {name: family.label_names() for name, family in found.items()} == {
+        name: {labels} for name, (_, labels) in INHERITED.items()
+    }
+
+
+# ---- the exporter's figures
+
+
+def test_server_figures(source):
+    """O321, O322, O336: sums of the state, and traffic of this node."""
+    found = shown(source)
+    assert {
+        name: family.values("server_id")
+        for name, family in found.items()
+        if INHERITED.get(name) == ("counter", _SERVER)
+    } == {
+        f"nss_server_{name}": {(CLUSTERED.server_id,): value}
+        for name, value in {
+            "bytes_total": 13 * 66,
+            "msgs_total": 13,
+            "channels": 4,
+            "subscriptions": 7,
+            "clients": 2,
+            "bytes_in": 51_200,
+            "bytes_out": 64_000,
+            "msgs_in": 400,
+            "msgs_out": 800,
+        }.items()
+    }
+
+
+def test_server_figures_are_those_of_the_page(source):
+    """An exporter beside us would show the same."""
+    document = page(source, "serverz")
+    names = {
+        "bytes_total": "total_bytes", "msgs_total": "total_msgs", "bytes_in": "in_bytes", "bytes_out": "out_bytes",
+        "msgs_in": "in_msgs", "msgs_out": "out_msgs", "channels": "channels", "subscriptions": "subscriptions",
+        "clients": "clients",
+    }  # fmt: skip
+    found = shown(source)
+    assert {key: found[f"nss_server_{name}"].value() for name, key in names.items()} == {
+        key: document[key] for key in names.values()
+    }
+
+
+def test_channels_and_subscriptions_are_those_of_the_page(source):
+    """O334, O335: as the exporter makes them of channelsz; it splits the names of durable groups."""
+    found = shown(source)
+    channels, subscriptions = {}, {}
+    for channel in page(source, "channelsz", "subs=1")["channels"]:
+        channels[channel["name"],] = (channel["msgs"], channel["bytes"], channel["last_seq"])
+        for one in channel.get("subscriptions", []):
+            durable, colon, queue = one.get("queue_name", "").rpartition(":")
+            labels = (
+                channel["name"], one["client_id"], one["inbox"], queue, str(one["is_durable"]).lower(),
+                str(one["is_offline"]).lower(), durable if colon else one.get("durable_name", ""),
+            )  # fmt: skip
+            subscriptions[labels] = (one["last_sent"], one["pending_count"], one["max_inflight"])
+    for index, name in enumerate(("msgs_total", "bytes_total", "last_seq")):
+        expected = {key: values[index] for key, values in channels.items()}
+        assert found[f"nss_chan_{name}"].values("channel") == expected
+    for index, name in enumerate(("last_sent", "pending_count", "max_inflight")):
+        expected = {key: values[index] for key, values in subscriptions.items()}
+        assert found[f"nss_chan_subs_{name}"].values(*_SUBSCRIPTION[2:]) == expected
+
+
+@pytest.mark.parametrize(
+    ("zone", "start_time"), [("UTC", "2031-03-27T07:20:20Z"), ("EAST-2", "2031-03-27T09:20:20+02:00")]
+)
+def test_server_labels(source, monkeypatch, zone, start_time):
+    """O318, O319: what runs, as labels; the start in local time, as the page of the server has it."""
+    with monkeypatch.context() as patch:
+        patch.setenv("TZ", zone)
+        time.tzset()
+        found = shown(source)
+    time.tzset()
+    assert found["nss_server_info"].labels() == {
+        "server_id": CLUSTERED.server_id,
+        "cluster_id": "orders",
+        "version": VERSION,
+        "go_version": RUNTIME,
+        "state": "CLUSTERED",
+        "role": "Leader",
+        "start_time": start_time,
+    }
+    assert found["nss_chan_last_seq"].values("server_id", "server_role", "channel").keys() >= {
+        (CLUSTERED.server_id, "Leader", "orders")
+    }
+
+
+def test_standalone_has_no_role(source):
+    """O319: the labels are there, and empty."""
+    source.process = STANDALONE
+    found = shown(source)
+    assert found["nss_server_info"].labels()["role"] == ""
+    assert found["nss_server_info"].labels()["state"] == "STANDALONE"
+    assert {key[0] for key in found["nss_chan_subs_last_sent"].values(*_SUBSCRIPTION[1:])} == {""}
+    assert found["stan_build_info"].labels()["node_id"] == ""
+
+
+@pytest.mark.parametrize("state", ServerState)
+def test_active_server_of_a_group(source, state):
+    """O318: only one state is that."""
+    source.process = replace(CLUSTERED, state=state)
+    is_active = int(state == "FT_ACTIVE")
+    assert shown(source)["nss_server_active"].values("server_id") == {(CLUSTERED.server_id,): is_active}
+
+
+# ---- own figures
+
+
+def test_build(source):
+    """Version, commit, Python, cluster and node."""
+    family = shown(source)["stan_build_info"]
+    assert family.value() == 1
+    assert family.labels() == {
+        "version": VERSION,
+        "commit": COMMIT,
+        "python": RUNTIME.removeprefix("python"),
+        "cluster_id": "orders",
+        "node_id": "b",
+    }
+
+
+def test_group(source):
+    """O474: a metric of its own, which others do not have."""
+    labels = {"cluster_id": "orders", "cluster_group": "eu", "node_id": "b"}
+    assert shown(source)["stan_cluster_group_info"].labels() == labels
+    source.current = source_of(None).current
+    assert {metric.name for metric in METRICS} - set(shown(source)) == {"stan_cluster_group_info"}
+
+
+def test_figures_without_labels(source):
+    """Each with the figure that its name says."""
+    assert plain(source) == {
+        "stan_ready": 1,
+        "stan_serving": 1,
+        "stan_leader_known": 1,
+        "stan_channels": 4,
+        "stan_clients": 2,
+        "stan_subscriptions": 7,
+        "stan_received_messages_total": 400,
+        "stan_received_bytes_total": 51_200,
+        "stan_sent_messages_total": 800,
+        "stan_sent_bytes_total": 64_000,
+        "stan_redelivered_messages_total": 3,
+        "stan_lost_messages_total": 5,
+        "stan_dead_letters_total": 6,
+        "stan_dropped_messages_total": 7,
+        "stan_delivery_subscriptions": 6,
+        "stan_delivery_pending_messages": 21,
+        "stan_delivery_stalled_subscriptions": 1,
+        "stan_delivery_silent_subscriptions": 2,
+        "stan_raft_term": 7,
+        "stan_raft_held": 0,
+        "stan_raft_members": 3,
+        "stan_raft_is_member": 1,
+        "stan_raft_last_index": 1000,
+        "stan_raft_durable_index": 999,
+        "stan_raft_commit_index": 998,
+        "stan_raft_applied_index": 997,
+        "stan_raft_waiting_proposals": 6,
+        "stan_journal_memory_bytes": 5000,
+        "stan_journal_first_index": 600,
+        "stan_journal_file_bytes": 123_456,
+        "stan_store_durable_index": 900,
+        "stan_store_pending_bytes": 800,
+        "stan_store_file_bytes": 700_000,
+        "stan_store_map_bytes": 1_000_000,
+        "stan_disk_low": 1,
+        "stan_disk_free_bytes": 5_000_000_000,
+        "stan_watchdog_silent_subscriptions_total": 5,
+        "stan_nats_connected": 1,
+        "stan_nats_reconnects_total": 4,
+        "stan_event_loop_lag_seconds": 0.0015,
+        "stan_event_loop_longest_turn_seconds": 0.012,
+        "stan_event_loop_busy_ratio": 0.83,
+        "stan_nats_server_up": 1,
+        "stan_nats_server_starts_total": 3,
+        "process_start_time_seconds": 1_932_362_420.0,
+        "process_cpu_seconds_total": 12.5,
+        "process_resident_memory_bytes": 90_000_000,
+        "process_open_fds": 41,
+        "process_max_fds": 1024,
+    }
+
+
+@pytest.mark.parametrize("role", list(Role))
+def test_role(source, role):
+    """1 for the one this node has, 0 for the others."""
+    source.rest = replace(INTERNALS, raft=replace(RAFT, role=role))
+    expected = {("leader",): 0, ("follower",): 0, ("candidate",): 0} | {(role.name.lower(),): 1}
+    assert shown(source)["stan_raft_role"].values("role") == expected
+
+
+def test_peers(source):
+    """Each peer has one sample, and a peer with entries that this node has not seen has no lag."""
+    found = shown(source)
+    assert found["stan_raft_peer_up"].values("peer") == {("a",): 1, ("c",): 0}
+    assert found["stan_raft_peer_lag_entries"].values("peer") == {("a",): 10, ("c",): 0}
+    assert found["stan_raft_peer_in_flight_bytes"].values("peer") == {("a",): 2048, ("c",): 0}
+
+
+def test_peer_that_is_being_replaced_has_one_series(source):
+    """O646: the leader replicates to its old journal and to its new one, under one node ID."""
+    peers = (PeerStatistics("a", False, 990, 991, 0), PeerStatistics("a", True, 10, 11, 0))
+    source.rest = replace(INTERNALS, raft=replace(RAFT, members=("a", "b"), peers=peers))
+    assert shown(source)["stan_raft_peer_up"].values("peer") == {("a",): 1}
+
+
+def test_journal_syncs(source):
+    """A summary without quantiles: seconds and number."""
+    family = shown(source)["stan_journal_sync_seconds"]
+    assert {suffix: value for (suffix, _), value in family.samples.items()} == {"_sum": 2.5, "_count": 50}
+
+
+@pytest.mark.parametrize(
+    ("fact", "ready"),
+    [
+        ({"is_failed": True}, 0),
+        ({"is_recovered": False}, 0),
+        ({"is_nats_connected": False}, 0),
+        ({"is_serving": False}, 0),
+        ({"is_clustered": True, "is_serving": False}, 1),
+        ({"is_leader_known": False}, 1),
+    ],
+)
+def test_readiness_is_that_of_the_probe(source, fact, ready):
+    """O304: the page /healthz without parameters would answer the same."""
+    source.probed = replace(source.probed, **fact)
+    found = plain(source)
+    assert found["stan_ready"] == ready
+    assert found["stan_serving"] == source.probed.is_serving
+    assert found["stan_leader_known"] == source.probed.is_leader_known
+
+
+def test_nats_server_figures(source):
+    """Under the exporter's names."""
+    found = shown(source)
+    assert {
+        name.removeprefix("gnatsd_varz_"): family.values("server_id")
+        for name, family in found.items()
+        if "gnatsd" in name
+    } == {key: {("NCHILD",): value} for key, value in VARZ.items() if key != "server_id"}
+
+
+# ---- what is not there
+
+
+@pytest.mark.parametrize(
+    ("lost", "prefixes"),
+    [
+        ("raft", ("stan_raft_", "stan_journal_memory_bytes")),
+        ("delivery", ("stan_delivery_",)),
+        (
+            "storage",
+            ("stan_store_", "stan_disk_", "stan_journal_first", "stan_journal_file", "stan_journal_sync"),
+        ),
+        ("child", ("stan_nats_server_",)),
+    ],
+)
+def test_parts_that_are_not_there_show_nothing(source, lost, prefixes):
+    """No zeros that could be taken for figures."""
+    source.rest = replace(INTERNALS, **{lost: None})
+    assert set(shown(source)) == {metric.name for metric in METRICS if not metric.name.startswith(prefixes)}
+
+
+def test_without_figures_of_the_nats_server(source):
+    """The NATS server is external or does not respond."""
+    missing = {metric.name for metric in METRICS} - set(shown(source, varz=None))
+    assert missing == {f"gnatsd_varz_{key}" for key in VARZ if key != "server_id"}
+
+
+def test_no_peers(source):
+    """A follower, and a single node: no metric without samples."""
+    source.rest = replace(INTERNALS, raft=replace(RAFT, role=Role.FOLLOWER, peers=()))
+    assert {metric.name for metric in METRICS} - set(shown(source)) == {
+        "stan_raft_peer_up", "stan_raft_peer_lag_entries", "stan_raft_peer_in_flight_bytes",
+    }  # fmt: skip
+
+
+def test_unknown_free_space(source):
+    """The MEMORY store has no directory."""
+    source.rest = replace(INTERNALS, storage=replace(STORAGE, disk_free_bytes=-1))
+    assert {metric.name for metric in METRICS} - set(shown(source)) == {"stan_disk_free_bytes"}
+    source.rest = replace(INTERNALS, storage=replace(STORAGE, disk_free_bytes=0))
+    assert plain(source)["stan_disk_free_bytes"] == 0
+
+
+@pytest.mark.parametrize(
+    ("field", "name"),
+    [
+        ("cpu_s", "process_cpu_seconds_total"),
+        ("resident_bytes", "process_resident_memory_bytes"),
+        ("open_fds", "process_open_fds"),
+        ("max_fds", "process_max_fds"),
+    ],
+)
+def test_unknown_figures_of_the_process(source, field, name):
+    """0 is unknown: a limit of 0 descriptors would raise alerts."""
+    found = shown(source, process=replace(PROCESS, **{field: 0}))
+    assert {metric.name for metric in METRICS} - set(found) == {name}
+
+
+def test_before_recovery():
+    """A scrape of a starting node succeeds, with all process metrics and no state metrics."""
+    source = source_of(None)
+    source.probed = replace(source.probed, is_recovered=False)
+    found = shown(source, varz=None)
+    of_state = ("nss_chan_", "stan_channel", "stan_subscription", "stan_clients")
+    assert not [name for name in found if name.startswith(of_state)]
+    assert {name for name in found if name.startswith("nss_")} == {
+        "nss_server_info", "nss_server_active", "nss_server_bytes_in", "nss_server_bytes_out", "nss_server_msgs_in",
+        "nss_server_msgs_out",
+    }  # fmt: skip
+    assert found["stan_ready"].value() == 0
+    assert found["process_open_fds"].value() == 41
+
+
+def test_counters_of_channels_wait_for_the_first_catching_up(source):
+    """Otherwise the counters of a node that starts with an old state would appear to have been reset."""
+    source.rest = replace(INTERNALS, is_caught_up=False)
+    missing = {metric.name for metric in METRICS} - set(shown(source))
+    assert missing == {"stan_channel_published_messages_total", "stan_subscription_lost_messages_total"}
+
+
+# ---- the parameter
+
+
+@pytest.mark.parametrize("query", ["subs=0", "x=1&subs=0", "subs=%30", "subs=0&subs=1"])
+def test_without_subscriptions(source, query):
+    """No series that come and go with subscriptions; the sums stay."""
+    with_them, without = shown(source), shown(source, query)
+    assert set(with_them) - set(without) == {
+        metric.name for metric in METRICS if metric.name.startswith(("nss_chan_subs_", "stan_subscription_"))
+    }
+    assert without == {name: family for name, family in with_them.items() if name in without}
+
+
+@pytest.mark.parametrize("query", ["", "subs=1", "subs=", "subs", "subs=false", "subs=1&subs=0", "Subs=0", "format=x"])
+def test_with_subscriptions(source, query):
+    """Anything but 0, and parameters that are not known."""
+    assert text_of(source, query) == text_of(source)
+
+
+# ---- form
+
+
+def test_odd_names():
+    """Read back as they are, and no label set twice."""
+    source = source_of(odd().state)
+    source.current = source.current.model_copy(update={"cluster_id": 'o"\\\n'})
+    found = shown(source)
+    assert len(found["nss_chan_subs_last_sent"].samples) == 4
+    assert {key[0] for key in found["stan_channel_bytes"].values("channel")} == set(odd().state.channels)
+    assert found["nss_server_info"].labels()["cluster_id"] == 'o"\\\n'
+    assert found["stan_build_info"].labels()["cluster_id"] == 'o"\\\n'
+
+
+def test_page_comes_lazily_and_in_pieces():
+    """O311: deliveries continue between the chunks of a large response."""
+    machine = Machine(*(CreateChannel(one, f"c{one}", OVERHEAD) for one in range(1, 2001)))
+    source = source_of(machine.state)
+    body = iter(metrics(source, "", PROCESS).body)
+    texts = [next(body), *body]
+    assert len(texts) > 5
+    assert max(map(len, texts)) < len("".join(texts)) / 4
+    assert len(read("".join(texts))["nss_chan_msgs_total"].samples) == 2000
+
+
+def test_member_that_has_never_answered_is_down(source):
+    """The leader does not replicate to a member that was only added by its ID, but the quorum counts it."""
+    source.rest = replace(INTERNALS, raft=replace(RAFT, members=("a", "b", "c", "zz")))
+    assert shown(source)["stan_raft_peer_up"].values("peer") == {("a",): 1, ("c",): 0, ("zz",): 0}

@@ -1,0 +1,214 @@
+"""Covers server/nats/embedded/command.py. The real nats-server validates the generated file."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from server.config.grammar import PlainValue, parse_file, plain
+from server.nats.embedded.binary import find
+from server.nats.embedded.command import (
+    CONFIG_NAME,
+    ChildConfig,
+    arguments,
+    config_text,
+    join,
+    keys_by_line,
+    replace_positions_with_keys,
+)
+
+OURS = {
+    "max_pending": 268435456,
+    "write_deadline": "60s",
+    "host": "127.0.0.1",
+    "port": 4333,
+    "logtime": False,
+    "ports_file_dir": "/run/x",
+}
+"""What is in every file."""
+
+
+def config(**fields: object) -> ChildConfig:
+    """A child on a fixed port."""
+    return ChildConfig(**{"host": "127.0.0.1", "port": 4333, **fields})
+
+
+def tree(given: ChildConfig) -> dict[str, PlainValue]:
+    """The file that the child gets, as it reads it."""
+    return {
+        key: plain(node)
+        for key, node in parse_file("f", {}, lambda _path: config_text(given, "/run/x")).root.entries.items()
+    }
+
+
+def judged(text: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    """What `nats-server -t` says about a configuration."""
+    path = folder / "nats.conf"
+    path.write_text(text, encoding="utf-8")
+    return subprocess.run([find(), "-t", "-c", path], capture_output=True, text=True, check=False, timeout=20)
+
+
+def test_least_configuration() -> None:
+    """What the operator did not ask for is not in the file; the child writes no time (O117)."""
+    assert tree(config()) == OURS
+
+
+def test_base_path_of_monitoring() -> None:
+    """O303: the NATS server gets the base path, because its endpoints link to one another.
+
+    The key has no effect if monitoring is off.
+    """
+    assert tree(config(http_port=-1, http_base_path="/n"))["http_base_path"] == "/n"
+    assert tree(config(http_base_path="/n")) == OURS
+
+
+def test_options_of_the_command_line() -> None:
+    """O82-O96: each option sets its key. The child monitors on loopback; this server has the public port (O303)."""
+    assert tree(config(http_port=-1, user="u", password="p", debug=True, trace=True)) == {
+        **OURS,
+        "http": "127.0.0.1:-1",
+        "debug": True,
+        "trace": True,
+        "authorization": {"user": "u", "password": "p"},
+    }
+
+
+def test_token_is_the_authorization() -> None:
+    """O96."""
+    assert tree(config(token="t"))["authorization"] == {"token": "t"}
+
+
+def test_settings_of_the_file_are_passed_on() -> None:
+    """O112, O115: as they are, nested ones too; what we would choose counts only where they say nothing."""
+    settings = {
+        "max_payload": 65536,
+        "max_pending": 5,
+        "write_timeout": "close",
+        "accounts": {"A": {"users": [{"user": "a", "password": "$x"}]}},
+        "jetstream": {"store_dir": "/js"},
+    }
+    found = tree(config(settings=settings))
+    assert {key: found[key] for key in settings} == settings
+    assert found["write_deadline"] == "60s"
+
+
+def test_login_replaces_that_of_the_file() -> None:
+    """O94: the command line's credentials replace the file's, and the rest of the section is kept."""
+    settings = {"authorization": {"user": "old", "Pass": "x", "token": "y", "timeout": 2}}
+    assert tree(config(settings=settings))["authorization"] == settings["authorization"]
+    assert tree(config(settings=settings, user="u", password="p"))["authorization"] == {
+        "timeout": 2,
+        "user": "u",
+        "password": "p",
+    }
+
+
+ROUTED: dict[str, PlainValue] = {
+    "listen": "[::1]:6222",
+    "authorization": {"user": "ru", "password": "rp"},
+    "routes": ["nats://ru:rp@n1:6222", "nats://n2:6222"],
+}
+
+
+def test_cluster_of_nats_servers() -> None:
+    """O102, O103: unresponsive routes are detected quickly, unless the operator configures the timing.
+
+    The cluster name from the file is kept, and a gateway's name takes precedence.
+    """
+    soon: dict[str, PlainValue] = {"ping_interval": "2s", "ping_max": 2}
+    assert tree(config(cluster_name="c", settings={"cluster": ROUTED}))["cluster"] == soon | ROUTED | {"name": "c"}
+    named: dict[str, PlainValue] = {"name": "n", "port": 1, "ping_interval": "9s"}
+    assert tree(config(cluster_name="c", settings={"cluster": named}))["cluster"] == soon | named
+    gateway: dict[str, PlainValue] = {"cluster": {"port": 1}, "gateway": {"name": "g"}}
+    assert "name" not in tree(config(cluster_name="c", settings=gateway))["cluster"]
+
+
+def test_command_line_holds_no_secret() -> None:
+    """O115: the process list shows only a file name, and representations of the configuration show no secret."""
+    assert arguments("/run/x/nats.conf") == ["-c", "/run/x/nats.conf"]
+    settings = {"authorization": {"token": "furtive"}, "cluster": {"routes": ["nats://u:hidden@r:1"]}}
+    shown = repr(config(user="u", password="hidden", token="covert", settings=settings))
+    for secret in ("hidden", "covert", "furtive"):
+        assert secret not in shown
+
+
+FULL = config(
+    http_port=-1,
+    user="u",
+    password="p",
+    debug=True,
+    trace=True,
+    cluster_name="orders",
+    settings={"server_name": "n1", "max_payload": 65536, "cluster": ROUTED},
+)
+ODD = ChildConfig(
+    host="0.0.0.0",
+    port=-1,
+    token='$x"\\',
+    cluster_name='a"b.\\ü$x',
+    settings={
+        "cluster": {
+            "listen": ":-1",
+            "authorization": {"user": '$u"', "password": "\\p}"},
+            "routes": ["nats://u:p%40%24@h:1"],
+        }
+    },
+)
+
+
+@pytest.mark.parametrize("given", [FULL, ODD])
+def test_real_server_takes_the_file(given: ChildConfig, tmp_path: Path) -> None:
+    """The real parser accepts the generated text."""
+    done = judged(config_text(given, str(tmp_path)), tmp_path)
+    assert done.returncode == 0, done.stderr
+
+
+def test_real_server_would_complain(tmp_path: Path) -> None:
+    """The judge of the test above does refuse an unknown key."""
+    assert judged(config_text(FULL, str(tmp_path)) + "streaming {}\n", tmp_path).returncode == 1
+
+
+USERS = [{"user": "a", "password": "b"}, {"user": "c", "permissions": {"publish": "x", "what": 1}}]
+BAD: tuple[dict[str, PlainValue], ...] = (
+    {"max_payload": "abc"},
+    {"accounts": {"A": {"users": USERS[:1]}, "B c": {"users": USERS}}, "max_payload": 5},
+    {"authorization": {"timeout": 1, "users": [{"user": "a", "password": 5}]}},
+    {"cluster": {"port": 1, "name": ["x"]}},
+)
+
+
+@pytest.mark.parametrize(
+    ("settings", "key"),
+    [
+        (BAD[0], "max_payload"),
+        (BAD[1], "accounts.B c.users.permissions.what"),
+        (BAD[2], "authorization.users.password"),
+        (BAD[3], "cluster.name"),
+    ],
+)
+def test_complaints_name_the_operators_key(settings: dict[str, PlainValue], key: str, tmp_path: Path) -> None:
+    """O116: what the real server says of the generated file leads to the key, on whatever line of it."""
+    text = config_text(config(settings=settings), "/run/x")
+    said = judged(text, tmp_path).stderr.replace("nats.conf", CONFIG_NAME)
+    assert f'configuration, key "{key}": ' in replace_positions_with_keys(said, keys_by_line(text))
+
+
+def test_other_texts_stay() -> None:
+    """A position after the end of the file, or a missing position, names no key."""
+    assert replace_positions_with_keys("Listening on 127.0.0.1:4222", ["host"]) == "Listening on 127.0.0.1:4222"
+    assert replace_positions_with_keys("/d/nats-server.conf:9:1: odd", ["host"]) == "configuration: odd"
+
+
+@pytest.mark.parametrize(
+    ("host", "expected"),
+    [("0.0.0.0", "127.0.0.1"), ("", "127.0.0.1"), ("::", "::1"), ("10.1.2.3", "10.1.2.3"), ("localhost", "localhost")],
+)
+def test_child_is_reached_over_loopback(host: str, expected: str) -> None:
+    """O120."""
+    assert ChildConfig(host=host, port=1).connect_host == expected
+
+
+def test_ipv6_address_gets_brackets() -> None:
+    """Otherwise its colons and the port's could not be told apart."""
+    assert join("::1", 4222) == "[::1]:4222"
+    assert ChildConfig(host="h", port=-1).address == "h:-1"

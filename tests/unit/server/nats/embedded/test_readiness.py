@@ -1,0 +1,55 @@
+"""Covers server/nats/embedded/readiness.py; the real child is in test_supervisor.py."""
+
+import asyncio
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from server.nats.embedded.readiness import POLL_S, ChildPorts, cpu_s, is_busy, parse_ports, wait_ready
+
+
+@pytest.mark.parametrize(
+    ("text", "ports"),
+    [
+        ('{"nats": ["nats://127.0.0.1:38505"], "monitoring": ["http://127.0.0.1:43673"]}', ChildPorts(38505, 43673)),
+        ('{"nats": ["nats://[::1]:38505", "nats://10.0.0.1:38505"]}', ChildPorts(38505)),
+        ('{"nats": ["tls://h:1"], "monitoring": []}', ChildPorts(1)),
+    ],
+)
+def test_ports_file(text: str, ports: ChildPorts) -> None:
+    """O111: real ports, also when random ones were asked for."""
+    assert parse_ports(text) == ports
+
+
+@pytest.mark.parametrize(
+    "text", ["", '{"nats": ["nats://127.0', "{}", "[]", "1", '{"nats": []}', '{"nats": ["nats://h"]}', '{"nats": [7]}']
+)
+def test_incomplete_ports_file_is_not_yet_there(text: str) -> None:
+    """The child does not write the file in one step: what cannot be used is looked at again."""
+    assert parse_ports(text) is None
+
+
+@pytest.mark.asyncio
+async def test_ready_when_the_right_child_has_written_its_file(tmp_path: Path) -> None:
+    """O111: the file of another process is ignored, and a half one."""
+    (tmp_path / "nats-server_8.ports").write_text('{"nats": ["nats://h:1"]}')
+    waiting = asyncio.create_task(wait_ready(tmp_path, 7))
+    found = tmp_path / "nats-server_7.ports"
+    found.write_text('{"nats": ["na')
+    await asyncio.wait((waiting,), timeout=3 * POLL_S)
+    assert not waiting.done()
+    found.write_text('{"nats": ["nats://h:2"]}')
+    assert await asyncio.wait_for(waiting, 10) == ChildPorts(2)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells how long a process has worked")
+def test_time_that_a_process_has_worked() -> None:
+    """It grows with work alone; of a process that is gone it is unknown."""
+    before_s = cpu_s(os.getpid())
+    assert before_s > 0
+    while not is_busy(before_s, cpu_s(os.getpid())):
+        sum(range(10_000))
+    assert not is_busy(before_s, before_s)
+    assert cpu_s(2**22 + 1) == 0.0

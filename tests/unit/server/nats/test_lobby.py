@@ -1,0 +1,141 @@
+"""The lobby on a real NATS server (O611)."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+import pytest_asyncio
+
+from server.config.client_tls import ClientTls
+from server.nats import lobby as lobby_module
+from server.nats.address import Login, parse
+from server.nats.lobby import HELD_MAX, HELD_MAX_NS, PUBLISHES_MAX_BYTES, Lobby, Request
+from server.nats.security import build_security
+from server.nats.tls import own_server
+from tests.support.certificates import write_weak_certificate
+from tests.support.nats_jwt import user_key
+from tests.support.nats_process import NatsProcess
+from tests.support.raw_nats import NoRespondersError, RawNats
+
+pytestmark = pytest.mark.asyncio
+
+SUBJECT = "_STAN.discover.c"
+
+
+@pytest_asyncio.fixture
+async def opened() -> AsyncIterator[tuple[Lobby, RawNats]]:
+    """An open lobby, and a client of the same NATS server."""
+    with NatsProcess() as process:
+        lobby = Lobby("c")
+        await lobby.open(parse(process.url))
+        async with await RawNats.connect(process.url) as client:
+            yield lobby, client
+        await lobby.close()
+
+
+async def send(client: RawNats, *payloads: bytes) -> None:
+    """Return when NATS has routed the requests."""
+    for payload in payloads:
+        client.publish(SUBJECT, payload, reply="r")
+    await client.flush()
+
+
+async def test_the_newest_requests_are_held(opened):
+    """Their number is bounded."""
+    lobby, client = opened
+    await send(client, *(b"%d" % number for number in range(HELD_MAX + 1)))
+    await lobby.close()
+    assert lobby.hand_over(pytest.fail) == [(b"%d" % number, b"r") for number in range(1, HELD_MAX + 1)]
+
+
+async def test_a_large_connect_request_is_not_held(opened):
+    """O611: otherwise the held requests could take a thousand times `max_payload`."""
+    lobby, client = opened
+    await send(client, bytes(1024 * 1024), b"usual")
+    await lobby.close()
+    assert [len(payload) for payload, _ in lobby.hand_over(pytest.fail)] == [len(b"usual")]
+
+
+async def test_publishes_are_held_up_to_a_size(opened):
+    """O613: the oldest are kept, in their order and with their subjects. None is received once they are taken."""
+    lobby, client = opened
+    payload = bytes(PUBLISHES_MAX_BYTES // 8)
+    client.publish("_STAN.pub.c.unanswerable", b"x")
+    for number in range(10):
+        client.publish(f"_STAN.pub.c.{number}", payload, reply="r")
+    await client.flush()
+    assert await lobby.take_publishes() == [(b"_STAN.pub.c.%d" % number, payload, b"r") for number in range(7)]
+    with pytest.raises(NoRespondersError):
+        await client.request("_STAN.pub.c.late")
+
+
+async def test_old_requests_are_dropped(opened, monkeypatch):
+    """Their clients have given up."""
+    lobby, client = opened
+    await send(client, b"old")
+    await lobby.close()
+    later_ns = lobby_module.monotonic_ns() + HELD_MAX_NS + 1
+    monkeypatch.setattr(lobby_module, "monotonic_ns", lambda: later_ns)
+    assert lobby.hand_over(pytest.fail) == []
+
+
+async def test_a_request_on_both_connections_is_served_once(opened):
+    """Either copy may come first, and the second one may come after the lobby has closed."""
+    lobby, client = opened
+    served: list[Request] = []
+    lobby.hand_over(served.append)
+    assert lobby.is_first_copy((b"main first", b"r"))
+    await send(client, b"main first", b"lobby first")
+    await lobby.close()
+    assert served == [(b"lobby first", b"r")]
+    assert [lobby.is_first_copy((b"lobby first", b"r")) for _ in range(2)] == [False, True]
+
+
+async def test_its_own_subscription_is_not_a_responder(opened):
+    """B146: the search for a second server gets its 503 at once, and is not held as a connect request."""
+    lobby, _ = opened
+    async with asyncio.timeout(30):
+        assert await lobby.request(SUBJECT, b"probe", 3600) is None
+    await lobby.close()
+    assert lobby.hand_over(pytest.fail) == []
+
+
+async def test_another_server_is_found(opened):
+    """B146: its reply is returned."""
+    lobby, other = opened
+    other.subscribe(SUBJECT, lambda message: other.publish(message.reply, b"here"))
+    await other.flush()
+    assert await lobby.request(SUBJECT, b"probe", 30) == b"here"
+
+
+@pytest.mark.parametrize(("password", "is_open"), [("right", True), ("wrong", False)])
+async def test_credentials(password, is_open):
+    """A refusal is left for the main connection to report."""
+    with NatsProcess(options=("--user", "u", "--pass", "right")) as process:
+        lobby = Lobby("c", login=Login("u", password))
+        await lobby.open(parse(process.url))
+        assert lobby.is_open == is_open
+        await lobby.close()
+
+
+@pytest.mark.parametrize("is_first", [False, True])
+async def test_tls_and_a_key(is_first: bool, tmp_path: Path):
+    """Here the handshake depends on INFO."""
+    files, key = write_weak_certificate(tmp_path, "localhost"), user_key()
+    (tmp_path / "seed").write_text(key.seed)
+    tls = {"cert_file": files.cert, "key_file": files.key, "handshake_first": is_first}
+    settings = {"tls": tls, "authorization": {"users": [{"nkey": key.public}]}}
+    security = build_security(
+        login=Login(),
+        client_tls=ClientTls(),
+        credentials_file="",
+        nkey_seed_file=str(tmp_path / "seed"),
+        own_server=own_server(settings),
+    )
+    with NatsProcess(configuration=json.dumps(settings)) as process:
+        lobby = Lobby("c", security=security)
+        await lobby.open(parse(process.url))
+        assert lobby.is_open
+        await lobby.close()

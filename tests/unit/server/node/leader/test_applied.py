@@ -1,0 +1,78 @@
+"""Entries whose delivery takes several loop iterations: what is sent and when, whatever happens in between."""
+
+import pytest
+
+from tests.support.leader_harness import leading
+
+INBOXES = [f"in{number}" for number in range(5)]
+
+
+@pytest.fixture
+def busy(monkeypatch):
+    """A leader that delivers a message to one subscription per loop iteration, and its client."""
+    with leading() as leader:
+        me = leader.client()
+        for inbox in INBOXES:
+            me.subscribe("foo", inbox)
+        monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
+        yield leader, me
+
+
+def interrupted(leader, me):
+    """Two entries are applied, and the first one is on its way; the inboxes that have its message."""
+    for guid in ("g1", "g2"):
+        leader.feed(me.publish_bytes("foo", guid=guid), runs=False)
+        while not leader.log.proposed:
+            leader.loop.turn()
+        leader.loop.turn()
+    served = [frame.subject for frame in leader.take()]
+    assert 0 < len(served) < len(INBOXES)
+    assert leader.leadership.components.applied.is_busy
+    return served
+
+
+def test_pub_acks_follow_the_last_delivery(busy):
+    """B212: in the order of the entries."""
+    leader, me = busy
+    served = interrupted(leader, me)
+    leader.loop.run()
+    subjects = served + [frame.subject for frame in leader.take()]
+    assert subjects.count("acks") == 2
+    first = subjects.index("acks")
+    assert set(subjects[:first]) == set(INBOXES)
+    assert sorted(subjects) == sorted([*INBOXES, *INBOXES, "acks", "acks"])
+
+
+def test_leadership_that_ends_in_between(busy):
+    """B211, B395: committed messages are acknowledged once, and nothing more is delivered."""
+    leader, me = busy
+    interrupted(leader, me)
+    leader.lose()
+    assert [(ack.guid, ack.error) for ack in leader.pub_acks()] == [("g1", ""), ("g2", "")]
+    leader.loop.run()
+    assert leader.take() == []
+
+
+def test_stop_in_between(busy):
+    """O234: a stop has the same effect as a loss of leadership, and the next leader resumes from that point."""
+    leader, me = busy
+    served = interrupted(leader, me)
+    leader.stop()
+    frames = leader.take()
+    assert [frame.subject for frame in frames].count("acks") == 2
+    served += [frame.subject for frame in frames if frame.subject in INBOXES]
+    leader.restart()
+    leader.loop.run()
+    again = [frame.subject for frame in leader.take() if frame.subject in INBOXES]
+    assert sorted(served + again) == sorted(INBOXES * 2)
+
+
+def test_entries_wait_for_those_that_are_delivered(busy, monkeypatch):
+    """Further entries would hold their messages in memory, so they wait and then resume automatically."""
+    monkeypatch.setattr("server.node.leader.applied.BEHIND_MAX", 1)
+    leader, me = busy
+    interrupted(leader, me)
+    leader.feed(me.publish_bytes("foo", guid="g3"), runs=False)
+    assert leader.log.proposed == []
+    leader.loop.run()
+    assert [ack.guid for ack in leader.pub_acks()] == ["g1", "g2", "g3"]

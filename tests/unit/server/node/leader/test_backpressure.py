@@ -1,0 +1,143 @@
+"""When the server reads from NATS and when not, and what clients see of a stall."""
+
+import pytest
+
+from server.protocol import responses
+from server.protocol import stan_pb2 as pb
+from tests.support.leader_harness import Client, leading
+
+ROOM = 100_000
+FILLING = b"x" * ROOM
+
+
+@pytest.fixture
+def leader(monkeypatch):
+    """A leader with small buffers, whose entries are applied only when the test allows it."""
+    monkeypatch.setattr("server.broker.ingest.backpressure.WAITING_MAX_BYTES", ROOM)
+    monkeypatch.setattr("server.broker.ingest.batches.BATCH_MAX_BYTES", ROOM)
+    with leading() as leader:
+        yield leader
+
+
+def errors(leader):
+    return [(ack.guid, ack.error) for ack in leader.pub_acks()]
+
+
+def stall(leader, me):
+    """Put one entry in flight and fill the buffer after it."""
+    leader.log.is_applying_at_once = False
+    leader.feed(me.publish_bytes("foo", guid="sent"))
+    leader.feed(me.publish_bytes("foo", FILLING, guid="waits"))
+    assert not leader.nats.is_reading
+
+
+def test_short_stall_refuses_nothing(leader):
+    """Data that does not fit is read as soon as there is capacity."""
+    me = leader.client()
+    stall(leader, me)
+    leader.loop.move(0.9)
+    assert not leader.nats.is_reading
+    leader.log.apply_next()
+    assert leader.nats.is_reading
+    leader.log.apply_next()
+    assert errors(leader) == [("sent", ""), ("waits", "")]
+
+
+def test_long_stall_refuses_publishes_and_nothing_else(leader):
+    """B93, B122, B126: each publish is answered; acks, pings and requests are handled in their order."""
+    me = leader.client()
+    sub = me.subscribe("foo", "in")
+    me.publish("foo", 2)
+    leader.take()
+    stall(leader, me)
+    leader.loop.move(1.1)
+    assert leader.nats.is_reading
+    leader.feed(
+        me.publish_bytes("foo", guid="late")
+        + me.publish_bytes("new", guid="later")
+        + me.ack_bytes(sub, 1, 2)
+        + me.ping_bytes()
+        + me.end_bytes("subclose", "foo", "in")
+        + me.close_bytes()
+        + me.publish_bytes("foo", guid="too late")
+    )
+    assert errors(leader) == [
+        ("late", responses.ACK_TIMEOUT),
+        ("later", responses.ACK_TIMEOUT),
+        ("too late", responses.INVALID_PUBLISH),
+    ]
+    assert leader.answer("r.ping.me", pb.PingResponse).error == ""
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.loop.run()
+    assert errors(leader) == [("sent", ""), ("waits", "")]
+    assert leader.answer("r.subclose.in", pb.SubscriptionResponse).error == ""
+    assert leader.answer("r.close.me", pb.CloseResponse).error == ""
+    assert leader.channel("foo").last_seq == 4
+    assert "new" not in leader.store.state.channels
+    leader.client().publish("foo")
+    assert errors(leader) == [("g000000", "")]
+
+
+def test_known_publishers_are_refused_too(leader):
+    """Publishes that match a template find no way around the bound."""
+    me = leader.client()
+    me.publish("foo", 3)
+    stall(leader, me)
+    leader.loop.move(1.1)
+    leader.take()
+    me.publish("foo", 3)
+    assert [error for _, error in errors(leader)] == [responses.ACK_TIMEOUT] * 3
+    leader.log.apply_next()
+    me.publish("foo", 3)
+    leader.log.apply_next()
+    leader.log.apply_next()
+    assert [error for _, error in errors(leader)] == [""] * 5
+
+
+def test_silence_reads_nothing(leader):
+    """B401: however long it lasts: the leadership ends before the NATS server loses its patience."""
+    leader.leadership.suspend()
+    leader.loop.move(1.1)
+    assert not leader.nats.is_reading
+    leader.leadership.resume()
+    assert leader.nats.is_reading
+
+
+def test_who_comes_is_refused_when_requests_have_no_room(leader, monkeypatch):
+    """B81: connects and subscribes are bounded too; existing clients continue and may close."""
+    monkeypatch.setattr("server.broker.ingest.batches.WAITING_MAX_BYTES", ROOM)
+    monkeypatch.setattr("server.broker.ingest.batches.REQUESTS_MAX_BYTES", 10_000)
+    me = leader.client()
+    me.subscribe("foo", "in")
+    stall(leader, me)
+    leader.loop.move(1.1)
+    for number in range(10):
+        leader.feed(Client(leader, f"c{number}").connect_bytes())
+        leader.feed(me.subscribe_bytes("foo", f"in{number}"))
+    assert leader.answer("r.connect.c9", pb.ConnectResponse).error == responses.WAITED_TOO_LONG
+    assert leader.answer("r.sub.in9", pb.SubscriptionResponse).error == responses.WAITED_TOO_LONG
+    leader.feed(me.end_bytes("subclose", "foo", "in") + me.close_bytes())
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.loop.run()
+    assert leader.answer("r.subclose.in", pb.SubscriptionResponse).error == ""
+    assert leader.answer("r.close.me", pb.CloseResponse).error == ""
+    assert leader.answer("r.connect.c0", pb.ConnectResponse).error == ""
+    assert "c9" not in leader.store.state.clients
+
+
+@pytest.mark.parametrize("is_refusing", [False, True])
+def test_next_leadership_finds_the_connection_reading(leader, is_refusing):
+    """B395: if the buffers were full when leadership was lost, neither the pause nor the refusals persist."""
+    me = leader.client()
+    stall(leader, me)
+    leader.loop.move(1.1 * is_refusing)
+    leader.lose()
+    assert leader.nats.is_reading
+    assert leader.loop.timers() == []
+    leader.log.is_applying_at_once = True
+    leader.regain()
+    leader.take()
+    me.publish("foo", 3)
+    assert [error for _, error in errors(leader)] == [""] * 3

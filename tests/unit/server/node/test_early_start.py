@@ -1,0 +1,19 @@
+"""What starts before the rest of the server."""
+
+import pytest
+
+from server.config.model import Options
+from tests.support.nats_process import NatsProcess
+from tests.support.ports import HOST, is_served
+from tests.unit.server.node.test_app import opened
+
+
+@pytest.mark.asyncio
+async def test_monitoring_has_an_address_of_its_own() -> None:
+    """O300: `http: "host:port"` takes precedence over the address for clients."""
+    with NatsProcess() as nats:
+        options = Options(host="192.0.2.1", http_host=HOST, http_port=-1, nats_urls=(nats.url,))
+        async with opened(options) as (early, _):
+            port = early.listeners.monitoring
+            assert port.url.startswith(f"http://{HOST}:")
+            assert is_served(port.number)

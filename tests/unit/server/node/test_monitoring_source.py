@@ -1,0 +1,265 @@
+"""Covers server/node/monitoring_source.py: the data a node gives to monitoring, and what outlives a leadership."""
+
+import asyncio
+from dataclasses import dataclass, replace
+from types import SimpleNamespace
+
+import pytest
+
+from raft.engine import Role
+from raft.node.statistics import NodeStatistics
+from server.config.model import Options
+from server.monitoring.source import MonitoringSource, ServerState
+from server.node.monitoring_source import LAG_SAMPLE_INTERVAL_S, NodeMonitoringSource
+from server.node.shutdown import Shutdown
+from server.runtime.loop_timing import TimedSelector
+from tests.support.leader_harness import leading
+from tests.support.moved_loop import MovedLoop
+
+CLUSTERED = {"store": "FILE", "dir": "data", "cluster": {"node_id": "a", "peers": ("a", "b", "c")}}
+
+FOLLOWER = NodeStatistics(
+    role=Role.FOLLOWER,
+    term=3,
+    leader_id="b",
+    is_serving=False,
+    is_suspended=False,
+    members=("a", "b", "c"),
+    last_index=12,
+    durable_index=12,
+    commit_index=10,
+    last_applied=10,
+    waiting_proposals=0,
+    journal_bytes_in_memory=0,
+    ticks=0,
+    writes=0,
+    peers=(),
+)
+
+
+@dataclass
+class Raft:
+    """A node of the cluster, as far as figures are read."""
+
+    figures: NodeStatistics = FOLLOWER
+
+    @property
+    def role(self) -> Role:
+        return self.figures.role
+
+    def statistics(self) -> NodeStatistics:
+        return self.figures
+
+
+@pytest.fixture
+def leader():
+    """A leader that serves, on an empty store."""
+    with leading() as leader:
+        yield leader
+
+
+def alone(**options: object) -> NodeMonitoringSource:
+    """A server whose parts the test sets."""
+    loop = MovedLoop()
+    given = Options(cluster_id="orders", **options)  # type: ignore[arg-type]
+    return NodeMonitoringSource("me", lambda: given, Shutdown(loop, Options), loop, TimedSelector())
+
+
+def router(
+    leadership: object = None, *, is_connected: bool = False, connects: int = 0, refusal: str = ""
+) -> SimpleNamespace:
+    """The connection of clients, as far as figures are read."""
+    connection = SimpleNamespace(is_connected=is_connected)
+    return SimpleNamespace(
+        leadership=leadership,
+        connection=connection,
+        connects=connects,
+        refusal=refusal,
+        shortage=refusal,
+        silent_subscriptions=0,
+    )
+
+
+def test_delivery_is_that_of_the_leader(leader):
+    """Statistics of the watchdog's last round; none when this node does not lead."""
+    figures, me = alone(), leader.client()
+    figures.router = router(leader.leadership)
+    me.subscribe("foo", "in", max_in_flight=2)
+    me.publish("foo", 3)
+    leader.loop.move(1.5)
+    found = figures.internals().delivery
+    assert found is not None
+    assert (found.subscriptions, found.pending, found.stalled, found.waiting) == (1, 2, 1, 0)
+    assert found.delivered == 2
+    figures.router.leadership = None
+    assert figures.internals().delivery is None
+
+
+# ---- the node
+
+
+def test_before_anything_started():
+    """Nothing is there, and nothing fails."""
+    figures: MonitoringSource = alone()
+    internals = figures.internals()
+    assert figures.state() is None
+    assert (internals.raft, internals.delivery, internals.storage, internals.child) == (None, None, None, None)
+    assert not internals.is_nats_connected
+    assert not internals.is_caught_up
+    health = figures.health()
+    assert not any((health.is_failed, health.is_recovered, health.is_serving, health.is_leader_known))
+    assert health.lag_entries == 0
+
+
+@pytest.mark.parametrize(
+    ("role", "name"), [(Role.FOLLOWER, "Follower"), (Role.CANDIDATE, "Candidate"), (Role.LEADER, "Leader")]
+)
+def test_role_of_a_member(role, name):
+    """O319: only in a cluster, and once the node takes part."""
+    figures = alone(**CLUSTERED)
+    assert figures.server().role == ""
+    figures.raft = Raft(replace(FOLLOWER, role=role))
+    assert figures.server().role == name
+    figures.options = Options
+    assert figures.server().role == ""
+
+
+def test_node_id_is_that_of_the_data():
+    """O319: empty before recovery, and unless clustered."""
+    figures = alone(**CLUSTERED)
+    assert figures.server().node_id == ""
+    figures.data = SimpleNamespace(node_id="a")
+    assert figures.server().node_id == "a"
+    figures.options = Options
+    assert figures.server().node_id == ""
+
+
+def test_state_of_the_server():
+    """O318: a failure is reported even while the server is stopping."""
+    assert alone().server().state is ServerState.STANDALONE
+    figures = alone(**CLUSTERED)
+    assert figures.server().state is ServerState.CLUSTERED
+    figures.shutdown.is_stopping = True
+    assert figures.server().state is ServerState.SHUTDOWN
+    figures.shutdown.is_fatal = True
+    assert figures.server().state is ServerState.FAILED
+
+
+@pytest.mark.parametrize("attribute", ["is_fatal", "is_stopping"])
+def test_end_is_a_failure_for_probes(attribute):
+    """O304: a server that stops gets no more traffic."""
+    figures = alone()
+    setattr(figures.shutdown, attribute, True)
+    assert figures.health().is_failed
+
+
+def test_lag_and_leader():
+    """Entries that are committed and not applied; never less than none."""
+    figures = alone(**CLUSTERED)
+    for applied, leader_id, expected in ((4, "b", (6, True)), (10, None, (0, False)), (11, "a", (0, True))):
+        figures.raft = Raft(replace(FOLLOWER, last_applied=applied, leader_id=leader_id))
+        health = figures.health()
+        assert (health.lag_entries, health.is_leader_known) == expected
+
+
+def test_leader_that_no_majority_confirms_is_none():
+    """O304: it keeps silent, perhaps for long before its role ends: the cluster does not serve."""
+    figures = alone(**CLUSTERED)
+    figures.raft = Raft(replace(FOLLOWER, role=Role.LEADER, leader_id="a", is_suspended=True))
+    assert not figures.health().is_leader_known
+
+
+def test_serving(leader):
+    """A leader serves; one that no majority confirms does not, nor one whose leadership is over."""
+    figures = alone()
+    figures.router = router(leader.leadership)
+    assert not figures.health().is_serving
+    figures.raft = Raft(replace(FOLLOWER, role=Role.LEADER, leader_id="a"))
+    assert figures.health().is_serving
+    figures.raft.figures = replace(figures.raft.figures, is_suspended=True)
+    assert not figures.health().is_serving
+    figures.raft.figures = replace(figures.raft.figures, is_suspended=False)
+    leader.lose()
+    assert not figures.health().is_serving
+
+
+def test_caught_up_once_is_for_the_whole_run():
+    """A node has caught up once it has a leader and has applied all committed entries, even if it lags later."""
+    figures = alone(**CLUSTERED)
+    figures.raft = raft = Raft()
+    for changes, expected in (
+        ({"leader_id": None}, False),
+        ({"last_applied": 9}, False),
+        ({"commit_index": 0, "last_applied": 0}, False),
+        ({"role": Role.LEADER, "is_serving": False}, False),  # its journal may hold more that is committed
+        ({}, True),
+        ({"leader_id": None, "last_applied": 9}, True),
+    ):
+        raft.figures = replace(FOLLOWER, **changes)
+        assert figures.internals().is_caught_up is expected
+
+
+@pytest.mark.parametrize(("connects", "again"), [(0, 0), (1, 0), (2, 1), (5, 4)])
+def test_the_first_connection_is_no_reconnect(connects, again):
+    """All others are."""
+    figures = alone()
+    figures.router = router(connects=connects)
+    assert figures.internals().nats_reconnects == again
+
+
+def test_connection_to_nats():
+    """None, lost, or there."""
+    figures = alone()
+    for connection, expected in ((None, False), (False, False), (True, True)):
+        figures.router = None if connection is None else router(is_connected=connection)
+        assert figures.internals().is_nats_connected is expected
+        assert figures.health().is_nats_connected is expected
+
+
+# ---- the loop
+
+
+def test_lateness_of_the_loop():
+    """The value is the delay of the last periodic check. A punctual check resets it to 0; stop ends the checks."""
+    figures = alone()
+    loop: MovedLoop = figures.loop
+    figures.start(7)
+    assert figures.started_ns == 7
+    loop.move(1.5 * LAG_SAMPLE_INTERVAL_S)
+    assert figures.internals().last_loop_lag_ns == 0
+    loop.now_ns += round(3 * LAG_SAMPLE_INTERVAL_S * 1e9)  # something blocks the loop
+    loop.run()
+    assert figures.internals().last_loop_lag_ns == pytest.approx(2.5 * LAG_SAMPLE_INTERVAL_S * 1e9)
+    loop.move(LAG_SAMPLE_INTERVAL_S)
+    assert figures.internals().last_loop_lag_ns == 0
+    figures.stop()
+    assert loop.timers() == []
+
+
+def test_load_of_the_loop():
+    """The time spent in loop iterations is sampled by the existing periodic checks."""
+    figures = alone()
+    loop: MovedLoop = figures.loop
+    figures.start(7)
+    for _ in range(100):
+        figures.selector.busy_s += 0.75 * LAG_SAMPLE_INTERVAL_S
+        loop.move(LAG_SAMPLE_INTERVAL_S)
+    assert figures.internals().loop_load == pytest.approx(0.75)
+
+
+def test_stop_before_start():
+    """A start that failed early is stopped like any other."""
+    figures = alone()
+    figures.stop()
+    assert figures.loop.timers() == []
+
+
+def test_loop_of_asyncio_is_enough():
+    """The monitoring source starts and stops on a real asyncio event loop."""
+    loop = asyncio.new_event_loop()
+    try:
+        figures = NodeMonitoringSource("me", Options, Shutdown(loop, Options), loop, TimedSelector())
+        figures.start(7)
+        figures.stop()
+    finally:
+        loop.close()

@@ -1,0 +1,187 @@
+"""Counters of client requests and their outcomes, which outlive a node's leaderships."""
+
+import pytest
+
+from server.config.channel_limits import ChannelLimits
+from server.config.model import StoreLimits
+from server.monitoring.source import Traffic
+from server.nats.dial import Security
+from server.node.routing import ClientRouter
+from tests.support.leader_harness import CLUSTER_ID, Leader, leading
+
+
+@pytest.fixture
+def leader():
+    """A leader that serves, on an empty store."""
+    with leading() as leader:
+        yield leader
+
+
+def router_of(leader: Leader) -> ClientRouter:
+    """The router of a node that leads."""
+    router = ClientRouter(
+        {
+            "servers": ("nats://127.0.0.1:4222",),
+            "security": Security(),
+            "follows_announced": True,
+            "on_closed": pytest.fail,
+        },
+        cluster_id=CLUSTER_ID,
+        server_id="me",
+        loop=leader.loop,
+        on_fatal=pytest.fail,
+    )
+    router.core, router.leadership = leader.core, leader.leadership
+    return router
+
+
+def lose(leader: Leader, router: ClientRouter) -> None:
+    """End the leadership, whichever component notices first."""
+    leader.lose()
+    router.end_leadership()
+
+
+def regain(leader: Leader, router: ClientRouter) -> None:
+    """The next leadership of the same process."""
+    leader.regain()
+    router.leadership = leader.leadership
+    leader.take()
+
+
+def test_nothing_yet(leader):
+    """O322: counters begin at 0."""
+    assert router_of(leader).traffic() == Traffic()
+
+
+def test_traffic_in_and_out(leader):
+    """O322: requests with their sizes, and messages with theirs to each subscriber, redeliveries included."""
+    router, me = router_of(leader), leader.client()
+    me.subscribe("foo", "in", ack_wait_s=1)
+    me.subscribe("foo", "also")
+    requests = [me.publish_bytes("foo", b"x" * size, guid="guid") for size in (10, 200)]
+    for request in requests:
+        leader.feed(request)
+    bodies = [request.partition(b"\r\n")[2][:-2] for request in requests]
+    sent = leader.take("in") + leader.take("also")
+    assert len(sent) == 4
+    first = Traffic(
+        in_msgs=2,
+        in_bytes=sum(map(len, bodies)),
+        out_msgs=4,
+        out_bytes=sum(len(frame.payload) for frame in sent),
+    )
+    assert router.traffic() == first
+    leader.loop.move(1.5)
+    again = leader.take("in")
+    assert len(again) == 2
+    assert router.traffic().redelivered_msgs == 2
+    assert router.traffic().out_msgs == 6
+
+
+def test_traffic_survives_the_end_of_a_leadership(leader):
+    """O322: counters of one run of the process never fall, however often it leads; each message counts once."""
+    router, me = router_of(leader), leader.client()
+    subscription = me.subscribe("foo", "in", ack_wait_s=1)
+    me.publish("foo", 3)
+    leader.loop.move(1.5)
+    me.ack(subscription, 1, 2, 3)
+    leader.loop.move(5)
+    before = router.traffic()
+    assert (before.in_msgs, before.out_msgs, before.redelivered_msgs) == (3, 6, 3)
+    for _ in range(2):
+        lose(leader, router)
+        assert router.leadership is None
+        assert router.traffic() == before
+        router.end_leadership()
+        assert router.traffic() == before
+        regain(leader, router)
+        assert router.traffic() == before
+
+    me.publish("foo", 2)
+    sent = leader.take("in")
+    assert len(sent) == 2
+    after = Traffic(
+        in_msgs=5,
+        in_bytes=before.in_bytes // 3 * 5,
+        out_msgs=8,
+        out_bytes=before.out_bytes + sum(len(frame.payload) for frame in sent),
+        redelivered_msgs=3,
+    )
+    assert router.traffic() == after
+    lose(leader, router)
+    assert router.traffic() == after
+
+
+def test_what_limits_removed_counts_once():
+    """O322, O342: when a subscriber comes to its place, however often this node leads."""
+    with leading(limits=StoreLimits(max_msgs=3)) as leader:
+        router, me = router_of(leader), leader.client()
+        held = me.subscribe("foo", "in", max_in_flight=1)
+        for _ in range(10):
+            me.publish("foo")
+        assert router.traffic().lost_msgs == 0
+        me.ack(held, 1)
+        assert router.traffic().lost_msgs == 6
+        leader.loop.move(1)  # until it is replicated that they were skipped
+        lose(leader, router)
+        regain(leader, router)
+        assert router.traffic().lost_msgs == 6
+
+
+@pytest.mark.parametrize(("dead_letters", "counts"), [("dead", (2, 0)), ("", (0, 2))])
+def test_messages_that_are_given_up(dead_letters, counts):
+    """B276, O322: apart from each other, and from those that limits removed."""
+    policy = ChannelLimits(max_deliveries=1, dead_letters=dead_letters)
+    with leading(limits=StoreLimits(channels={"foo": policy})) as leader:
+        router, me = router_of(leader), leader.client()
+        me.subscribe("foo", "in", ack_wait_s=1)
+        me.publish("foo", 2)
+        leader.loop.move(2)
+        for _ in range(2):
+            found = router.traffic()
+            assert (found.dead_letters, found.dropped_msgs, found.lost_msgs) == (*counts, 0)
+            lose(leader, router)
+            regain(leader, router)
+
+
+def test_what_the_next_leadership_sends_again_counts(leader):
+    """O322: a message that becomes due again is redelivered and counted by the leader at that time."""
+    router, me = router_of(leader), leader.client()
+    me.subscribe("foo", "in", ack_wait_s=1)
+    me.publish("foo", 3)
+    leader.loop.move(0.5)
+    lose(leader, router)
+    leader.loop.move(5)
+    assert (router.traffic().out_msgs, router.traffic().redelivered_msgs) == (3, 0)
+    leader.take()
+    leader.regain()
+    router.leadership = leader.leadership
+    assert leader.seqs("in") == ["1r1", "2r1", "3r1"]
+    assert (router.traffic().out_msgs, router.traffic().redelivered_msgs) == (6, 3)
+
+
+def test_found_silent_survives_the_end_of_a_leadership(leader):
+    """The watchdog's count of one run never falls either."""
+    router = router_of(leader)
+    leader.leadership.components.watchdog.found = 2
+    assert router.silent_subscriptions == 2
+    lose(leader, router)
+    assert router.silent_subscriptions == 2
+    regain(leader, router)
+    leader.leadership.components.watchdog.found = 1
+    assert router.silent_subscriptions == 3
+    lose(leader, router)
+    assert router.silent_subscriptions == 3
+    leader.leadership.components.watchdog.found = 0  # what is looked for here was planted
+
+
+def test_only_a_confirmed_leader_may_speak(leader):
+    """O474: a leader that is partitioned and has not noticed may still claim a channel that has moved (O476)."""
+    router = router_of(leader)
+    assert router.is_confirmed_leader()
+    leader.leadership.suspend()
+    assert not router.is_confirmed_leader()
+    leader.leadership.resume()
+    assert router.is_confirmed_leader()
+    lose(leader, router)
+    assert not router.is_confirmed_leader()

@@ -1,0 +1,30 @@
+"""How the process shuts down."""
+
+import asyncio
+
+import pytest
+
+from server.config.model import Options
+from server.node.shutdown import EXIT_FATAL, Shutdown
+from store.errors import StoreError
+
+
+@pytest.mark.asyncio
+async def test_first_fatal_error_is_the_reason(caplog: pytest.LogCaptureFixture) -> None:
+    """O196: logged once, status 1; what follows from it is not told again."""
+    shutdown = Shutdown(asyncio.get_running_loop(), Options)
+    shutdown.fail(StoreError("disk full"))
+    shutdown.fail(StoreError("consequence"))
+    shutdown.request(0)
+    assert shutdown.status.result() == EXIT_FATAL
+    assert [record.message for record in caplog.records] == ["disk full"]
+
+
+@pytest.mark.asyncio
+async def test_connection_that_is_closed_for_good() -> None:
+    """It is fatal, unless we closed it."""
+    for is_stopping in (True, False):
+        shutdown = Shutdown(asyncio.get_running_loop(), Options)
+        shutdown.is_stopping = is_stopping
+        shutdown.connection_closed("authorization violation")
+        assert shutdown.is_fatal is shutdown.status.done() is not is_stopping

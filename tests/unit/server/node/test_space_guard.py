@@ -1,0 +1,54 @@
+"""Covers server/node/space_guard.py with real files. Full volumes are in tests/conformance/test_small_volumes.py."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from raft.constants import BALLAST_BYTES
+from raft.journal import files
+from raft.membership import GENESIS_BYTES, Configuration, Member
+from raft.node import NodeEvents, RaftNode
+from server.config.model import Options
+from server.node.space_guard import IDLE_ROUNDS, SpaceGuard
+from server.storage.disk_watch import MEASURE_INTERVAL_S
+from server.storage.opening import open_data
+from tests.support.moved_loop import MovedLoop
+
+SEGMENT_BYTES = 2 * BALLAST_BYTES
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(("rounds", "is_shrunk"), [(IDLE_ROUNDS - 1, False), (IDLE_ROUNDS + 1, True)])
+async def test_idle_journal_gives_space_back(tmp_path, monkeypatch, rounds, is_shrunk):
+    """O601: no entry follows the trim, and yet the obsolete segments are deleted."""
+    monkeypatch.setattr(files, "segment_bytes_for", lambda _volume: SEGMENT_BYTES)
+    options, loop, leading = Options(store="FILE", dir=str(tmp_path)), MovedLoop(), asyncio.Event()
+    data = open_data(options, loop=asyncio.get_running_loop(), on_durable=lambda _index: None, on_fatal=pytest.fail)
+    me = Member(data.node_id, data.incarnation)
+    applied = SimpleNamespace(
+        last_applied=lambda: (0, 0),
+        configuration=bytes,
+        is_full=bool,
+        apply=lambda entries: [None for _ in entries],
+    )
+    events = NodeEvents(leading=lambda _term: leading.set(), lost=lambda: None, fatal=pytest.fail)
+    node = RaftNode(member=me, log=data.log, writer=data.writer, state_machine=applied, events=events)
+    node.form(Configuration.of(bytes(GENESIS_BYTES), [me]))
+    await asyncio.wait_for(leading.wait(), 30)
+    for _ in range(12):  # three to a segment
+        done = asyncio.get_running_loop().create_future()
+        node.propose([bytes(SEGMENT_BYTES // 4)], done.set_result)
+        await asyncio.wait_for(done, 30)
+    node.trim(node.last_applied)
+    router = SimpleNamespace(leadership=None, core=SimpleNamespace(max_payload=1), refuse_publishes=lambda *_: None)
+    guard = SpaceGuard(data, node, router, loop, options)
+    guard.start()
+    loop.move(rounds * MEASURE_INTERVAL_S)
+    guard.stop()
+    await node.close()
+    data.close()
+    assert loop.timers() == []
+    assert len(list(tmp_path.glob("journal/*.segment"))) == (1 if is_shrunk else 4)
+    if is_shrunk:
+        assert [spare.stat().st_size for spare in tmp_path.glob("journal/*.spare")] == [BALLAST_BYTES]

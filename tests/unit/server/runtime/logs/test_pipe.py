@@ -1,0 +1,128 @@
+"""Lines to pipes and terminals, whose readers may stop reading."""
+
+import logging
+import os
+import select
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from server.runtime.logs import backlog, output
+from server.runtime.logs.pipe import PipeHandler, write_stderr
+
+DEADLINE_S = 30
+
+
+@contextmanager
+def logging_to(descriptor: int) -> Iterator[logging.Logger]:
+    """A logger of its own, whose lines are their bare text."""
+    handler = PipeHandler(descriptor)
+    logger = logging.Logger("test")  # noqa: LOG001  it must not outlive the test
+    logger.addHandler(handler)
+    try:
+        yield logger
+    finally:
+        handler.close()
+
+
+@pytest.fixture
+def pipe() -> Iterator[tuple[int, int]]:
+    """Both ends of a pipe: where to read and where to write."""
+    ends = os.pipe()
+    yield ends
+    for end in ends:
+        os.close(end)
+
+
+def read_until(descriptor: int, last: str) -> list[str]:
+    """All lines up to the one that is `last`."""
+    data = b""
+    while not data.replace(b"\r\n", b"\n").endswith(f"{last}\n".encode()):  # a terminal adds the \r
+        assert select.select([descriptor], [], [], DEADLINE_S)[0], data[-200:]
+        data += os.read(descriptor, 1 << 20)
+    return data.decode().replace("\r\n", "\n").splitlines()
+
+
+def test_lines_are_there_when_the_call_returns(pipe: tuple[int, int]) -> None:
+    """The write needs no other thread, so the log is complete after a crash."""
+    with logging_to(pipe[1]) as logger:
+        logger.warning("text")
+        assert select.select([pipe[0]], [], [], 0)[0]
+        assert os.read(pipe[0], 100) == b"text\n"
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_reader_that_pauses_misses_nothing(is_terminal: bool) -> None:
+    """The caller does not block; lines are buffered, and arrive complete and in order."""
+    reader, writer = os.openpty() if is_terminal else os.pipe()
+    lines = [f"{number} {'x' * (number % 200)}" for number in range(5000)]
+    lines[2000] = "y" * 100_000  # more than a pipe holds
+    try:
+        with logging_to(writer) as logger:
+            for line in lines:
+                logger.warning(line)
+            logger.warning("end")
+            assert read_until(reader, "end") == [*lines, "end"]
+    finally:
+        os.close(reader)
+        os.close(writer)
+
+
+def test_reader_that_stays_away_is_told_how_much_it_missed(pipe: tuple[int, int]) -> None:
+    """What waits is bounded."""
+    count = 2 * backlog.MAX_BYTES // 1000
+    with logging_to(pipe[1]) as logger:
+        for number in range(count):
+            logger.warning("%d %s", number, "x" * 1000)
+        *lines, gap = read_until(pipe[0], "the reader did not keep up")
+    assert [int(line.split()[0]) for line in lines] == list(range(len(lines)))
+    assert gap == f"{count - len(lines)} log lines were dropped: the reader did not keep up"
+
+
+def test_end_does_not_wait_for_a_reader_for_ever(pipe: tuple[int, int]) -> None:
+    """Closing returns even if the reader has stalled or exited."""
+    with logging_to(pipe[1]) as logger:
+        for _ in range(1000):
+            logger.warning("x" * 1000)
+    reader, writer = os.pipe()
+    with logging_to(writer) as logger:
+        os.close(reader)
+        logger.warning("text")
+        logger.warning("text")
+    os.close(writer)
+
+
+def test_log_file_that_is_a_pipe_blocks_nobody(tmp_path: Path) -> None:
+    """`-l /dev/stdout`, or a named pipe."""
+    path = tmp_path / "log"
+    os.mkfifo(path)
+    reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    logger = logging.getLogger("server")
+    level = logger.level
+    try:
+        output.set_up(output.LogOptions(log_file=str(path), logtime=False))
+        for _ in range(1000):
+            logger.info("x" * 1000)
+        logger.info("end")
+        assert len(read_until(reader, "end")) == 1001
+    finally:
+        output.tear_down()
+        logger.setLevel(level)
+        os.close(reader)
+
+
+def test_stderr_that_is_full_is_told_nothing(pipe: tuple[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
+    """What the log itself cannot take must not block, either."""
+    with os.fdopen(os.dup(pipe[1]), "w") as stderr:
+        monkeypatch.setattr("sys.stderr", stderr)
+        write_stderr(b"text\n")
+        assert os.read(pipe[0], 100) == b"text\n"
+        os.set_blocking(pipe[1], False)
+        while select.select([], [pipe[1]], [], 0)[1]:
+            os.write(pipe[1], bytes(select.PIPE_BUF))
+        os.set_blocking(pipe[1], True)
+        write_stderr(b"text\n")
+    monkeypatch.setattr("sys.stderr", None)
+    write_stderr(b"text\n")

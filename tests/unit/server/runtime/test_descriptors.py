@@ -1,0 +1,100 @@
+"""Covers server/runtime/descriptors.py."""
+
+import errno
+import os
+import resource
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from server.runtime.descriptors import SOFT_LIMIT_MIN, describe, open_count, soft_limit, warning
+
+ROOT = Path(__file__).parents[4]
+ON_LINUX = pytest.mark.skipif(sys.platform != "linux", reason="/proc is Linux's")
+
+OUT_OF_DESCRIPTORS = """
+import os, resource
+from server.runtime import descriptors
+resource.setrlimit(resource.RLIMIT_NOFILE, (64, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+try:
+    while True:
+        os.dup(0)
+except OSError as error:
+    print(descriptors.open_count(), descriptors.soft_limit(), descriptors.describe(error), sep=chr(10))
+"""
+
+
+@ON_LINUX
+def test_open_descriptors_are_counted() -> None:
+    """The count covers this process's descriptors, except the one opened for counting (O317)."""
+    before = open_count()
+    opened = [os.dup(0) for _ in range(10)]
+    during = open_count()
+    for descriptor in opened:
+        os.close(descriptor)
+    assert before > 0
+    assert (during - before, open_count() - before) == (10, 0)
+
+
+def test_count_without_proc(tmp_path: Path) -> None:
+    """0, which monitoring leaves out (O317)."""
+    assert open_count(tmp_path / "proc" / "self" / "fd") == 0
+
+
+def test_soft_limit_is_that_of_the_process() -> None:
+    """What `ulimit -n` shows (O317)."""
+    assert soft_limit() == resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+
+
+def test_no_limit_is_0(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No number to be shown or warned about."""
+    monkeypatch.setattr(resource, "getrlimit", lambda _kind: (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
+    assert soft_limit() == 0
+
+
+@pytest.mark.parametrize("limit", [0, SOFT_LIMIT_MIN, 1 << 20])
+def test_no_warning(limit: int) -> None:
+    """From 1024 on, or when the limit is not known (O261)."""
+    assert warning(limit) is None
+
+
+@pytest.mark.parametrize("limit", [1, SOFT_LIMIT_MIN - 1])
+def test_warning_names_limit_and_remedy(limit: int) -> None:
+    """Below 1024 (O261)."""
+    text = warning(limit)
+    assert text is not None
+    assert f"only {limit} files" in text
+    assert "1024" in text
+    assert "ulimit -n" in text
+    assert "LimitNOFILE=" in text
+
+
+@ON_LINUX
+def test_process_without_free_descriptors() -> None:
+    """The count is the limit then, and the error says which limit it is and how to raise it (O261)."""
+    done = subprocess.run(
+        [sys.executable, "-c", OUT_OF_DESCRIPTORS], cwd=ROOT, capture_output=True, text=True, check=True, timeout=60
+    )
+    count, limit, text = done.stdout.splitlines()
+    assert (count, limit) == ("64", "64")
+    assert "its open file limit of 64: raise it with ulimit -n, or LimitNOFILE=" in text
+
+
+@pytest.mark.parametrize("filename", [None, "/var/data/x", b"/var/data/x"])
+@pytest.mark.parametrize(
+    ("number", "words"),
+    [(errno.EMFILE, ["this process", str(soft_limit()), "ulimit -n"]), (errno.ENFILE, ["machine", "fs.file-max"])],
+)
+def test_what_was_opened_is_named(number: int, words: list[str], filename: str | bytes | None) -> None:
+    """Limit and remedy, and the file if there is one."""
+    text = describe(OSError(number, os.strerror(number), filename))
+    assert [word for word in words if word not in text] == []
+    assert text.endswith("; while opening /var/data/x") is (filename is not None)
+
+
+def test_other_errors_keep_their_text() -> None:
+    """Only running out of descriptors needs an explanation."""
+    error = FileNotFoundError(errno.ENOENT, "No such file or directory", "x")
+    assert describe(error) == str(error)

@@ -1,0 +1,90 @@
+"""Objects of clients, channels and subscriptions are freed without a full garbage collection, which never runs."""
+
+import gc
+import weakref
+from collections import Counter
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from server.runtime import garbage_collection
+from tests.support.leader_harness import Client, Leader, leading
+
+
+@pytest.fixture(autouse=True)
+def _collector_as_before() -> Iterator[None]:
+    thresholds, callbacks = gc.get_threshold(), list(gc.callbacks)
+    yield
+    gc.callbacks[:] = callbacks
+    gc.unfreeze()
+    gc.set_threshold(*thresholds)
+    gc.enable()
+
+
+def test_full_collections_look_at_what_came_since_the_last() -> None:
+    """The store is read without any; later old garbage goes, and what stays is not looked at again."""
+    garbage_collection.pause()
+    assert not gc.isenabled()
+    garbage_collection.resume()
+    assert gc.isenabled()
+    before = gc.get_freeze_count()
+    kept: list[list[object]] = []
+    dropped: list[weakref.ref[set[object]]] = []
+    for _ in range(5000):
+        cycle: set[object] = Cycle()
+        dropped.append(weakref.ref(cycle))
+        kept += [[number] for number in range(100)]
+    assert gc.get_freeze_count() > before + 200_000
+    assert sum(one() is not None for one in dropped) < len(dropped) / 2
+
+
+class Cycle(set[object]):
+    """Only the collector frees it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.me = self
+
+
+def left_in_cycles(action: Callable[[], object]) -> Counter[str]:
+    """Types of the objects that only a full collection frees after `action`."""
+    gc.collect()
+    gc.disable()
+    action()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    gc.collect()
+    gc.set_debug(0)
+    found = Counter(type(one).__name__ for one in gc.garbage)
+    gc.garbage.clear()
+    gc.enable()
+    return found
+
+
+def use(leader: Leader, channels: int) -> Client:
+    """A client with three subscriptions to each of so many channels, and messages on their way."""
+    me = leader.client()
+    for number in range(channels):
+        me.subscribe(f"c{number}", "in", durable="d", ack_wait_s=1)
+        me.subscribe(f"c{number}", "in", group="g")
+        me.subscribe(f"c{number}", "in", group="g")
+        me.publish(f"c{number}", 2)
+    return me
+
+
+def test_subscriptions_and_clients() -> None:
+    """Redeliveries included."""
+    with leading() as leader:
+        me = use(leader, 10)
+        leader.loop.move(2)
+        assert left_in_cycles(lambda: (me.close(), leader.loop.move(1))) == {}
+
+
+def test_leadership() -> None:
+    """What is left of one that ended does not grow with what it served."""
+
+    def left(channels: int) -> Counter[str]:
+        with leading() as leader:
+            use(leader, channels)
+            return left_in_cycles(lambda: (leader.lose(), leader.loop.move(1)))
+
+    assert left(5) == left(50)

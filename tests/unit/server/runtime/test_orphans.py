@@ -1,0 +1,43 @@
+"""Covers server/runtime/orphans.py with real processes, in a separate process because it inspects all children."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).parents[4]
+
+PROGRAM = """
+import os
+from server.runtime.orphans import CHECK_INTERVAL_S, OrphanReaper
+from tests.support.moved_loop import MovedLoop
+
+def dead_child():
+    child = os.fork()
+    if not child:
+        os._exit(0)
+    os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)
+    return child
+
+def is_there(child):
+    return os.path.exists(f"/proc/{child}")
+
+loop = MovedLoop()
+orphans = OrphanReaper(loop)
+orphans.start()                     # without any child
+children = [dead_child(), dead_child()]
+loop.move(CHECK_INTERVAL_S)
+print(*map(is_there, children))     # seen once: somebody may be about to wait for them
+loop.move(CHECK_INTERVAL_S * 2)
+print(*map(is_there, children))
+orphans.stop()
+orphans.stop()
+last = dead_child()
+loop.move(CHECK_INTERVAL_S * 3)
+print(is_there(last), *loop.errors)
+"""
+
+
+def test_dead_children_that_nobody_waits_for_are_collected() -> None:
+    """At the second look, not at the first; after the stop none is."""
+    done = subprocess.run([sys.executable, "-c", PROGRAM], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert done.stdout.splitlines() == ["True True", "False False", "True"]

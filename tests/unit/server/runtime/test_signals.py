@@ -1,0 +1,189 @@
+"""Signals of a running process. Each test runs a process of its own and signals it by its pid."""
+
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from server.runtime.signals import ignored_signals
+
+ROOT = Path(__file__).parents[4]
+
+PROGRAM = """
+import asyncio, logging, signal, sys, threading
+from server.runtime.logs import output
+from server.runtime import signals
+
+async def run():
+    loop = asyncio.get_running_loop()
+    stopped = loop.create_future()
+    signals.install(loop, stopped.set_result, output.reopen, lambda: print("reload", flush=True))
+    if "other thread" in sys.argv:
+        threading.Thread(target=threading.Event().wait, daemon=True).start()
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGHUP])
+    print("ready", flush=True)
+    status = await stopped
+    print("stopping", flush=True)
+    await asyncio.to_thread(sys.stdin.readline)
+    return status
+
+output.set_up(output.LogOptions(log_file=sys.argv[1]))
+status = asyncio.run(run())
+print("loop closed", flush=True)
+sys.stdin.readline()
+sys.exit(status)
+"""
+
+ENDED_IN_TIME_S = 30
+
+
+@contextmanager
+def running(log_file: str = "", *options: str) -> Iterator[subprocess.Popen[str]]:
+    """The program above, ready for signals. It stops in two steps, each released by a line on its stdin."""
+    with subprocess.Popen(
+        [sys.executable, "-c", PROGRAM, log_file, *options],
+        cwd=ROOT,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    ) as process:
+        try:
+            expect(process, "ready")
+            yield process
+        finally:
+            process.kill()
+
+
+def expect(process: subprocess.Popen[str], line: str) -> None:
+    """Wait for a line on stdout; the end of the process is an empty one."""
+    assert process.stdout is not None
+    assert process.stdout.readline() == f"{line}\n"
+
+
+def log_line(process: subprocess.Popen[str]) -> str:
+    """Wait for a log line on stderr and return it from its level on."""
+    assert process.stderr is not None
+    return process.stderr.readline().partition("[")[2].partition("[")[2].rstrip("\n")
+
+
+def release(process: subprocess.Popen[str]) -> None:
+    """Let the process take its next step."""
+    assert process.stdin is not None
+    process.stdin.write("\n")
+    process.stdin.flush()
+
+
+@pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGTERM, 143)])
+def test_stop_signals_end_orderly_with_their_status(number: signal.Signals, status: int) -> None:
+    """SIGINT ends with 0, SIGTERM with 143, both through an orderly stop (O225)."""
+    with running() as process:
+        process.send_signal(number)
+        expect(process, "stopping")
+        release(process)
+        expect(process, "loop closed")
+        release(process)
+        assert process.wait(ENDED_IN_TIME_S) == status
+
+
+@pytest.mark.parametrize("second", [signal.SIGINT, signal.SIGTERM])
+def test_second_stop_signal_is_harmless(second: signal.Signals) -> None:
+    """While stopping, and even when the loop has ended, another stop signal changes nothing (O234)."""
+    with running() as process:
+        process.send_signal(signal.SIGTERM)
+        expect(process, "stopping")
+        process.send_signal(second)
+        assert log_line(process) == f"INF] STREAM: {second.name} ignored: the server is already stopping"
+        release(process)
+        expect(process, "loop closed")
+        process.send_signal(second)
+        release(process)
+        assert process.wait(ENDED_IN_TIME_S) == 143
+
+
+@pytest.mark.parametrize(
+    ("number", "line"),
+    [
+        (signal.SIGUSR1, "INF] STREAM: File log re-open ignored, not a file logger"),
+        (signal.SIGUSR2, "INF] STREAM: SIGUSR2 ignored"),
+    ],
+)
+def test_other_signals_keep_the_server_running(number: signal.Signals, line: str) -> None:
+    """Signals that Python would die of are answered with a log line, each time (O226-O228)."""
+    with running() as process:
+        for _ in range(2):
+            process.send_signal(number)
+            assert log_line(process) == line
+        process.send_signal(signal.SIGINT)
+        expect(process, "stopping")
+        release(process)
+        expect(process, "loop closed")
+        release(process)
+        assert process.wait(ENDED_IN_TIME_S) == 0
+
+
+def test_each_sighup_asks_for_a_reload() -> None:
+    """Every SIGHUP triggers the callback, and the server keeps running (O227)."""
+    with running() as process:
+        for _ in range(3):
+            process.send_signal(signal.SIGHUP)
+            expect(process, "reload")
+        process.send_signal(signal.SIGINT)
+        expect(process, "stopping")
+        release(process)
+        expect(process, "loop closed")
+        release(process)
+        assert process.wait(ENDED_IN_TIME_S) == 0
+
+
+def test_a_signal_wakes_the_loop() -> None:
+    """One that another thread gets does not end the loop's wait, as one that comes just before the wait does not."""
+    with running("", "other thread") as process:
+        process.send_signal(signal.SIGHUP)
+        expect(process, "reload")
+
+
+def test_no_reload_once_the_stop_has_begun() -> None:
+    """During shutdown, SIGHUP only produces a log line (O227, O234)."""
+    with running() as process:
+        process.send_signal(signal.SIGTERM)
+        expect(process, "stopping")
+        process.send_signal(signal.SIGHUP)
+        assert log_line(process) == "INF] STREAM: SIGHUP ignored: the server is already stopping"
+        release(process)
+        expect(process, "loop closed")
+        process.send_signal(signal.SIGHUP)
+        release(process)
+        assert process.wait(ENDED_IN_TIME_S) == 143
+
+
+def test_log_file_is_reopened_by_name(tmp_path: Path) -> None:
+    """After a rename SIGUSR1 begins a new file with the line that says so (O226)."""
+    log_file = tmp_path / "server.log"
+    with running(str(log_file)) as process:
+        log_file.rename(tmp_path / "server.log.1")
+        process.send_signal(signal.SIGUSR1)
+        process.send_signal(signal.SIGTERM)
+        expect(process, "stopping")
+        assert log_file.read_text().endswith("[INF] STREAM: File log re-opened\n")
+        assert (tmp_path / "server.log.1").read_text() == ""
+
+
+@pytest.mark.parametrize("number", ignored_signals(), ids=lambda number: number.name)
+def test_signals_without_a_meaning_are_ignored(number: signal.Signals) -> None:
+    """Others than those listed end nothing (O228)."""
+    with running() as process:
+        process.send_signal(number)
+        process.send_signal(signal.SIGHUP)  # answered behind it
+        expect(process, "reload")
+        assert process.poll() is None
+
+
+def test_faults_and_job_control_keep_their_meaning() -> None:
+    """What says that the process is broken, and what the terminal needs, is left alone (O228)."""
+    left = {"SIGSEGV", "SIGABRT", "SIGTSTP", "SIGCHLD", "SIGPIPE"}
+    assert left.isdisjoint(number.name for number in ignored_signals())

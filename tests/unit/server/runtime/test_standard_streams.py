@@ -1,0 +1,40 @@
+"""Standard streams: what is printed arrives whole."""
+
+import array
+import fcntl
+import os
+import signal
+import subprocess
+import sys
+import termios
+import time
+
+from server.runtime.standard_streams import prepare_streams
+
+TEXT = "0123456789" * 100_000
+"""Much more than a pipe holds."""
+
+
+def print_text() -> None:
+    prepare_streams()
+    print(TEXT)
+
+
+def wait_full(pipe: int) -> None:
+    """Until the writer has to wait."""
+    held = array.array("i", [0])
+    while held[0] < fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ):
+        time.sleep(0.01)
+        fcntl.ioctl(pipe, termios.FIONREAD, held)
+
+
+def test_a_stopped_writer_goes_on_where_it_was():
+    """Without a buffer, too, which is how containers run Python."""
+    command = [sys.executable, "-u", "-c", f"from {__name__} import print_text; print_text()"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        wait_full(process.stdout.fileno())
+        process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, process.pid, os.WSTOPPED)
+        process.send_signal(signal.SIGCONT)
+        assert process.stdout.read().decode() == f"{TEXT}\n"

@@ -1,0 +1,267 @@
+"""Covers server/runtime/systemd.py, with a real socket in the place of the service manager."""
+
+import os
+import re
+import secrets
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from server.runtime.systemd import VARIABLES, Notifier, SystemdWatchdog
+from tests.support.moved_loop import MovedLoop
+
+ROOT = Path(__file__).parents[4]
+PID = 4711
+
+OUT_OF_DESCRIPTORS = """
+import os, resource
+from server.runtime.systemd import Notifier
+notifier = Notifier.from_environment(os.environ)
+resource.setrlimit(resource.RLIMIT_NOFILE, (64, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+try:
+    while True:
+        os.dup(0)
+except OSError:
+    notifier.watchdog()
+"""
+
+
+class Manager:
+    """The service manager: what it was told."""
+
+    def __init__(self, address: str) -> None:
+        self.address = address
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self._socket.bind(f"\0{address[1:]}" if address.startswith("@") else address)
+        self._socket.setblocking(False)
+
+    def told(self) -> list[str]:
+        """All datagrams since the last call."""
+        found = []
+        while True:
+            try:
+                found.append(self._socket.recv(65536).decode())
+            except BlockingIOError:
+                return found
+
+    def close(self) -> None:
+        """Listen no more."""
+        self._socket.close()
+
+
+@pytest.fixture
+def manager(tmp_path: Path) -> Iterator[Manager]:
+    """Listens on a socket in a directory."""
+    manager = Manager(str(tmp_path / "notify"))
+    yield manager
+    manager.close()
+
+
+@pytest.fixture
+def notifier(manager: Manager) -> Iterator[Notifier]:
+    """Notifies `manager`, which expects a watchdog notification every 3 seconds."""
+    notifier = Notifier.from_environment({"NOTIFY_SOCKET": manager.address, "WATCHDOG_USEC": "3000000"})
+    yield notifier
+    notifier.close()
+
+
+def test_events_are_told(manager: Manager, notifier: Notifier) -> None:
+    """Each is one datagram: sd_notify(3)."""
+    notifier.ready()
+    notifier.watchdog()
+    notifier.stopping()
+    assert manager.told() == ["READY=1", "WATCHDOG=1", "STOPPING=1"]
+
+
+def test_reload_is_told_with_its_time(manager: Manager, notifier: Notifier) -> None:
+    """The time is in microseconds of the monotonic clock, which systemd uses to distinguish reloads."""
+    notifier.reloading()
+    notifier.reloading()
+    times = []
+    for told in manager.told():
+        found = re.fullmatch(r"RELOADING=1\nMONOTONIC_USEC=([0-9]+)", told)
+        assert found
+        times.append(int(found[1]))
+    assert 0 < times[0] <= times[1]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="abstract names are Linux's")
+def test_abstract_name() -> None:
+    """A name that starts with @ is an abstract socket, outside the file system."""
+    manager = Manager(f"@streaming-test-{secrets.token_hex(8)}")
+    notifier = Notifier.from_environment({"NOTIFY_SOCKET": manager.address})
+    notifier.ready()
+    assert manager.told() == ["READY=1"]
+    notifier.close()
+    manager.close()
+
+
+@pytest.mark.parametrize(
+    "environ",
+    [
+        {},
+        {"NOTIFY_SOCKET": ""},
+        {"NOTIFY_SOCKET": "relative/path"},
+        {"NOTIFY_SOCKET": "vsock:2:7"},
+        {"NOTIFY_SOCKET": "/no/such/folder/notify"},
+        {"NOTIFY_SOCKET": f"/{'x' * 300}"},
+        {"NOTIFY_SOCKET": "@"},
+    ],
+)
+def test_nobody_listens(environ: dict[str, str]) -> None:
+    """Without a usable address nothing happens, and nothing fails."""
+    notifier = Notifier.from_environment(environ)
+    notifier.ready()
+    notifier.reloading()
+    notifier.watchdog()
+    notifier.stopping()
+    notifier.close()
+    notifier.close()
+    notifier.watchdog()
+
+
+def test_full_queue_does_not_block(manager: Manager, notifier: Notifier) -> None:
+    """A service manager that does not read loses what does not fit."""
+    for _ in range(100_000):
+        notifier.watchdog()
+    assert 0 < len(manager.told()) < 100_000
+    notifier.ready()
+    assert manager.told() == ["READY=1"]
+
+
+def test_listener_that_comes_back(tmp_path: Path, manager: Manager, notifier: Notifier) -> None:
+    """A service manager that was restarted listens under the same name again."""
+    manager.close()
+    notifier.watchdog()
+    Path(manager.address).unlink()
+    notifier.watchdog()
+    again = Manager(manager.address)
+    notifier.watchdog()
+    assert again.told() == ["WATCHDOG=1"]
+    again.close()
+
+
+def test_works_without_free_descriptors(manager: Manager) -> None:
+    """A server that is out of descriptors can still show that it lives."""
+    done = subprocess.run(
+        [sys.executable, "-c", OUT_OF_DESCRIPTORS],
+        cwd=ROOT, env={**os.environ, "NOTIFY_SOCKET": manager.address}, check=False, timeout=60,
+    )  # fmt: skip
+    assert done.returncode == 0
+    assert manager.told() == ["WATCHDOG=1"]
+
+
+@pytest.mark.parametrize(
+    ("variables", "interval_s"),
+    [
+        ({"WATCHDOG_USEC": "30000000"}, 15.0),
+        ({"WATCHDOG_USEC": "1"}, 0.0000005),
+        ({"WATCHDOG_USEC": "30000000", "WATCHDOG_PID": str(PID)}, 15.0),
+        ({"WATCHDOG_USEC": "30000000", "WATCHDOG_PID": str(PID + 1)}, None),
+        ({"WATCHDOG_USEC": "30000000", "WATCHDOG_PID": ""}, None),
+        ({"WATCHDOG_USEC": "0"}, None),
+        ({"WATCHDOG_USEC": ""}, None),
+        ({"WATCHDOG_USEC": "-5"}, None),
+        ({"WATCHDOG_USEC": "5s"}, None),
+        ({"WATCHDOG_USEC": "\u0665"}, None),
+        ({"WATCHDOG_USEC": "9" * 5000}, None),
+        ({"WATCHDOG_PID": str(PID)}, None),
+        ({}, None),
+    ],
+)
+def test_interval_of_signs_of_life(variables: dict[str, str], interval_s: float | None, manager: Manager) -> None:
+    """Half of what the service manager waits, if it waits for this process: sd_watchdog_enabled(3)."""
+    notifier = Notifier.from_environment({"NOTIFY_SOCKET": manager.address, **variables}, pid=PID)
+    assert notifier.watchdog_interval_s == interval_s
+    notifier.close()
+
+
+def test_no_signs_of_life_to_nobody() -> None:
+    """Without a socket, no watchdog notifications are sent."""
+    notifier = Notifier.from_environment({"WATCHDOG_USEC": "30000000"})
+    assert notifier.watchdog_interval_s is None
+
+
+def test_own_pid_counts_unless_given(manager: Manager) -> None:
+    """WATCHDOG_PID is compared with the process id of this process."""
+    environ = {"NOTIFY_SOCKET": manager.address, "WATCHDOG_USEC": "3000000", "WATCHDOG_PID": str(os.getpid())}
+    notifier = Notifier.from_environment(environ)
+    assert notifier.watchdog_interval_s == 1.5
+    notifier.close()
+
+
+def test_variables_are_named() -> None:
+    """`VARIABLES` lists the variables that a child must not inherit, or it could notify systemd as this server."""
+    assert set(VARIABLES) == {"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"}
+
+
+def test_watchdog_gives_signs_of_life_at_each_interval(manager: Manager, notifier: Notifier) -> None:
+    """The first at once, none after the stop."""
+    loop = MovedLoop()
+    watchdog = SystemdWatchdog(notifier, loop, lambda: True)
+    watchdog.start()
+    assert manager.told() == ["WATCHDOG=1"]
+    loop.move(1.4)
+    assert manager.told() == []
+    loop.move(3.2)
+    assert manager.told() == ["WATCHDOG=1"] * 3
+    watchdog.stop()
+    watchdog.stop()
+    loop.move(10)
+    assert manager.told() == []
+    assert loop.timers() == []
+
+
+def test_watchdog_is_silent_while_not_healthy(
+    manager: Manager, notifier: Notifier, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The missing notifications make systemd act, and the reason is logged once per episode."""
+    caplog.set_level("INFO")
+    healthy = [True]
+    loop = MovedLoop()
+    watchdog = SystemdWatchdog(notifier, loop, lambda: healthy[0])
+    watchdog.start()
+    manager.told()
+    healthy[0] = False
+    loop.move(6)
+    assert manager.told() == []
+    healthy[0] = True
+    loop.move(3)
+    assert manager.told() == ["WATCHDOG=1"] * 2
+    watchdog.stop()
+    assert [(record.levelname, record.message.partition(":")[0]) for record in caplog.records] == [
+        ("ERROR", "not healthy"),
+        ("INFO", "healthy again"),
+    ]
+
+
+def test_watchdog_outlives_a_look_that_fails(manager: Manager, notifier: Notifier) -> None:
+    """A bug in the look is reported by the loop; the next look comes."""
+    answers: list[bool | Exception] = [True, ZeroDivisionError("bug"), True]
+
+    def look() -> bool:
+        answer = answers.pop(0)
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+    loop = MovedLoop()
+    watchdog = SystemdWatchdog(notifier, loop, look)
+    watchdog.start()
+    loop.move(3)
+    watchdog.stop()
+    assert manager.told() == ["WATCHDOG=1"] * 2
+    assert [type(error["exception"]) for error in loop.errors] == [ZeroDivisionError]
+
+
+def test_watchdog_without_interval_does_nothing() -> None:
+    """Without an interval, no watchdog notifications are expected."""
+    loop = MovedLoop()
+    watchdog = SystemdWatchdog(Notifier.from_environment({}), loop, lambda: True)
+    watchdog.start()
+    assert loop.timers() == []
+    watchdog.stop()

@@ -1,0 +1,52 @@
+"""Small backups for the tests in this directory."""
+
+from pathlib import Path
+
+from raft.membership import Configuration, Member
+from server.storage.backup.file import seal
+from server.storage.backup.format import Manifest
+from store.lmdb.batch import collect
+from store.lmdb.environment import DATA_FILE, StoreIdentity, open_environment
+from store.lmdb.snapshot import copy_environment
+from store.lmdb.transaction import write
+from store.machine import cluster
+from tests.unit.store.builders import SETUP, Machine, messages, subscribe
+
+SOURCE = StoreIdentity("test-cluster", "old", "0" * 32)
+GENESIS = b"g" * 16
+OLD_MEMBERS = Configuration.of(GENESIS, [Member(name, "0" * 32) for name in ("old", "other", "third")])
+INDEX, TERM = 77, 5
+
+
+def machine() -> Machine:
+    """Create a state machine with a client, 30 messages, and a durable that has acknowledged some of them."""
+    made = Machine(*SETUP)
+    cluster.configure(made.state, OLD_MEMBERS.encode())
+    for first in (1, 11, 21):
+        made.publish(1, messages(first, 10, size=500))
+    made.apply(subscribe(1, durable="d"))
+    return made
+
+
+def make_backup(directory: Path, *, index: int = INDEX) -> Path:
+    """Back up the state of `machine`, as a member of a three-node cluster would have it after entry `index`."""
+    store, copy = directory / "source", directory / "copied"
+    store.mkdir()
+    copy.mkdir()
+    environment = open_environment(store, SOURCE, is_synced=False)
+    write(environment, collect(machine().state, index, TERM))
+    copy_environment(environment, copy)
+    environment.close()
+    file = copy / DATA_FILE
+    seal(
+        file,
+        Manifest(
+            cluster_id=SOURCE.cluster_id,
+            node_id=SOURCE.node_id,
+            index=index,
+            term=TERM,
+            created="2026-01-02T03:04:05Z",
+            data_bytes=file.stat().st_size,
+        ),
+    )
+    return file.rename(directory / "backup")

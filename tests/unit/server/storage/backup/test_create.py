@@ -1,0 +1,177 @@
+"""Covers server/storage/backup/{create,directory,commit_index}.py.
+
+A backup contains everything that was acknowledged, or it fails with a reason.
+"""
+
+import os
+import socket
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+
+from raft.journal.files import open_journal
+from raft.journal.identity import read_identity
+from raft.journal.tail import read_last_index
+from server.errors import DataError, UnavailableError
+from server.storage.backup import create
+from server.storage.backup.commit_index import committed_index, leader_index
+from server.storage.backup.create import make_backup
+from server.storage.backup.restore import restore
+from server.storage.backup.verify import verify
+from store.errors import CorruptionError, ForeignDirectoryError
+from store.files.directory import DataDirectory
+from tests.unit.server.storage.backup import backups
+
+
+@pytest.fixture
+def folder(tmp_path):
+    """The data directory of a server that shut down cleanly."""
+    restore(backups.make_backup(tmp_path), tmp_path / "data")
+    return tmp_path / "data"
+
+
+def log_one_more(folder):
+    """An entry is acknowledged, and the server killed before the store has it."""
+    identity = verify(folder)
+    opened = open_journal(
+        folder / "journal", cluster_id=identity.cluster_id, node_id=identity.node_id, new_incarnation="0" * 32
+    )
+    opened.log.add(b"\x01", backups.INDEX + 1, backups.TERM)
+    opened.files.write(opened.log.take())
+    opened.files.close()
+
+
+def test_stopped_server_is_backed_up(folder, tmp_path):
+    """All of it; what was there before is replaced, and nothing else is left."""
+    file = tmp_path / "new"
+    file.write_text("old")
+    made = make_backup(folder, file, wait_s=0)
+    assert (made.index, made.messages, made.created[-1]) == (backups.INDEX, 30, "Z")
+    assert verify(file) == made
+    assert file.stat().st_mode & 0o777 == 0o600
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["backup", "copied", "data", "new", "source"]
+
+
+def test_killed_server_whose_store_is_behind_is_refused(folder, tmp_path):
+    """The entry that its journal alone has would be missing."""
+    log_one_more(folder)
+    file = tmp_path / "new"
+    file.write_text("old")
+    with pytest.raises(DataError, match=r"entry 77 in its store and needs entry 78.*: start the server"):
+        make_backup(folder, file, wait_s=0)
+    assert file.read_text() == "old"
+    assert verify(folder).journal_last_index == backups.INDEX + 1
+
+
+def test_entry_without_a_majority_is_waited_for_in_vain(folder, tmp_path):
+    """A server runs, and its journal has an entry that is never committed."""
+    log_one_more(folder)
+    lock = DataDirectory(folder)
+    with pytest.raises(UnavailableError, match=r"needs entry 78, which was not committed within 0 s"):
+        make_backup(folder, tmp_path / "new", wait_s=0)
+    lock.unlock()
+
+
+def test_entry_that_is_cut_off_again_is_not_missed(folder, tmp_path, monkeypatch):
+    """It was never committed, and the next leader has none at its place."""
+    log_one_more(folder)
+    lock = DataDirectory(folder)
+    found = []
+
+    def read_and_cut_off(directory):
+        found.append(read_last_index(directory))
+        if len(found) == 1:
+            identity = read_identity(directory)
+            opened = open_journal(
+                directory, cluster_id=identity.cluster_id, node_id=identity.node_id, new_incarnation="0" * 32
+            )
+            opened.log.deleteEntriesFrom(len(opened.log) - 1)
+            opened.files.write(opened.log.take())
+            opened.files.close()
+        return found[-1]
+
+    monkeypatch.setattr(create, "read_last_index", read_and_cut_off)
+    monkeypatch.setattr(create, "JOURNAL_INTERVAL_S", 0)
+    assert make_backup(folder, tmp_path / "new", wait_s=60).index == backups.INDEX
+    assert found == [backups.INDEX + 1, backups.INDEX]
+    lock.unlock()
+
+
+def test_folder_without_a_store_is_refused(tmp_path):
+    """None, an empty one, and that of the original server. The MEMORY store is named."""
+    for path in (tmp_path, tmp_path / "absent"):
+        with pytest.raises(DataError, match="MEMORY"):
+            make_backup(path, tmp_path / "new", wait_s=0)
+    (tmp_path / "server.dat").touch()
+    with pytest.raises(ForeignDirectoryError):
+        make_backup(tmp_path, tmp_path / "new", wait_s=0)
+
+
+def test_damaged_store_is_refused(folder, tmp_path):
+    """Cut off, where reading it would kill the process; and with another byte in a message."""
+    data = folder / "store" / "data.mdb"
+    content = data.read_bytes()
+    os.truncate(data, 5 * 4096)
+    with pytest.raises(CorruptionError):
+        make_backup(folder, tmp_path / "new", wait_s=0)
+    at = content.index(bytes([15]) * 400)
+    data.write_bytes(content[:at] + b"x" + content[at + 1 :])
+    for act in (verify, lambda path: make_backup(path, tmp_path / "new", wait_s=0)):
+        with pytest.raises(CorruptionError, match="checksum"):
+            act(folder)
+    assert not (tmp_path / "new").exists()
+
+
+def test_only_a_confirmed_leader_knows_what_is_committed():
+    """A follower or a leader that is not serving yet may lag, and a suspended leader may have been replaced."""
+    page = 'stan_serving 1\nstan_raft_role{role="leader"} 1\nstan_raft_held 0\nstan_raft_commit_index 1234567\n'
+    assert leader_index(page) == 1234567
+    assert leader_index(page.replace("serving 1", "serving 0")) is None
+    assert leader_index("") is None
+    with pytest.raises(UnavailableError, match="none of the given nodes is the cluster's leader"):
+        committed_index(["http://127.0.0.1:9"])
+
+
+class LeaderPage(BaseHTTPRequestHandler):
+    """The metrics of a leader."""
+
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(b"stan_serving %d\nstan_raft_commit_index 7\n" % self.is_serving())
+
+    def is_serving(self):
+        return True
+
+
+def test_leader_hangs_and_another_is_elected():
+    """O643: a node that did not lead at first is queried again."""
+    states = [False, False, True]
+
+    class Successor(LeaderPage):
+        def is_serving(self):
+            return states.pop(0)
+
+    with socket.create_server(("127.0.0.1", 0)) as hung, HTTPServer(("127.0.0.1", 0), Successor) as server:
+        server.timeout = 60
+        answering = threading.Thread(target=lambda: [server.handle_request() for _ in range(3)])
+        answering.start()
+        assert (
+            committed_index([f"http://127.0.0.1:{port}" for port in (hung.getsockname()[1], server.server_port)]) == 7
+        )
+        answering.join()
+
+
+def test_leader_is_asked_without_a_proxy(monkeypatch):
+    """Containers often have one in their environment; it does not reach the nodes."""
+    for name in ("http_proxy", "HTTP_PROXY"):
+        monkeypatch.setenv(name, "http://127.0.0.1:9")
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    with HTTPServer(("127.0.0.1", 0), LeaderPage) as server:
+        answering = threading.Thread(target=server.handle_request)
+        server.timeout = 60
+        answering.start()
+        assert committed_index([f"http://127.0.0.1:{server.server_port}/"]) == 7
+        answering.join()

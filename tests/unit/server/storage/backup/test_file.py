@@ -1,0 +1,88 @@
+"""Covers server/storage/backup/{format,file,verify}.py: incomplete or foreign files are refused and never used."""
+
+import io
+from random import Random
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from server.errors import BackupError
+from server.storage.backup.file import read_backup
+from server.storage.backup.format import SIZES, TRAILER_BYTES
+from server.storage.backup.verify import verify
+from tests.unit.server.storage.backup.backups import INDEX, SOURCE, TERM, make_backup
+
+
+@pytest.fixture(scope="module")
+def backup(tmp_path_factory):
+    """A whole one."""
+    return make_backup(tmp_path_factory.mktemp("backup"))
+
+
+def test_whole_backup_says_what_it_holds(backup):
+    """All figures are of the state in it; the file stays as it is."""
+    before = backup.read_bytes()
+    found = verify(backup)
+    assert (found.cluster_id, found.node_id, found.index, found.term) == ("test-cluster", SOURCE.node_id, INDEX, TERM)
+    assert (found.channels, found.messages, found.clients, found.subscriptions) == (1, 30, 1, 1)
+    assert found.created == "2026-01-02T03:04:05Z"
+    copy = io.BytesIO()
+    manifest = read_backup(backup, copy)
+    assert copy.getvalue() == before[: manifest.data_bytes]
+    assert backup.read_bytes() == before
+
+
+@settings(max_examples=80, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(data=st.data())
+def test_anything_else_is_refused(backup, tmp_path, data):
+    """A flipped bit or a truncation in the data, the manifest or the trailer is refused, as are appended bytes."""
+    content = bytearray(backup.read_bytes())
+    size = len(content)
+    place = st.integers(0, size - 1) | st.integers(size - TRAILER_BYTES - 200, size - 1)
+    at = data.draw(place)
+    match data.draw(st.sampled_from(("flip", "cut", "more", "hole"))):
+        case "flip":
+            content[at] ^= 1 << data.draw(st.integers(0, 7))
+        case "cut":
+            del content[at:]
+        case "more":
+            content += data.draw(st.binary(min_size=1, max_size=50))
+        case "hole":
+            del content[at : at + data.draw(st.integers(1, 5000))]
+    file = tmp_path / "damaged"
+    file.write_bytes(content)
+    with pytest.raises(BackupError, match=r"damaged.*expected .*, found "):
+        verify(file)
+
+
+def test_every_byte_of_the_end_counts(backup, tmp_path):
+    """Where a mistake in the format would hide."""
+    content = backup.read_bytes()
+    file = tmp_path / "damaged"
+    for at in range(len(content) - TRAILER_BYTES - 150, len(content)):
+        file.write_bytes(content[:at] + bytes([content[at] ^ 0x20]) + content[at + 1 :])
+        with pytest.raises(BackupError):
+            read_backup(file)
+
+
+def test_backup_of_a_newer_release_is_named_so(backup, tmp_path):
+    """The operator learns what to do, not that it is damaged."""
+    content = backup.read_bytes()
+    at = len(content) - TRAILER_BYTES
+    length, version = SIZES.unpack_from(content, at)
+    newer = tmp_path / "newer"
+    newer.write_bytes(content[:at] + SIZES.pack(length, version + 1) + content[at + SIZES.size :])
+    with pytest.raises(
+        BackupError, match="expected format version 1, found version 2: it was created by another release"
+    ):
+        verify(newer)
+
+
+@pytest.mark.parametrize("content", [b"", b"x", b"some text\n" * 100, Random(1).randbytes(5000)])
+def test_foreign_file_is_named_so(tmp_path, content):
+    """Whatever it is."""
+    file = tmp_path / "foreign"
+    file.write_bytes(content)
+    with pytest.raises(BackupError, match="the file is not a backup, or was truncated"):
+        verify(file)

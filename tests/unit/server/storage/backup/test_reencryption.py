@@ -1,0 +1,159 @@
+"""Encrypting and decrypting a whole data directory, with interruptions. tests/integration covers the clients' view."""
+
+import asyncio
+from collections.abc import Iterator
+from pathlib import Path
+from typing import cast
+
+import pytest
+from pydantic import SecretStr
+
+from raft.journal.log import LogEntry
+from server.config.encryption import EncryptionOptions
+from server.config.model import Options
+from server.config.sql import SqlOptions
+from server.errors import DataError
+from server.storage.backup.reencryption import reencrypt, reencrypt_database
+from server.storage.opening import Data, open_data
+from store.encryption.ciphers import Cipher
+from store.encryption.operator_key import OperatorKey
+from store.errors import EncryptionKeyError
+from store.lmdb.environment import COMPACT_FILE
+from store.sql.rows_pb2 import ServerInfo
+from tests.support.databases import created
+from tests.support.store_digest import digest
+from tests.unit.store.builders import SETUP, append, log_entry, message, no_op
+from tests.unit.store.builders import opened as opened_store
+from tests.unit.store.places import Tables
+
+SECRET = b"nobody may read this"
+BLOCKS = 40
+
+
+def operator_key(text: bytes = b"k", *, must_encrypt: bool | None = True) -> OperatorKey:
+    """Return the key that the operator passes to the command."""
+    return OperatorKey(text, cipher=Cipher.AES, must_encrypt=must_encrypt)
+
+
+@pytest.fixture
+def loop() -> Iterator[asyncio.AbstractEventLoop]:
+    """An event loop for completions that nothing waits for."""
+    loop = asyncio.new_event_loop()
+    yield loop
+    loop.close()
+
+
+def opened(loop: asyncio.AbstractEventLoop, directory: Path, key: str = "") -> Data:
+    """The data of a standalone node."""
+    encryption = EncryptionOptions.from_fields({"key": key} if key else {}, {})
+    options = Options(store="FILE", dir=str(directory), encryption=encryption)
+    return open_data(options, loop=loop, on_durable=lambda _: None, on_fatal=lambda error: None)
+
+
+def fill(data: Data) -> None:
+    """Blocks that are too large to be merged, and as entries in the journal, of which the store lacks the last."""
+    entries = [log_entry(1, SETUP)]
+    for number in range(BLOCKS):
+        content = [message(number * 10 + seq, data=SECRET * 250) for seq in range(1, 11)]
+        operation, block = append(1, number * 10 + 1, content)
+        entries.append(log_entry(number + 2, [operation], [block]))
+    for index, term, command, *_ in entries:
+        data.log.add(b"\0" + bytes(command), index, term)
+    data.log.add(b"\0" + SECRET, len(entries) + 1, 1)
+    group = data.log.take()
+    assert group is not None
+    data.writer.submit(group, lambda _: None, may_block=False)
+    data.store.apply(entries)
+
+
+def readable(directory: Path) -> list[str]:
+    """Names of files that show what they hold."""
+    return [path.name for path in directory.rglob("*") if path.is_file() and SECRET in path.read_bytes()]
+
+
+def content(loop: asyncio.AbstractEventLoop, directory: Path, key: str) -> tuple[str, list[LogEntry]]:
+    """Return the store's digest and the entries that have not been applied yet."""
+    data = opened(loop, directory, key)
+    try:
+        return digest(data.store), [entry for entry in data.log if entry[1] > data.store.last_applied()[0]]
+    finally:
+        data.close()
+
+
+def test_on_again_and_off(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> None:
+    """O574, O575, O577: re-encryption loses nothing, including unapplied entries; encrypted files show no plaintext."""
+    data = opened(loop, tmp_path)
+    fill(data)
+    data.close()
+    before = content(loop, tmp_path, "")
+    assert len(before[1]) == 1
+    assert len(readable(tmp_path)) == 2
+    done: list[tuple[int, int]] = []
+    reencrypt(tmp_path, operator_key(), lambda *progress: done.append(progress))
+    assert done[-1][0] == done[-1][1] > 0
+    assert readable(tmp_path) == []
+    first = (tmp_path / "store" / "data.mdb").read_bytes()
+    reencrypt(tmp_path, operator_key())
+    assert first != (tmp_path / "store" / "data.mdb").read_bytes()
+    assert content(loop, tmp_path, "k") == before
+    for wrong in (operator_key(b"wrong"), operator_key(b"wrong", must_encrypt=False)):
+        with pytest.raises(EncryptionKeyError):
+            reencrypt(tmp_path, wrong)
+    reencrypt(tmp_path, operator_key(must_encrypt=False))
+    assert content(loop, tmp_path, "") == before
+
+
+@pytest.mark.parametrize("must_encrypt", [True, False])
+def test_interrupted(loop: asyncio.AbstractEventLoop, tmp_path: Path, must_encrypt: bool) -> None:
+    """A server starts on what is there, and the command ends what was begun."""
+    data = opened(loop, tmp_path, "" if must_encrypt else "k")
+    fill(data)
+    data.close()
+    before = content(loop, tmp_path, "" if must_encrypt else "k")
+
+    def interrupt(_done: int, _total: int) -> None:
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        reencrypt(tmp_path, operator_key(must_encrypt=must_encrypt), interrupt)
+    assert content(loop, tmp_path, "k") == before
+    reencrypt(tmp_path, operator_key(must_encrypt=must_encrypt))
+    assert (readable(tmp_path) == []) == must_encrypt
+    assert content(loop, tmp_path, "k" if must_encrypt else "") == before
+
+
+def test_databases_that_are_refused() -> None:
+    """Nothing is in it, or not everything."""
+    source = created("postgres")
+    options = SqlOptions(driver="postgres", source=SecretStr(source))
+    with pytest.raises(DataError, match="has not been used by this server yet: start the server on it"):
+        reencrypt_database(options, operator_key())
+    tables = Tables("postgres", source)
+    with opened_store(tables) as (store, _):
+        store.apply([no_op(1)])
+    database = tables.connect()
+    with database.transaction() as connection:
+        ((content,),) = connection.rows("SELECT proto FROM ServerInfo")
+        info = ServerInfo.FromString(cast("bytes", content))
+        info.position.is_clustered = True
+        connection.execute("UPDATE ServerInfo SET proto=%s", (info.SerializeToString(),))
+    database.close()
+    assert reencrypt_database(options, operator_key()).cipher == "AES"
+    with pytest.raises(DataError, match="belongs to a clustered node, whose log is also encrypted"):
+        reencrypt_database(options, operator_key(must_encrypt=False))
+
+
+def test_copy_that_a_killed_command_has_left(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> None:
+    """It is as large as the store, and the command may never run again: the next start removes it."""
+    opened(loop, tmp_path).close()
+    copy = tmp_path / "store" / COMPACT_FILE
+    copy.write_bytes(SECRET)
+    opened(loop, tmp_path).close()
+    assert not copy.exists()
+
+
+def test_empty_folder(loop: asyncio.AbstractEventLoop, tmp_path: Path) -> None:
+    """An empty directory has no state after which a journal could begin."""
+    opened(loop, tmp_path).close()
+    with pytest.raises(DataError, match="contains no data yet"):
+        reencrypt(tmp_path, operator_key())

@@ -1,0 +1,151 @@
+"""Covers server/storage/backup/restore.py: the result of a restore, and what a failed or killed one leaves."""
+
+import asyncio
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from raft.membership import Member, decode_configuration
+from server.config.cluster import ClusterOptions
+from server.config.model import Options
+from server.config.option_error import OptionError
+from server.errors import BackupError, DataError
+from server.storage.backup.restore import restore
+from server.storage.backup.verify import verify
+from server.storage.new_directory import Clustered
+from server.storage.opening import open_data
+from tests.support.store_digest import digest_state
+from tests.unit.server.storage.backup.backups import GENESIS, INDEX, SOURCE, TERM, machine, make_backup
+
+
+@pytest.fixture(scope="module")
+def backup(tmp_path_factory):
+    """Create a backup of one member of a three-node cluster."""
+    return make_backup(tmp_path_factory.mktemp("backup"))
+
+
+def opened(directory, cluster=None):
+    """Journal and store, as the server opens them at its start."""
+    loop = asyncio.new_event_loop()
+    try:
+        options = Options(cluster_id="test-cluster", store="FILE", dir=str(directory), cluster=cluster)
+        data = open_data(options, loop=loop, on_durable=lambda index: None, on_fatal=lambda error: None)
+        try:
+            state = data.store.state
+            return data, decode_configuration(data.store.configuration()), state
+        finally:
+            data.close()
+    finally:
+        loop.close()
+
+
+@pytest.mark.parametrize("clustered", [None, Clustered(), Clustered(node_id="new")])
+def test_restored_folder_is_a_new_member_with_the_old_state(backup, tmp_path, monkeypatch, clustered):
+    """A restored node has the same messages, clients and subscriptions, but a new incarnation and genesis.
+
+    Its journal begins after the restored state.
+    """
+    monkeypatch.chdir(tmp_path)
+    made = restore(backup, tmp_path / "data", clustered)
+    cluster = None if clustered is None else ClusterOptions(log_path=made.log_path)
+    data, configuration, state = opened(tmp_path / "data", cluster)
+    assert configuration.members == (Member(data.node_id, data.incarnation),)
+    assert data.incarnation != SOURCE.incarnation
+    assert configuration.genesis != GENESIS
+    assert data.node_id == made.node_id
+    assert (data.log[-1][1:], data.log.getCurrentTerm()) == ((INDEX, TERM), TERM)
+    expected = machine().state
+    expected.configuration = state.configuration
+    assert digest_state(state) == digest_state(expected)
+    if clustered is not None:
+        assert made.node_id == clustered.node_id or SOURCE.node_id
+        assert Path(made.log_path) == tmp_path / "test-cluster" / made.node_id
+        assert data.has_joined
+    assert verify(tmp_path / "data").messages == 30
+
+
+@pytest.mark.parametrize("is_empty", [True, False])
+def test_target_in_use_is_refused(backup, tmp_path, is_empty):
+    """An empty one is not; nothing in the other one is touched."""
+    (tmp_path / "data").mkdir()
+    if is_empty:
+        restore(backup, tmp_path / "data")
+        return
+    (tmp_path / "data" / "precious").write_text("x")
+    with pytest.raises(DataError, match="expected an empty or nonexistent directory, found precious"):
+        restore(backup, tmp_path / "data")
+    assert [path.name for path in tmp_path.rglob("*")] == ["data", "precious"]
+
+
+def test_log_path_in_use_is_refused(backup, tmp_path):
+    """The journal of another node is there."""
+    log = tmp_path / "log"
+    restore(backup, tmp_path / "one", Clustered(log_path=str(log)))
+    before = sorted(tmp_path.rglob("*"))
+    with pytest.raises(
+        DataError, match=r"journal directory: expected an empty or nonexistent directory, found .*segment"
+    ):
+        restore(backup, tmp_path / "two", Clustered(log_path=str(log)))
+    with pytest.raises(DataError, match="cannot be inside the journal directory"):
+        restore(backup, tmp_path / "l" / "test-cluster" / "data", Clustered(log_path=str(tmp_path / "l")))
+    with pytest.raises(OptionError, match="node ID"):
+        restore(backup, tmp_path / "two", Clustered(node_id="join", log_path=str(tmp_path / "l")))
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+def test_log_path_may_be_in_the_data_folder(backup, tmp_path):
+    """One volume for everything."""
+    made = restore(backup, tmp_path / "data", Clustered(log_path=str(tmp_path / "data" / "log")))
+    _, configuration, _ = opened(tmp_path / "data", ClusterOptions(log_path=made.log_path))
+    assert configuration.node_ids == (SOURCE.node_id,)
+
+
+def test_data_folder_may_be_a_link(backup, tmp_path):
+    """To another disk, often; it stays one."""
+    (tmp_path / "disk").mkdir()
+    (tmp_path / "data").symlink_to("disk")
+    made = restore(backup, tmp_path / "data", Clustered(log_path=str(tmp_path / "data" / "log")))
+    assert (tmp_path / "data").is_symlink()
+    _, configuration, _ = opened(tmp_path / "data", ClusterOptions(log_path=made.log_path))
+    assert configuration.node_ids == (SOURCE.node_id,)
+
+
+def test_damaged_backup_changes_nothing(backup, tmp_path):
+    """It is found out before anything is made."""
+    damaged = tmp_path / "damaged"
+    content = bytearray(backup.read_bytes())
+    content[len(content) // 2] ^= 1
+    damaged.write_bytes(content)
+    with pytest.raises(BackupError, match="checksum"):
+        restore(damaged, tmp_path / "deep" / "data", Clustered(log_path=str(tmp_path / "log")))
+    assert [path.name for path in tmp_path.iterdir()] == ["damaged"]
+
+
+@pytest.mark.parametrize("kind", ["standalone", "clustered", "volume"])
+def test_killed_restore_leaves_all_or_nothing(backup, tmp_path, kind):
+    """After a kill before any change, the directory is absent, empty or complete, and the next restore succeeds.
+
+    There are two exceptions. With a separate journal directory, a kill between the two renames leaves a journal without
+    a store, which is refused by name. A volume cannot be replaced, so there the store is put in place last.
+    """
+    home = tmp_path / "home"
+    home.mkdir()
+    command = [sys.executable, "-m", "tests.unit.server.storage.backup.restore_child", str(backup), str(home), kind]
+    output = subprocess.run(command, check=True, capture_output=True, text=True, timeout=120).stdout
+    ends = [json.loads(line) for line in output.splitlines()]
+    assert len(ends) > 15
+    interrupted = 0
+    for was_killed, names, again, left in ends:
+        if "store" in names:
+            assert {"cluster.json" if kind == "clustered" else "journal"} < set(names)
+            assert "found" in again or not was_killed
+        elif again:
+            interrupted += 1
+            assert "segment" in again if kind == "clustered" else "found journal" in again
+        else:
+            assert names in ([], [".restoring"])
+            assert left == (["data", "log"] if kind == "clustered" else ["data"])
+    assert interrupted <= (0 if kind == "standalone" else 2)

@@ -1,0 +1,104 @@
+"""Covers server/storage/migrate/source.py with a clustered original.
+
+Messages come from its files, and everything else from its Raft log.
+"""
+
+import pytest
+
+from server.errors import DataError
+from server.storage.migrate.importing import examine, import_data
+from server.storage.migrate.source import ReadOptions, opened
+from store.errors import CorruptionError
+from tests.support.original_cluster import DELETE, PROGRESS, PUBLISH, SUBSCRIBE, OriginalLog, field, operation, snapshot
+from tests.support.original_store import OriginalStore, message, protobuf, sub_state
+from tests.unit.server.storage.migrate.test_importing import QUIET, imported
+
+CLIENT = protobuf("me", "hb", b"conn", 1, 5, 3)
+
+
+def publish(channel, *seqs):
+    """An entry of the log."""
+    return operation(PUBLISH, 2, b"".join(field(1, message(seq, channel)) for seq in seqs))
+
+
+@pytest.fixture
+def log(tmp_path):
+    """A node with messages 3 to 6 in its files, and a snapshot up to entry 2 of its log."""
+    store = OriginalStore(tmp_path / "old", node_id="a")
+    store.channel("foo").slice(1, seqs=range(3, 7))
+    durable = protobuf(sub_state(1, "me", "in", durable="d", last_sent=5), bytes([4, 5]))
+    channel = protobuf("foo", 3, 6, durable)
+    log = OriginalLog(tmp_path / "log").snapshot(1, b"").snapshot(2, snapshot([CLIENT], [channel]))
+    return log.entry(b"old").entry(b"old")
+
+
+def test_log_behind_the_snapshot(log, tmp_path):
+    """O530: acknowledged messages that are only in the Raft log are imported, as is the progress of subscriptions."""
+    log.entry(publish("foo", 5, 6, 7)).entry(b"", kind=1).entry(publish("foo", 8)).entry(publish("new", 1))
+    log.entry(operation(PROGRESS, 5, protobuf("foo", "_INBOX.ack.in", bytes([6, 7]), bytes([4])))).write()
+    reading = ReadOptions(log_path=tmp_path / "log")
+    report = import_data(opened(tmp_path / "old", reading), tmp_path / "new", None, QUIET)
+    assert (report.clients, report.changes, report.losses) == (1, [], [])
+    state, messages = imported(tmp_path / "new")
+    assert messages == {"foo": {seq: message(seq, "foo") for seq in range(3, 9)}, "new": {1: message(1, "new")}}
+    (durable,) = state.subscriptions.values()
+    assert (durable.floor, durable.last_sent, list(durable.acked.ranges())) == (4, 7, [])
+
+
+def test_names_that_are_no_utf8(log, tmp_path):
+    """B65: in the snapshot, the log and the files; each is named once, however often it is there."""
+    OriginalStore(tmp_path / "old", node_id="a").channel("b\udce9").slice(1, seqs=range(1, 3))
+    durable = protobuf(sub_state(1, "me", "in", durable="d\udce9", last_sent=5), bytes([4, 5]))
+    log.entry(b"old").snapshot(3, snapshot([CLIENT], [protobuf("foo", 3, 6, durable), protobuf("b\udce9", 1, 2)]))
+    log.entry(publish("b\udce9", 3)).entry(publish("foo", 7))
+    for _ in range(2):
+        request = protobuf("me", "foo", "", "in", 1, 30, "e\udce9", 0, 0, 4)
+        log.entry(operation(SUBSCRIBE, 3, protobuf(request, "ack")))
+    log.write()
+    report = import_data(
+        opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log")), tmp_path / "new", None, QUIET
+    )
+    assert [loss.what.partition(" with")[0] for loss in report.losses] == ['channel "b\\xe9"']
+    assert [change.where for change in report.changes] == [
+        'channel "foo", client "me", durable "e\\xe9"',
+        'channel "foo", subscription 1, client "me", durable "d\\xe9"',
+    ]
+    assert imported(tmp_path / "new")[1] == {"foo": {seq: message(seq, "foo") for seq in range(3, 8)}}
+
+
+def test_channel_made_anew(log, tmp_path):
+    """Its files may be those of the deleted one: all that is left of them is not used."""
+    log.entry(publish("foo", 7)).entry(operation(DELETE, 9, channel="foo")).entry(publish("foo", 1, 2)).write()
+    import_data(opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log")), tmp_path / "new", None, QUIET)
+    assert imported(tmp_path / "new")[1] == {"foo": {1: message(1, "foo"), 2: message(2, "foo")}}
+
+
+def test_deleted_channel(log, tmp_path):
+    """Deleted in the log, whether its files are gone or not."""
+    log.entry(operation(DELETE, 9, channel="foo")).write()
+    assert examine(opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log")), QUIET).channels == []
+
+
+def test_node_that_lacks_messages(log, tmp_path):
+    """Another one may have them."""
+    log.entry(publish("foo", 9)).write()
+    with pytest.raises(CorruptionError, match="a message with sequence 7, found a gap from 7 to 8"):
+        examine(opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log")), QUIET)
+
+
+def test_node_that_has_nothing(log, tmp_path):
+    """Its cluster had messages 3 to 6 at the last snapshot."""
+    log.write()
+    (tmp_path / "old" / "foo" / "msgs.1.dat").unlink()
+    with pytest.raises(CorruptionError, match="a message with sequence 3, found a gap from 3 to 6"):
+        examine(opened(tmp_path / "old", ReadOptions(log_path=tmp_path / "log")), QUIET)
+
+
+def test_log_path_is_needed(log, tmp_path):
+    """Without it every subscription would be lost without a word."""
+    with pytest.raises(
+        DataError, match='belongs to the clustered node "a": its subscriptions are in its replication log'
+    ):
+        examine(opened(tmp_path / "old", ReadOptions()), QUIET)
+    with pytest.raises(DataError, match=r"there is no .*raft.log"):
+        examine(opened(tmp_path / "old", ReadOptions(log_path=tmp_path)), QUIET)

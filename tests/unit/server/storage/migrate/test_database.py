@@ -1,0 +1,160 @@
+"""Covers server/storage/migrate/database.py: importing a database of the original into a data directory."""
+
+import json
+
+import pytest
+from pydantic import SecretStr
+
+from server.config.sql import SqlOptions
+from server.errors import DataError
+from server.storage.migrate import database
+from server.storage.migrate.importing import examine, import_data
+from server.storage.migrate.source import ReadOptions
+from store.encryption.payloads import PayloadCipher
+from store.errors import CorruptionError, EncryptedSourceError, OriginalRunningError
+from store.sql.database import Database
+from store.sql.lock_keeper import LockKeeper
+from tests.support.databases import DRIVERS, created
+from tests.support.original_store import EPOCH_NS, message, protobuf, sub_state
+from tests.support.original_tables import original_at_work
+from tests.unit.server.storage.migrate.test_importing import QUIET, imported
+
+INFO = protobuf(
+    "test-cluster", "_STAN.discover.test-cluster", *(f"_STAN.{name}.Xy" for name in ("pub", "sub", "unsub", "close"))
+)
+
+
+def array(*seqs):
+    return json.dumps(seqs).encode()
+
+
+@pytest.fixture(params=DRIVERS)
+def options(request):
+    """A database with three channels; the first messages of one are gone, and all of another."""
+    options = SqlOptions(driver=request.param, source=SecretStr(created(request.param)))
+    found = Database.connect(options.data_source())
+    channels = [(1, "foo", 0, 0, 0, 0, False), (2, "old", 9, 0, 0, 0, False), (3, "deleted", 0, 0, 0, 0, True)]
+    messages = [(1, seq, EPOCH_NS, 1, message(seq, "foo")) for seq in range(3, 2003)] + [(3, 1, 1, 1, b"x")]
+    subscriptions = [
+        (1, 7, 5, sub_state(7, "me", "a", durable="d", last_sent=4), False),
+        (1, 8, 6, sub_state(8, "me", "b", group="g"), False),
+        (1, 9, 6, sub_state(9, "me", "c"), True),
+    ]
+    pending = [(7, 1, 0, 5, array(3, 4, 5), None), (7, 2, 0, 6, array(6), array(4)), (8, 3, 6, 0, None, None)]
+    with found.transaction() as connection:
+        connection.insert("ServerInfo", ("id", "proto", "version"), [("test-cluster", INFO, 1)])
+        connection.insert(
+            "Clients",
+            ("id", "hbinbox", "proto"),
+            [("me", "hb", protobuf("me", "hb", b"conn", 1)), ("old", "hb2", None)],
+        )
+        columns = ("id", "name", "maxseq", "maxmsgs", "maxbytes", "maxage", "deleted")
+        connection.insert("Channels", columns, channels)
+        connection.insert("Messages", ("id", "seq", "timestamp", "size", "data"), messages)
+        connection.insert("Subscriptions", ("id", "subid", "lastsent", "proto", "deleted"), subscriptions)
+        connection.insert("SubsPending", ("subid", "row", "seq", "lastsent", "pending", "acks"), pending)
+    found.close()
+    return options
+
+
+def test_everything_is_moved(options, tmp_path):
+    """O561, O567: messages, last sequences, clients, and what is pending in both forms."""
+    dry = examine(database.opened(options, ReadOptions()), QUIET)
+    report = import_data(database.opened(options, ReadOptions()), tmp_path / "new", None, QUIET)
+    assert (report.channels, report.changes) == (dry.channels, [])
+    state, messages = imported(tmp_path / "new")
+    assert messages == {"foo": {seq: message(seq, "foo") for seq in range(3, 2003)}, "old": {}}
+    assert state.channels["old"].last_seq == 9
+    assert sorted(state.clients) == ["me", "old"]
+    durable, member = sorted(state.subscriptions.values(), key=lambda one: one.inbox)
+    assert (durable.floor, durable.last_sent, list(durable.acked.ranges())) == (2, 6, [(4, 4)])
+    assert state.groups[member.group_id].holders.held() == [6]
+    assert state.former_subjects.publish_prefix == "_STAN.pub.Xy"
+
+
+def test_limits_that_count_more_in_files(options):
+    """O511: what the database allowed would not do for the same messages, so it is said before anything is removed."""
+    found = Database.connect(options.data_source())
+    with found.transaction() as connection:
+        connection.execute("UPDATE Channels SET maxbytes=100000 WHERE name='foo'")
+    found.close()
+    (warning,) = [one for one in examine(database.opened(options, ReadOptions()), QUIET).warnings if "max_bytes" in one]
+    assert warning.startswith('channel "foo" has 2,000 messages, which count as 1')
+    assert "above its max_bytes of 100,000 (a file store counts 40 more bytes per message)" in warning
+
+
+def test_damaged_row(options):
+    """With permission the others are taken over."""
+    found = Database.connect(options.data_source())
+    with found.transaction() as connection:
+        connection.execute("UPDATE Messages SET data='x' WHERE id=1 AND seq=7")
+    found.close()
+    with pytest.raises(CorruptionError, match='channel "foo", byte 0 is damaged: expected a message'):
+        examine(database.opened(options, ReadOptions()), QUIET)
+    report = examine(database.opened(options, ReadOptions(is_salvaging=True)), QUIET)
+    assert [loss.what.partition(":")[0] for loss in report.losses] == ["a message", 'messages 7 to 7 of channel "foo"']
+    assert report.messages == 2000
+
+
+def test_other_databases_are_refused(options):
+    """Empty ones, and those of this server."""
+    empty = SqlOptions(driver=options.driver, source=SecretStr(created(options.driver)))
+    with pytest.raises(DataError, match="is not a database of the original server: it is empty"):
+        examine(database.opened(empty, ReadOptions()), QUIET)
+
+
+def test_database_in_use(options, tmp_path):
+    """O566: a member of a fault tolerance group has the lock; others are found by what they publish meanwhile."""
+    found = Database.connect(options.data_source())
+    owner = LockKeeper(found, print)
+    owner.take()
+    with pytest.raises(DataError, match="is in use by a running server: stop it first"):
+        examine(database.opened(options, ReadOptions()), QUIET)
+    owner.release()
+
+    def publish(_done, _total):
+        with found.transaction() as connection:
+            if connection.rows("SELECT MAX(seq) FROM Messages WHERE id=1") == [(2002,)]:
+                row = (1, 2003, EPOCH_NS, 1, message(2003, "foo"))
+                connection.insert("Messages", ("id", "seq", "timestamp", "size", "data"), [row])
+
+    with pytest.raises(
+        DataError, match="is in use by a running server, which modified it during the import: stop it first"
+    ):
+        import_data(database.opened(options, ReadOptions()), tmp_path / "new", None, publish)
+    found.close()
+    assert import_data(database.opened(options, ReadOptions()), tmp_path / "new", None, QUIET).messages == 2001
+
+
+def test_database_on_which_the_original_works(options, tmp_path):
+    """The original is detected even while nothing is published; if detection is impossible, the report says so."""
+    source = options.source.get_secret_value()
+    with (
+        original_at_work(options.driver, source),
+        pytest.raises(OriginalRunningError, match="is in use by another process: the original server as user nss from"),
+    ):
+        examine(database.opened(options, ReadOptions()), QUIET)
+    assert examine(database.opened(options, ReadOptions()), QUIET).warnings == []
+    if options.driver == "postgres":
+        with original_at_work("postgres", f"{source} options='-c track_activities=off'"):
+            (warning,) = import_data(database.opened(options, ReadOptions()), tmp_path / "new", None, QUIET).warnings
+        assert warning.startswith("make sure that no server is using postgres database ")
+
+
+def test_encrypted_messages(options, tmp_path):
+    """O580: with the key they are moved in plain text, beside those from before; without it nothing is."""
+    cipher = PayloadCipher("secret")
+    cipher.begin("foo", b"rand" + (2003).to_bytes(8))
+    found = Database.connect(options.data_source())
+    with found.transaction() as connection:
+        rows = [(1, seq, EPOCH_NS, 1, message(seq, "foo", cipher.seal("foo", b"new"))) for seq in (2003, 2004)]
+        connection.insert("Messages", ("id", "seq", "timestamp", "size", "data"), rows)
+    found.close()
+    with pytest.raises(EncryptedSourceError, match="message 2003 looks encrypted"):
+        examine(database.opened(options, ReadOptions()), QUIET)
+    import_data(database.opened(options, ReadOptions(key=b"secret")), tmp_path / "new", None, QUIET)
+    messages = imported(tmp_path / "new")[1]["foo"]
+    assert [messages[seq] for seq in (2002, 2003, 2004)] == [
+        message(2002, "foo"),
+        *(message(seq, "foo", b"new") for seq in (2003, 2004)),
+    ]

@@ -1,0 +1,260 @@
+"""Covers server/storage/migrate: a directory of the original is imported completely, despite interruptions."""
+
+import asyncio
+import fcntl
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from raft.membership import Member, decode_configuration
+from server.config.cluster import ClusterOptions
+from server.config.model import Options
+from server.errors import DataError
+from server.storage.migrate.importing import PROGRESS_FILE, examine, import_data
+from server.storage.migrate.source import ReadOptions, opened
+from server.storage.new_directory import Clustered
+from server.storage.opening import open_data
+from store.errors import CorruptionError
+from tests.support.original_store import OriginalStore, message, record
+
+DEADLINE_S = 60
+QUIET = lambda _done, _total: None  # noqa: E731
+
+
+def imported(directory, cluster_id="test-cluster", cluster=None):
+    """State, and messages by channel, as the server finds them at its start."""
+    loop = asyncio.new_event_loop()
+    try:
+        options = Options(cluster_id=cluster_id, store="FILE", dir=str(directory), cluster=cluster)
+        data = open_data(options, loop=loop, on_durable=lambda _: None, on_fatal=lambda _: None)
+        try:
+            store, messages = data.store, {}
+            configuration = decode_configuration(store.configuration())
+            assert configuration.members == (Member(data.node_id, data.incarnation),)
+            for name, channel in store.state.channels.items():
+                messages[name] = {}
+                seq = channel.first_seq
+                while seq <= channel.last_seq:
+                    first, found = store.read_messages(channel, seq, 10_000, 1 << 24)
+                    messages[name] |= dict(enumerate(found, first))
+                    seq = first + len(found)
+            return store.state, messages
+        finally:
+            data.close()
+    finally:
+        loop.close()
+
+
+def snapshot(directory):
+    """Return everything in a directory, with its timestamps."""
+    return {path: (path.stat().st_mtime_ns, path.is_file() and path.read_bytes()) for path in directory.rglob("*")}
+
+
+@pytest.fixture
+def original(tmp_path):
+    """Create three channels: one with two slices and a truncated index, one empty, one whose messages were removed."""
+    store = OriginalStore(tmp_path / "old", subject_id="Xy12").client("me")
+    store.channel("orders.new").slice(3, seqs=range(11, 2011)).slice(10, seqs=range(2011, 2020), data=b"")
+    with (tmp_path / "old" / "orders.new" / "msgs.3.idx").open("r+b") as index:
+        index.truncate(50)
+    store.channel("empty").slice(1)
+    store.channel("gone").subscription(1, "me", "in", durable="d", last_sent=77)
+    return store
+
+
+def test_everything_is_there(original, tmp_path):
+    """O530: the import keeps messages byte for byte, the last sequences of empty channels, and the clients' subjects.
+
+    The source is not modified.
+    """
+    before = snapshot(original.directory)
+    report = import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET)
+    assert snapshot(original.directory) == before
+    state, messages = imported(tmp_path / "new")
+    expected = {seq: message(seq, "orders.new", b"data" if seq < 2011 else b"") for seq in range(11, 2020)}
+    assert messages == {"orders.new": expected, "empty": {}, "gone": {}}
+    assert {name: one.last_seq for name, one in state.channels.items()} == {"orders.new": 2019, "empty": 0, "gone": 77}
+    assert state.former_subjects.publish_prefix == "_STAN.pub.Xy12"
+    assert (report.messages, report.changes, report.losses) == (2009, [], [])
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["new", "old"]
+
+
+def test_dry_run_says_the_same(original, tmp_path):
+    """And makes nothing."""
+    (original.directory / "orders.new" / "msgs.1.dat.bak").touch()
+    (original.directory / "lost+found").mkdir()
+    dry = examine(opened(original.directory, ReadOptions()), QUIET)
+    assert [path.name for path in tmp_path.iterdir()] == ["old"]
+    assert [Path(change.where).name for change in dry.changes] == ["lost+found", "msgs.1.dat.bak"]
+    report = import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET)
+    assert (report.channels, report.changes, report.clients) == (dry.channels, dry.changes, dry.clients)
+
+
+def test_first_node_of_a_cluster(original, tmp_path):
+    """O416: others join it and get everything from it."""
+    log = tmp_path / "log"
+    report = import_data(
+        opened(original.directory, ReadOptions()), tmp_path / "new", Clustered(node_id="a", log_path=str(log)), QUIET
+    )
+    assert (report.node_id, report.log_path) == ("a", str(log))
+    _, messages = imported(tmp_path / "new", cluster=ClusterOptions(node_id="a", log_path=str(log)))
+    assert len(messages["orders.new"]) == 2009
+
+
+@pytest.mark.parametrize("lock", [fcntl.flock, fcntl.lockf])
+def test_store_in_use_is_refused(original, tmp_path, lock):
+    """A running server has its lock, in one of two forms; the import has it meanwhile."""
+    program = (
+        f"import fcntl, sys; file = open(sys.argv[1], 'r+'); fcntl.{lock.__name__}(file, "
+        "fcntl.LOCK_EX); print(); input()"
+    )
+    path = original.directory / ".rootdir.lck"
+    command = [sys.executable, "-c", program, path]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
+        server.stdout.readline()
+        with pytest.raises(DataError, match="is in use by a running server: stop it first"):
+            import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET)
+        server.communicate(b"\n", timeout=DEADLINE_S)
+    import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET)
+
+
+def test_store_that_changes_is_refused(original, tmp_path):
+    """A server elsewhere may work on it, and the original locks nothing."""
+
+    def publish(_done, _total):
+        original.channel("orders.new").slice(10, seqs=range(2020, 2021))
+
+    with pytest.raises(
+        DataError, match="is in use by a running server, which modified it during the import: stop it first"
+    ):
+        import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, publish)
+    assert not (tmp_path / "new").exists()
+    import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET)
+    assert 2020 in imported(tmp_path / "new")[1]["orders.new"]
+
+
+def test_target_and_source_are_checked(original, tmp_path):
+    """Nothing is mixed, and nothing replaced."""
+    import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET)
+    with pytest.raises(DataError, match="expected an empty or nonexistent directory, found"):
+        import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET)
+    with pytest.raises(DataError, match="found this server's own format, which needs no import"):
+        examine(opened(tmp_path / "new", ReadOptions()), QUIET)
+    with pytest.raises(DataError, match="found no server"):
+        examine(opened(tmp_path, ReadOptions()), QUIET)
+    with pytest.raises(DataError, match="is inside the source directory"):
+        import_data(opened(original.directory, ReadOptions()), original.directory / "new", None, QUIET)
+
+
+def test_damage_is_listed_or_refused(original, tmp_path):
+    """O534, O556: with permission only, and then what is readable is there."""
+    with (original.directory / "orders.new" / "msgs.10.dat").open("r+b") as file:
+        file.truncate(file.seek(-1, os.SEEK_END))
+    with (original.directory / "gone" / "subs.dat").open("ab") as file:
+        file.write(b"x")
+    with pytest.raises(CorruptionError, match=r"gone/subs.dat, byte \d+ is damaged"):
+        import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET)
+    report = import_data(opened(original.directory, ReadOptions(is_salvaging=True)), tmp_path / "new", None, QUIET)
+    assert [Path(loss.where.split(",")[0]).name for loss in report.losses] == ["subs.dat", "msgs.10.dat"]
+    state, messages = imported(tmp_path / "new")
+    assert (len(messages["orders.new"]), len(state.subscriptions)) == (2008, 1)
+
+
+def test_what_a_killed_server_left(tmp_path):
+    """The original passes over it at every start, so nothing is damaged: messages are those that were acknowledged."""
+    channel = OriginalStore(tmp_path / "old").channel("foo").slice(1, seqs=range(1, 9))
+    channel.unindexed(1, record(message(9, "foo", b"never acknowledged")) + bytes(100))
+    channel.slice(1, seqs=range(9, 12)).unindexed(1, record(b"torn")[:-1])
+    report = import_data(opened(tmp_path / "old", ReadOptions()), tmp_path / "new", None, QUIET)
+    assert report.losses == []
+    assert [change.where.rpartition("/")[2].partition(",")[0] for change in report.changes] == ["msgs.1.dat"] * 2
+    assert imported(tmp_path / "new")[1]["foo"] == {seq: message(seq, "foo") for seq in range(1, 12)}
+
+
+def test_missing_messages_are_skipped(tmp_path):
+    """B204: the original's subscriptions continue after the missing messages, and get nothing in their place."""
+    channel = OriginalStore(tmp_path / "old").channel("foo").slice(1, seqs=range(1, 3)).slice(3, seqs=range(5, 7))
+    channel.subscription(1, "me", "in", durable="d", last_sent=8)
+    with pytest.raises(CorruptionError, match="a message with sequence 3, found a gap from 3 to 4"):
+        examine(opened(tmp_path / "old", ReadOptions()), QUIET)
+    report = import_data(opened(tmp_path / "old", ReadOptions(is_salvaging=True)), tmp_path / "new", None, QUIET)
+    assert [loss.what for loss in report.losses] == [
+        f'messages {lost} of channel "foo": subscriptions skip them' for lost in ("3 to 4", "7 to 8")
+    ]
+    state, messages = imported(tmp_path / "new")
+    assert messages["foo"] == {seq: message(seq, "foo") for seq in (1, 2, 5, 6)}
+    assert state.channels["foo"].last_seq == 8
+
+
+def test_killed_import_goes_on(tmp_path):
+    """The next one finds what was written, finishes it, and has every message once."""
+    channel = OriginalStore(tmp_path / "old").channel("foo")
+    channel.slice(1, seqs=range(1, 6001), data=bytes(8000)).slice(2, seqs=range(6001, 12_001), data=bytes(8000))
+    staging = tmp_path / ".new.importing"
+    command = [
+        sys.executable,
+        "-P",
+        "-m",
+        "server",
+        "import",
+        "stan-file",
+        str(tmp_path / "old"),
+        "--dir",
+        str(tmp_path / "new"),
+    ]
+    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[5])}
+    with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL) as process:
+        deadline = time.monotonic() + DEADLINE_S
+        data = staging / "store" / "data.mdb"
+        while not data.exists() or data.stat().st_size < 20_000_000:
+            assert process.poll() is None
+            assert time.monotonic() < deadline
+        process.kill()
+    assert process.returncode == -signal.SIGKILL
+    begun = json.loads((staging / PROGRESS_FILE).read_bytes())
+    written = data.stat().st_ino
+    report = import_data(opened(tmp_path / "old", ReadOptions()), tmp_path / "new", None, QUIET)
+    assert (report.node_id, report.messages) == (begun["node_id"], 12_000)
+    assert (tmp_path / "new" / "store" / "data.mdb").stat().st_ino == written
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["new", "old"]
+    _, messages = imported(tmp_path / "new")
+    assert messages["foo"] == {seq: message(seq, "foo", bytes(8000)) for seq in range(1, 12_001)}
+
+
+def test_another_source_begins_anew(original, tmp_path):
+    """What is left of an import of something else is not used."""
+    staging = tmp_path / ".new.importing"
+    (staging / "store").mkdir(parents=True)
+    (staging / "store" / "data.mdb").write_bytes(b"of another one")
+    (staging / PROGRESS_FILE).write_text('{"source": "other"}')
+    assert import_data(opened(original.directory, ReadOptions()), tmp_path / "new", None, QUIET).messages == 2009
+
+
+def test_names_that_are_no_utf8(tmp_path, capsys):
+    """B65: the original took any bytes; what no client can use here is left out and named, and nothing else."""
+    store = OriginalStore(tmp_path / "old").client("me")
+    store.channel("caf\udce9").slice(1, seqs=range(1, 4)).subscription(1, "me", "in", durable="d")
+    reply = message(4, "foo", reply="caf\udce9")
+    channel = store.channel("foo").slice(1, *(message(seq, "foo") for seq in range(1, 4)), reply)
+    channel.subscription(1, "me", "a", durable="caf\udce9", last_sent=2).sent(1, 3).acked(1, 1)
+    channel.subscription(2, "me", "b", durable="café", last_sent=2)
+    channel.subscription(3, "me", "c", group="d:\udcff", is_durable=True)
+    report = import_data(opened(store.directory, ReadOptions()), tmp_path / "new", None, QUIET)
+    why = "its name is not valid UTF-8, which this server requires"
+    assert [(loss.where, loss.what) for loss in report.losses] == [
+        (str(store.directory), f'channel "caf\\xe9" with 100 bytes of messages: {why}')
+    ]
+    assert [(change.where, change.what) for change in report.changes] == [
+        ('channel "foo", subscription 1, client "me", durable "caf\\xe9"', f"dropped: {why}"),
+        ('channel "foo", subscription 3, client "me", queue group "d:\\xff"', f"dropped: {why}"),
+    ]
+    state, messages = imported(tmp_path / "new")
+    assert messages == {"foo": {seq: message(seq, "foo") for seq in range(1, 4)} | {4: reply}}
+    assert [name for _, _, name in state.durables] == ["café"]
+    assert not state.groups

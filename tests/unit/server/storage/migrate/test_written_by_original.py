@@ -1,0 +1,66 @@
+"""Data written by several releases of the original is imported completely. Skipped if that data is not available.
+
+The data is in `shared/original`, in a directory above the checkout. It consists of archives and `expected.json`, which
+lists what must be served.
+"""
+
+import json
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from server.storage.migrate.importing import examine, import_data
+from server.storage.migrate.source import ReadOptions, opened
+from store.errors import EncryptedSourceError
+from tests.support.server_process import REPOSITORY
+from tests.unit.server.storage.migrate.test_importing import QUIET, imported
+
+FOLDER = next((one for parent in REPOSITORY.parents if (one := parent / "shared/original").is_dir()), Path())
+ARCHIVES = {path.name.removesuffix(".tar.xz"): path for path in sorted(FOLDER.glob("v*.tar.xz"))}
+
+pytestmark = pytest.mark.skipif(not ARCHIVES, reason="nothing that the original has written is here")
+
+
+def extracted(name, directory):
+    """The directory extracted from an archive."""
+    with tarfile.open(ARCHIVES[name]) as archive:
+        archive.extractall(directory, filter="data")
+    return directory / name
+
+
+@pytest.mark.parametrize("name", [name for name in ARCHIVES if "encrypted" in name])
+@pytest.mark.parametrize("is_salvaging", [False, True])
+def test_encrypted_messages_need_their_key(name, is_salvaging, tmp_path):
+    """O580: nothing is dropped because the key is another one, or was forgotten."""
+    store = extracted(name, tmp_path) / "store"
+    for key in (b"", b"another"):
+        with pytest.raises(EncryptedSourceError) as found:
+            examine(opened(store, ReadOptions(key=key, is_salvaging=is_salvaging)), QUIET)
+        assert found.value.has_key == bool(key)
+
+
+@pytest.mark.parametrize("name", [name for name in ARCHIVES if "encrypted" not in name])
+def test_everything_is_taken_over(name, tmp_path):
+    """O530: messages, a durable and a queue group; of a clustered node it is said who may have more."""
+    extracted(name, tmp_path)
+    expected = json.loads((FOLDER / "expected.json").read_text())[name]
+    is_clustered = (tmp_path / name / "raft").is_dir()
+    reading = ReadOptions(log_path=tmp_path / name / "raft" if is_clustered else None)
+    report = import_data(opened(tmp_path / name / "store", reading), tmp_path / "new", None, QUIET)
+    assert (report.changes, report.losses) == ([], [])
+    if is_clustered:
+        assert (report.log_end.is_latest, report.log_end.not_compared) == (False, ["b", "c"])
+    state, messages = imported(tmp_path / "new")
+    assert list(messages["orders"]) == list(range(1, expected["orders"] + 1))
+    assert len(messages["odd.sizes"]) == len(expected["odd"])
+    first, last = expected["limited"]  # its limits are those of the next start
+    assert list(messages["limited"])[first - 1 :] == list(range(first, last + 1))
+    billing = next(one for one in state.subscriptions.values() if one.durable_name == "billing")
+    acked = set(range(1, billing.floor + 1)) | {
+        seq for low, high in billing.acked.ranges() for seq in range(low, high + 1)
+    }
+    assert acked == set(expected["billing_acked"])
+    (crew,) = state.groups.values()
+    held = crew.holders.held()
+    assert set(range(1, crew.holders.last + 1)) - set(held) == set(expected["crew_acked"])

@@ -1,0 +1,129 @@
+"""How the archive script is called, with real scripts."""
+
+import os
+import threading
+from pathlib import Path
+
+import pytest
+
+import server.storage.archive_scripts as module
+from server.storage.archive_scripts import ArchiveScripts
+from store.archive.files import ArchivedSlice
+
+DEADLINE_S = 20.0
+
+
+@pytest.fixture
+def calls(tmp_path, caplog, monkeypatch):
+    """Runs a shell script for some channels, to the end; the log lines."""
+    caplog.set_level("INFO")
+
+    def call(text, *channels, max_s=DEADLINE_S, mode=0o700):
+        script = tmp_path / "script"
+        script.write_text(text)
+        script.chmod(mode)
+        return run(script, channels, max_s)
+
+    def run(script, channels, max_s=DEADLINE_S):
+        monkeypatch.setattr(module, "STOP_MAX_S", max_s)
+        units = []
+        for channel in channels or ("c",):
+            mark = tmp_path / f"mark-{channel}"
+            mark.touch()
+            units.append(ArchivedSlice(channel, tmp_path / "1.dat", tmp_path / "1.idx", mark))
+        caplog.clear()
+        scripts = ArchiveScripts(str(script), {"PATH": os.environ["PATH"], "ONE": "1"}, units[:1])
+        for unit in units[1:]:
+            scripts.call(unit)
+        scripts.start()
+        scripts.stop()
+        return [record.getMessage() for record in caplog.records if "again for" not in record.getMessage()]
+
+    call.run = run
+    call.is_due = lambda channel="c": (tmp_path / f"mark-{channel}").exists()
+    return call
+
+
+def test_arguments_and_environment(calls, tmp_path):
+    """O552: channel and both files, no shell, our environment; the exact text when it worked."""
+    lines = calls('#!/bin/sh\necho "$# $1 $2 $3 $ONE"\n', "a;$(x) b")
+    files = f"{tmp_path}/1.dat", f"{tmp_path}/1.idx"
+    assert lines == [
+        f"Output of archive script for a;$(x) b ({files[0]} and {files[1]}): 3 a;$(x) b {files[0]} {files[1]} 1"
+    ]
+    assert not calls.is_due("a;$(x) b")
+
+
+def test_failing_script(calls, tmp_path):
+    """O552: the exact text; what ran owns the files, and is not called again."""
+    begin = f'Error invoking archive script "{tmp_path}/script": '
+    assert calls("#!/bin/sh\necho out; echo err >&2; exit 3\n") == [f"{begin}exit status 3 (output=out\nerr)"]
+    assert calls("#!/bin/sh\nkill -9 $$\n") == [f"{begin}signal: killed (output=)"]
+    assert not calls.is_due()
+
+
+def test_script_that_cannot_be_run(calls, tmp_path):
+    """O552: it did not run, so the next start calls it."""
+    warning = f'archive script "{tmp_path}/{{}}" is not an executable program'
+    error = f'Error invoking archive script "{tmp_path}/{{0}}": fork/exec {tmp_path}/{{0}}: {{1}} (output=)'
+    assert calls.run(tmp_path / "none", ()) == [
+        warning.format("none"),
+        error.format("none", "no such file or directory"),
+    ]
+    assert calls("#!/bin/sh\n", mode=0o600) == [
+        warning.format("script"),
+        error.format("script", "permission denied"),
+    ]
+    assert calls("no interpreter") == [error.format("script", "exec format error")]
+    assert calls.is_due()
+
+
+def test_output_is_bounded(calls):
+    """Megabytes and bytes that are no text."""
+    (line,) = calls("#!/bin/sh\nprintf 'begin\\377'\nhead -c 5000000 /dev/zero\n")
+    assert "): begin\N{REPLACEMENT CHARACTER}\0" in line
+    assert line.endswith(f"… ({5000006 - module.OUTPUT_MAX_BYTES} more bytes)")
+
+
+def test_process_that_a_script_leaves_behind_holds_nothing_up(calls):
+    """It has the output open for longer than the script runs."""
+    (line,) = calls("#!/bin/sh\nsleep 30 &\necho $!\n")
+    left = int(line.split()[-1])
+    assert Path(f"/proc/{left}/stat").read_text().split()[2] != "Z"
+    os.kill(left, 9)
+    assert not calls.is_due()
+
+
+def test_at_most_four_at_once(calls, tmp_path):
+    """O553: the fifth waits for one of the others."""
+    text = f"""#!/bin/sh
+cd {tmp_path}
+mkdir running.$1
+ls -d running.* | wc -l
+while [ $1 != 5 ] && [ $(ls -d running.* began.* 2>/dev/null | wc -l) -lt 4 ]; do sleep 0.01; done
+touch began.$1
+rmdir running.$1
+"""
+    lines = calls(text, *"12345")
+    counts = [int(line.split()[-1]) for line in lines]
+    assert len(counts) == 5
+    assert max(counts) == 4
+
+
+def test_hanging_script_is_ended_with_the_server(calls):
+    """It is waited for, within bounds; the next start calls it again, and those that did not begin."""
+    lines = calls("#!/bin/sh\ntrap '' TERM\nwhile :; do sleep 0.1; done\n", *"12345", max_s=0.1)
+    assert lines == ["terminating archive scripts that take too long, they will run again at the next start"]
+    assert all(map(calls.is_due, "12345"))
+    for thread in threading.enumerate():
+        if thread.name == "archive-script":
+            thread.join(DEADLINE_S)
+            assert not thread.is_alive()
+
+
+def test_long_script_is_reported(calls, monkeypatch):
+    """Scripts that hang stop all archiving: an operator must learn of it."""
+    monkeypatch.setattr(module, "SLOW_WARNING_S", 0.01)
+    warning, output = calls("#!/bin/sh\nsleep 0.1\necho done\n")
+    assert warning.startswith("archive script has been running for ")
+    assert output.endswith(": done")

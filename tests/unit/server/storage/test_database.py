@@ -1,0 +1,59 @@
+"""Covers server/storage/database.py: which databases of the original server are used as they are."""
+
+import pytest
+from pydantic import SecretStr
+
+from server.config.cluster import ClusterOptions
+from server.config.model import Options
+from server.config.sql import SqlOptions
+from server.errors import DataError
+from server.storage.database import connect, open_clustered, open_standalone
+from server.storage.location import NOT_CLUSTERED_TEXT
+from tests.support.databases import DRIVERS, created
+from tests.support.original_tables import OriginalTables, original_at_work
+
+
+@pytest.fixture(params=DRIVERS)
+def options(request, tmp_path):
+    """Return the options for a server with a new database."""
+    sql = SqlOptions(driver=request.param, source=SecretStr(created(request.param)))
+    cluster = ClusterOptions(node_id="a", log_path=str(tmp_path / "log"))
+    return Options(cluster_id="test-cluster", store="SQL", sql=sql, cluster=cluster)
+
+
+def leave(options, node_id):
+    """Write what a server of the original has at least."""
+    database = connect(options.sql)
+    OriginalTables(database, node_id=node_id)
+    database.close()
+
+
+def test_database_of_a_cluster_is_refused(options):
+    """O562: its clients and subscriptions are elsewhere; a server on it would have lost every durable."""
+    leave(options, "old")
+    for _ in range(2):  # the lock is released
+        with pytest.raises(DataError, match=r'clustered node "old" of the original server, .* import stan-sql$'):
+            open_standalone(options, post=print, on_durable=print, on_fatal=print)
+        with pytest.raises(DataError, match=r'clustered node "old" of the original server, .* import stan-sql$'):
+            open_clustered(options, print)
+
+
+def test_what_cannot_be_seen_is_said(options, caplog):
+    """O562: the original may work on the database for another user. The operator has to know whether it is stopped."""
+    leave(options, "")
+    source = options.sql.source.get_secret_value()
+    hidden = f"{source} options='-c track_activities=off'" if options.sql.driver == "postgres" else created("mysql")
+    with original_at_work(options.sql.driver, hidden):
+        open_standalone(options, post=print, on_durable=print, on_fatal=print).store.close()
+    assert ("cannot check whether the original server is still using it" in caplog.text) == (
+        options.sql.driver == "postgres"
+    )
+
+
+def test_database_of_one_server_begins_no_cluster(options):
+    """O257: others would not get what is in it."""
+    leave(options, "")
+    with pytest.raises(DataError) as refusal:
+        open_clustered(options, print)
+    assert str(refusal.value) == NOT_CLUSTERED_TEXT
+    open_standalone(options, post=print, on_durable=print, on_fatal=print).store.close()

@@ -1,0 +1,191 @@
+"""When publishes are refused for lack of disk space."""
+
+from dataclasses import replace
+
+import pytest
+
+from raft.space import SpaceLevel
+from server.protocol import responses
+from server.storage import disk_watch
+from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace, Usage, space_on
+from store.files.volume import Volume
+from tests.support.moved_loop import MovedLoop
+
+OK, LOW, FULL = SpaceLevel
+MIB = 1024 * 1024
+GIB = 1024 * MIB
+UNUSED = Usage(
+    store_free=lambda: GIB,
+    reusable=lambda: 0,
+    waiting=lambda: 0,
+    unstored=lambda: 0,
+    message_max=lambda: MIB,
+    is_follower=lambda: False,
+)
+
+
+def made(room, *, reserve=100, is_follower=False):
+    loop, levels = MovedLoop(), []
+
+    def changed(before, _space):
+        if watch.level is not before:
+            levels.append(watch.level)
+
+    watch = DiskWatch(lambda: Space(room(), reserve), loop, changed, lambda: is_follower)
+    return watch, loop, levels
+
+
+@pytest.mark.parametrize(
+    ("before", "room", "after"),
+    [
+        (OK, 100, OK),
+        (OK, 99, LOW),
+        (OK, 49, FULL),
+        (LOW, 124, LOW),
+        (LOW, 125, OK),
+        (LOW, 50, LOW),
+        (FULL, 74, FULL),
+        (FULL, 75, LOW),
+        (FULL, 125, OK),
+    ],
+)
+def test_levels_do_not_flap(before, room, after):
+    """O600: leaving a level takes a quarter of the reserve more than entering it."""
+    assert Space(room, 100).level(before) is after
+
+
+@pytest.mark.parametrize(
+    ("free", "promised", "reusable", "room"),
+    [(60, 0, 0, 60), (60, 0, 30, 90), (60, 0, 900, 120), (10, 0, 900, 20), (60, 50, 900, 20), (60, 70, 900, 0)],
+)
+def test_free_pages_count_but_do_not_replace_free_space(free, promised, reusable, room):
+    """O600: the journal cannot use them."""
+    space = space_on(Volume(GIB, free), promised_bytes=promised, reusable_bytes=reusable, message_max_bytes=MIB)
+    assert space == Space(room, 64 * MIB)
+
+
+def test_reserve_holds_the_largest_messages():
+    """O600: a message is accepted before it is measured."""
+    space = space_on(Volume(GIB, GIB), promised_bytes=0, reusable_bytes=0, message_max_bytes=40 * MIB)
+    assert space.reserve_bytes == 160 * MIB
+
+
+def test_measures_at_once_and_every_round():
+    """Each change is reported once, and `stop` ends the measurements."""
+    free = [0]
+    watch, loop, levels = made(lambda: free[0], reserve=MIB)
+    watch.start()
+    assert levels == [FULL]
+    free[0] = GIB
+    loop.move(MEASURE_INTERVAL_S * 3)
+    watch.stop()
+    assert (levels, loop.timers()) == ([FULL, OK], [])
+
+
+@pytest.mark.parametrize(("is_follower", "last", "left"), [(False, LOW, 12_500_000), (True, FULL, 6_250_000)])
+def test_small_place_is_not_filled_between_two_measurements(is_follower, last, left):
+    """The free space may hold less than one second of publishes. A follower receives data until it is full."""
+    free = [100_000_000]
+    watch, loop, levels = made(lambda: free[0], reserve=25_000_000, is_follower=is_follower)
+    watch.start()
+    for _ in range(500):  # 500 MB a second
+        if last not in levels:
+            free[0] -= 1_000_000
+        loop.move(0.002)
+    watch.stop()
+    assert levels[-1] is last
+    assert free[0] > left
+
+
+def test_measurement_that_fails_is_not_the_last():
+    """Otherwise a full disk would go unnoticed later."""
+    answers = [10 * GIB, OSError("stale handle"), 0]
+
+    def ask():
+        answer = answers.pop(0)
+        if isinstance(answer, OSError):
+            raise answer
+        return answer
+
+    watch, loop, levels = made(ask)
+    watch.start()
+    loop.move(MEASURE_INTERVAL_S * 2.5)
+    watch.stop()
+    assert levels == [FULL]
+
+
+def watched(usage, store_directory, journal_directory):
+    loop = MovedLoop()
+    room = StorageSpace(
+        store_directory=store_directory,
+        journal_directory=journal_directory,
+        usage=usage,
+        loop=loop,
+        on_change=lambda: None,
+    )
+    room.start()
+    return room, loop
+
+
+def test_store_is_watched_beside_the_disk(tmp_path, caplog):
+    """Each has its own error text, and publishes are accepted only when both have space."""
+    free = [0]
+    room, loop = watched(replace(UNUSED, store_free=lambda: free[0]), tmp_path, tmp_path)
+    assert (room.refusal, room.shortage) == (responses.FULL_STORE, "the store is nearly full")
+    assert "the store is nearly full, publishes are refused: free=0" in caplog.text
+    free[0] = GIB
+    loop.move(MEASURE_INTERVAL_S * 1.5)
+    assert (room.refusal, room.shortage) == ("", "")
+    room.stop()
+    assert loop.timers() == []
+
+
+@pytest.mark.parametrize(
+    ("has_store", "waiting_mib", "unstored_mib", "is_low"),
+    [(True, 18, 0, False), (True, 19, 0, True), (True, 0, 37, True), (False, 19, 500, False), (False, 37, 0, True)],
+)
+def test_unwritten_data_counts(tmp_path, monkeypatch, has_store, waiting_mib, unstored_mib, is_low):
+    """O600: 36 MiB are free above the reserve.
+
+    A queued publish needs space in the journal, and in the store unless the store is a database.
+    """
+    monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(GIB, 100 * MIB))
+    usage = replace(UNUSED, waiting=lambda: waiting_mib * MIB, unstored=lambda: unstored_mib * MIB)
+    room, _ = watched(usage, tmp_path if has_store else None, tmp_path)
+    room.stop()
+    assert room.refusal == (responses.LOW_DISK_SPACE if is_low else "")
+    assert room.shortage == (f"disk space is low in {tmp_path}" if is_low else "")
+
+
+@pytest.mark.parametrize(("free_mib", "is_nearly_full"), [(50, True), (160, False)])
+def test_compaction_is_urgent_although_free_pages_make_room(tmp_path, monkeypatch, free_mib, is_nearly_full):
+    """O600: the journal and other programs cannot use them."""
+    monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(GIB, free_mib * MIB))
+    room, _ = watched(replace(UNUSED, reusable=lambda: 900 * MIB), tmp_path, tmp_path)
+    room.stop()
+    assert (room.refusal, room.is_nearly_full(), room.resume_bytes()) == ("", is_nearly_full, 80 * MIB)
+
+
+@pytest.mark.parametrize(
+    ("free_mib", "reusable_mib", "waiting_mib", "is_needed"),
+    [(30, 900, 0, True), (10, 45, 0, True), (30, 40, 0, False), (50, 900, 0, False), (50, 900, 20, False)],
+)
+def test_free_pages_are_needed_if_they_end_a_shortage(
+    tmp_path, monkeypatch, free_mib, reusable_mib, waiting_mib, is_needed
+):
+    """O541: the reserve is 64 MiB. A refusal that a burst of publishes has caused ends without a compaction."""
+    monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(GIB, free_mib * MIB))
+    usage = replace(UNUSED, reusable=lambda: reusable_mib * MIB, waiting=lambda: waiting_mib * MIB)
+    room, _ = watched(usage, tmp_path, tmp_path)
+    room.stop()
+    assert room.needs_free_pages() is is_needed
+
+
+def test_full_follower_claims_no_more_than_it_can_write(tmp_path, monkeypatch):
+    """O603: 8 MiB stay free for small appends, so that deletes commit. The next measurement replaces the claims."""
+    monkeypatch.setattr(disk_watch, "read_volume", lambda _: Volume(GIB, 15 * MIB))
+    room, loop = watched(UNUSED, tmp_path, tmp_path)
+    assert [room.claim(size) for size in (MIB, MIB, MIB, 1000)] == [True, True, False, True]
+    loop.move(MEASURE_INTERVAL_S * 1.5)
+    assert room.claim(MIB)
+    room.stop()

@@ -1,0 +1,164 @@
+"""Opening a node's data: the journal and the store share one identity, and ambiguous states are refused."""
+
+import asyncio
+import os
+import shutil
+
+import pytest
+
+from raft.errors import RaftError
+from server.config.cluster import ClusterOptions
+from server.config.file_store import FileOptions
+from server.config.model import Options
+from server.errors import DataError
+from server.storage.location import JOURNAL_DIRECTORY
+from server.storage.opening import is_synced, open_data
+from store.errors import DirectoryInUseError, IdentityError
+from store.files.directory import STORE_DIRECTORY
+
+
+@pytest.fixture
+def loop():
+    loop = asyncio.new_event_loop()
+    yield loop
+    loop.close()
+
+
+def opened(loop, directory=None, cluster_id="test-cluster"):
+    options = Options(
+        cluster_id=cluster_id, store="FILE" if directory else "MEMORY", dir=str(directory) if directory else ""
+    )
+    return open_data(options, loop=loop, on_durable=lambda index: None, on_fatal=lambda error: None)
+
+
+def test_directory_whose_name_is_no_text(loop, tmp_path):
+    """A name is bytes to the operating system, and any will do (O22)."""
+    directory = tmp_path / os.fsdecode(b"a\xff")
+    for recovered in (None, 0):
+        data = opened(loop, directory)
+        assert data.recovered_channels == recovered
+        data.close()
+
+
+def test_directory_that_cannot_be(loop, tmp_path):
+    """O22: the text says which part of the path is wrong."""
+    (tmp_path / "file").touch()
+    for name in ("file", "file/a"):
+        with pytest.raises(DataError) as caught:
+            opened(loop, tmp_path / name)
+        assert str(caught.value) == f'"{tmp_path / name}" cannot hold data: "{tmp_path / "file"}" is not a directory'
+    with pytest.raises(DataError) as caught:
+        opened(loop, "/proc/x")
+    assert str(caught.value) == '"/proc/x" cannot hold data: "/proc/x" cannot be created: No such file or directory'
+
+
+def test_memory_leaves_nothing(loop, tmp_path):
+    """MEMORY: no directory, nothing recovered."""
+    data = opened(loop)
+    assert (data.directory, data.recovered_channels) == (None, None)
+    data.close()
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_second_start_has_the_same_identity(loop, tmp_path):
+    """O41: the node id is made once; the second start recovers."""
+    first = opened(loop, tmp_path / "data")
+    assert first.recovered_channels is None
+    first.close()
+    second = opened(loop, tmp_path / "data")
+    assert second.node_id == first.node_id
+    assert second.recovered_channels == 0
+    second.close()
+
+
+def test_store_without_its_journal_is_refused(loop, tmp_path):
+    """Acknowledged messages may be missing: the operator decides. Nothing is changed by the attempt."""
+    opened(loop, tmp_path).close()
+    shutil.move(tmp_path / JOURNAL_DIRECTORY, tmp_path / "away")
+    with pytest.raises(DataError, match="without its journal"):
+        opened(loop, tmp_path)
+    assert not (tmp_path / JOURNAL_DIRECTORY).exists()
+    shutil.move(tmp_path / "away", tmp_path / JOURNAL_DIRECTORY)
+    opened(loop, tmp_path).close()
+
+
+def test_journal_without_store_is_completed(loop, tmp_path):
+    """A crash between making the two: the next start makes the store."""
+    first = opened(loop, tmp_path)
+    first.close()
+    shutil.rmtree(tmp_path / STORE_DIRECTORY)
+    second = opened(loop, tmp_path)
+    assert second.node_id == first.node_id
+    second.close()
+
+
+def test_other_cluster_is_refused(loop, tmp_path):
+    """The directory belongs to a cluster; the right start works afterwards."""
+    opened(loop, tmp_path).close()
+    with pytest.raises(IdentityError):
+        opened(loop, tmp_path, "other")
+    opened(loop, tmp_path).close()
+
+
+def test_store_of_another_journal_is_refused(loop, tmp_path):
+    """Journal and store must be made together; after the refusal nothing is left locked."""
+    opened(loop, tmp_path / "a").close()
+    opened(loop, tmp_path / "b").close()
+    shutil.rmtree(tmp_path / "a" / STORE_DIRECTORY)
+    shutil.copytree(tmp_path / "b" / STORE_DIRECTORY, tmp_path / "a" / STORE_DIRECTORY)
+    for _ in range(2):
+        with pytest.raises(IdentityError):
+            opened(loop, tmp_path / "a")
+
+
+def test_directory_in_use_is_refused(loop, tmp_path):
+    """One process at a time."""
+    data = opened(loop, tmp_path)
+    with pytest.raises(DirectoryInUseError):
+        opened(loop, tmp_path)
+    data.close()
+
+
+def test_store_is_closed_although_the_journal_fails(loop, tmp_path):
+    """A journal that cannot be closed must not keep the store's lock and last transaction."""
+    data = opened(loop, tmp_path)
+    close = data.writer.close
+
+    class Writer:
+        def close(self):
+            close()
+            raise RaftError("disk")
+
+    data.writer = Writer()
+    with pytest.raises(RaftError):
+        data.close()
+    opened(loop, tmp_path).close()
+
+
+@pytest.mark.parametrize("is_clustered", [False, True])
+@pytest.mark.parametrize("wants", [False, True])
+def test_operator_decides_whether_acknowledged_is_on_disk(loop, tmp_path, monkeypatch, is_clustered, wants):
+    """O48, O418, O548: fsync is on by default; only --file_sync (standalone) or --cluster_sync (cluster) sets it."""
+    opened_files, open_ = [], os.open
+
+    def recorded(path, flags, *args, **options):
+        if str(path).endswith(".segment") and flags & os.O_RDWR:
+            opened_files.append(bool(flags & os.O_DSYNC))
+        return open_(path, flags, *args, **options)
+
+    monkeypatch.setattr(os, "open", recorded)
+    cluster = None
+    if is_clustered:
+        cluster = ClusterOptions(node_id="a", bootstrap=True, log_path=str(tmp_path / "log"), sync=wants)
+    options = Options(
+        store="FILE",
+        dir=str(tmp_path / "d"),
+        cluster=cluster,
+        file=FileOptions(sync=not wants if is_clustered else wants),
+    )
+    data = open_data(options, loop=loop, on_durable=lambda index: None, on_fatal=lambda error: None)
+    data.close()
+    assert is_synced(options) is wants
+    assert set(opened_files) == {wants}
+    assert is_synced(Options(store="FILE", dir="d"))
+    assert is_synced(Options(store="FILE", dir="d", cluster=ClusterOptions()))

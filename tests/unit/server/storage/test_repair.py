@@ -1,0 +1,119 @@
+"""Which nodes may start on damaged data and how often, and the advice that the others get."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+import raft.errors
+import store.errors
+from server.config.cluster import ClusterOptions
+from server.config.encryption import EncryptionOptions
+from server.config.file_store import FileOptions
+from server.config.model import Options, StoreLimits
+from server.errors import DataError
+from server.storage.cluster_record import ClusterRecord, write_record
+from server.storage.damage_advice import with_advice
+from server.storage.opening import open_data
+from server.storage.repair import MARKER_FILE, REPEATED_TEXT
+from store.encryption.key_file import KEY_FILE
+from store.entries.operations import CreateChannel
+from tests.unit.store.builders import SETUP, UNLIMITED, log_entry
+
+
+def options(directory, *, truncate=False, **fields):
+    """Return the options for a FILE store in `directory`."""
+    file = FileOptions(truncate_bad_eof=truncate, slice_archive_script="/bin/true", slice_max_bytes=0)
+    return Options(store="FILE", dir=str(directory), file=file, **fields)
+
+
+@pytest.fixture
+def start():
+    """Opens the data and closes it again."""
+    loop = asyncio.new_event_loop()
+
+    def start(options):
+        data = open_data(options, loop=loop, on_durable=lambda _index: None, on_fatal=lambda _error: None)
+        data.close()
+        data.archiving.scripts.stop()
+        return data
+
+    yield start
+    loop.close()
+
+
+def test_every_other_start_at_most(start, tmp_path):
+    """O556: a start without the option clears what the one with it has noted, even when it fails."""
+    start(options(tmp_path, truncate=True))
+    for _ in range(2):
+        with pytest.raises(DataError, match=REPEATED_TEXT):
+            start(options(tmp_path, truncate=True))
+    with pytest.raises(store.errors.IdentityError):
+        start(options(tmp_path, cluster_id="other"))
+    assert not (tmp_path / MARKER_FILE).exists()
+    start(options(tmp_path, truncate=True))
+
+
+def test_node_of_a_cluster_is_never_repaired(start, tmp_path):
+    """O556: also not by a standalone start; it would come back to its cluster and count as before."""
+    record = ClusterRecord(cluster_id="test-cluster", node_id="a", log_path=tmp_path / "log", has_joined=True)
+    tmp_path.joinpath("data").mkdir()
+    write_record(tmp_path / "data", record)
+    with pytest.raises(DataError, match="belongs to a clustered node: replace this node with an empty one"):
+        start(options(tmp_path / "data", truncate=True))
+
+
+def test_damaged_keys_of_the_journal(start, tmp_path, caplog):
+    """O556: the store has its own, and nearly everything; what it lacks is named."""
+
+    def encrypted(**fields):
+        encryption = EncryptionOptions.from_fields({"key": "k"}, {})
+        return options(tmp_path, encryption=encryption, **fields)
+
+    loop = asyncio.new_event_loop()
+    data = open_data(encrypted(), loop=loop, on_durable=lambda _index: None, on_fatal=lambda _error: None)
+    entries = [log_entry(1, SETUP), log_entry(2, [CreateChannel(2, "bar", UNLIMITED)])]
+    for index, term, command, *_ in entries:
+        data.log.add(b"\0" + bytes(command), index, term)
+    data.writer.submit(data.log.take(), lambda _: None, may_block=False)
+    data.store.apply(entries[:1])
+    data.close()
+    data.archiving.scripts.stop()
+    loop.close()
+    file = tmp_path / "journal" / KEY_FILE
+    content = bytearray(file.read_bytes())
+    content[-1] ^= 1
+    file.write_bytes(content)
+    with pytest.raises(store.errors.CorruptionError, match=KEY_FILE):
+        start(encrypted())
+    repaired = start(encrypted(truncate=True))
+    assert repaired.store.last_applied() == (1, 1)
+    assert list(repaired.store.state.channels) == ["foo"]
+    assert "any entries after 1 are lost" in caplog.text
+    start(encrypted())
+
+
+def test_advice(tmp_path):
+    """O534, O556: damage of either half comes with what can be done; nothing else does."""
+    alone, repairing = options(tmp_path), options(tmp_path, truncate=True)
+    clustered = options(tmp_path, cluster=ClusterOptions(bootstrap=True))
+    in_database = alone.model_copy(update={"store": "SQL"})
+    for error in (
+        store.errors.CorruptionError("x", "a", "b"),
+        raft.errors.CorruptionError(Path("x"), 1, expected="a", found="b"),
+    ):
+        assert "--file_truncate_bad_eof" in with_advice(error, alone)
+        assert "this cannot be repaired" in with_advice(error, repairing)
+        assert "replace this node" in with_advice(error, clustered)
+        assert with_advice(error, in_database) == f"{error}; restore a backup of the database"
+    assert with_advice(OSError("x"), alone) == "x"
+    away = store.errors.UnreadableError("x", "no answer")
+    assert with_advice(away, in_database) == "x cannot be read: no answer"
+
+
+def test_archived_units_follow_a_reload(start, tmp_path):
+    """O550: without bounds of their own they are a quarter of the channel's limits, whenever these change."""
+    data = start(options(tmp_path, limits=StoreLimits(max_msgs=100)))
+    assert data.archiving.archiver.bounds_of("foo").max_msgs == 25
+    data.archiving.adopt_limits(options(tmp_path, limits=StoreLimits(max_msgs=40)))
+    assert data.archiving.archiver.bounds_of("foo").max_msgs == 10

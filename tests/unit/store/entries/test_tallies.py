@@ -1,0 +1,56 @@
+"""Covers store/entries/tallies.py."""
+
+import struct
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from store.entries.tallies import PAGE, TALLY_MAX, Tallies
+
+SEQS = [1, 2, 3, PAGE - 1, PAGE, PAGE + 1, 2 * PAGE - 1, 5 * PAGE, 2**64 - 1]
+seqs = st.sampled_from(SEQS)
+
+
+@given(st.lists(st.tuples(seqs, st.none() | seqs, st.sampled_from([0, 1, 256, TALLY_MAX])), max_size=30))
+def test_behaves_like_a_dict(steps):
+    """It also reports each change, and its bytes depend on the content alone."""
+    tallies, model = Tallies(), {}
+    for seq, other, value in steps:
+        before = model
+        if other is None:
+            is_changed = tallies.put(seq, value)
+            model = {key: one for key, one in (model | {seq: value}).items() if one}
+        else:
+            first, last = sorted((seq, other))
+            is_changed = tallies.drop(first, last)
+            model = {key: one for key, one in model.items() if not first <= key <= last}
+        assert is_changed == (model != before)
+        assert [tallies.at(one) for one in SEQS] == [model.get(one, 0) for one in SEQS]
+    direct = Tallies()
+    for seq in sorted(model, reverse=True):
+        direct.put(seq, model[seq])
+    assert direct.encode() == tallies.encode()
+    assert Tallies.decode(tallies.encode()) == tallies
+    assert bool(tallies) == bool(model)
+
+
+def test_stored_bytes():
+    """The layout is part of the format."""
+    tallies = Tallies()
+    assert tallies.encode() == b""
+    tallies.put(8192 + 3, 0x0102)
+    assert tallies.encode() == bytes.fromhex("0100000000000000 04000000 0201 0300")
+
+
+def test_truncated_bytes_are_refused():
+    """Every cut inside a page is detected."""
+    tallies = Tallies()
+    tallies.put(1, 1)
+    tallies.put(2, 1)
+    data = tallies.encode()
+    for end in range(1, len(data)):
+        with pytest.raises((ValueError, struct.error)):
+            Tallies.decode(data[:end])
+    with pytest.raises(ValueError, match="page 0 of delivery counts has 3 bytes, allowed: 4 to 32768"):
+        Tallies().decode_page(0, b"abc")

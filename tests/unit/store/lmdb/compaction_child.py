@@ -1,0 +1,43 @@
+"""Applies the log of a seed while it compacts the store, and prints what became durable.
+
+usage: python -m tests.unit.store.lmdb.compaction_child <directory> <seed> <entries>
+"""
+
+import logging
+import os
+import sys
+from pathlib import Path
+
+from store.files.directory import DataDirectory
+from store.store import open_store
+from tests.unit.store.builders import IDENTITY, Host
+from tests.unit.store.crash_child import FATAL_STATUS, log
+
+
+def main(directory: Path, seed: int, count: int) -> None:
+    """Apply the log while compacting. The store in `directory` already has a prefix of it."""
+
+    def stop(error: BaseException) -> None:
+        print(f"fatal {error}", flush=True)
+        os._exit(FATAL_STATUS)
+
+    logging.basicConfig(level=logging.INFO, stream=sys.stdout, format="%(message)s")
+    host = Host()
+    store = open_store(
+        DataDirectory(directory),
+        post=host.posted.put,
+        on_durable=lambda index: print(f"durable {index}", flush=True),
+        on_fatal=stop,
+        **IDENTITY,
+    )
+    store.compact(0, step_bytes=8192)
+    for entry in log(seed, count)[store.last_applied()[0] :]:
+        store.apply([entry])
+        host.run_until(lambda last=entry.index: store.durable_index() >= last)
+    host.run_until(lambda: not store.space().is_compacting)
+    store.close()
+    print("closed", flush=True)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]))

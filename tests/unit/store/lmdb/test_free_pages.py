@@ -1,0 +1,174 @@
+"""Free pages are returned to the file system, and pages that are still in use never are."""
+
+from random import Random
+
+import pytest
+
+from store.files.system import allocated_bytes
+from store.lmdb import free_pages, layout
+from store.lmdb.check import check_structure
+from store.lmdb.environment import Environment, StoreIdentity, open_environment
+from store.lmdb.free_pages import FreePages
+from tests.unit.store.builders import opened
+from tests.unit.store.lmdb.test_compaction import MB, apply, digest, file_names, finish, mostly_deleted
+
+
+@pytest.fixture
+def environment(tmp_path):
+    environment = open_environment(tmp_path, StoreIdentity("c", "a", "i"), is_synced=False)
+    yield environment
+    environment.close()
+
+
+def change(environment, model, values):
+    """One transaction; None deletes."""
+    with environment.handle.begin(write=True, db=environment.databases[layout.MESSAGES]) as transaction:
+        for key, value in values.items():
+            if value is None:
+                transaction.delete(key)
+                model.pop(key, None)
+            else:
+                transaction.put(key, value)
+                model[key] = value
+
+
+def reader(environment):
+    return environment.handle.begin(db=environment.databases[layout.MESSAGES])
+
+
+def release_all(environment, model):
+    """A whole pass, with a commit before each step, as in the store."""
+    pages = FreePages(environment)
+    while True:
+        change(environment, model, {b"step": b"x"})
+        if not pages.release():
+            return
+
+
+@pytest.mark.parametrize("per_transaction", [1, 600])
+def test_nearly_all_free_space_is_returned(environment, tmp_path, per_transaction):
+    """Many short lists give the tree branch pages. One long list uses overflow pages and takes several steps."""
+    model = {}
+    change(environment, model, {b"%04d" % number: bytes([number % 255 + 1]) * 60_000 for number in range(700)})
+    with reader(environment):
+        for first in range(0, 600, per_transaction):
+            change(environment, model, {b"%04d" % number: None for number in range(first, first + per_transaction)})
+    release_all(environment, model)
+    assert allocated_bytes(tmp_path / "data.mdb") < environment.usage().live_bytes + MB < 8 * MB
+    with reader(environment) as transaction:
+        assert dict(transaction.cursor()) == model
+    check_structure(tmp_path / "data.mdb")
+
+
+def test_read_during_the_first_step_costs_no_space(environment, tmp_path):
+    """The store's owner reads while its writer commits.
+
+    A pass that skipped pages for that reason would never return to them.
+    """
+    model = {}
+    change(environment, model, {b"%d" % number: b"x" * 60_000 for number in range(100)})
+    change(environment, model, dict.fromkeys(model))
+    pages = FreePages(environment)
+    with reader(environment):
+        change(environment, model, {b"step": b"x"})
+        has_more = pages.release()
+    while has_more:
+        change(environment, model, {b"step": b"x"})
+        has_more = pages.release()
+    assert allocated_bytes(tmp_path / "data.mdb") < MB
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_readers_and_the_previous_commit_keep_their_pages(environment, tmp_path, monkeypatch, seed):
+    """After every step each open snapshot is whole, and so is the commit that recovery would fall back to."""
+    monkeypatch.setattr(free_pages, "STEP_PAGES", 300)
+    random, model, snapshots, released = Random(seed), {}, [], 0
+    pages = FreePages(environment)
+    for _ in range(150):
+        previous = dict(model)
+        keys = [b"%d" % random.randrange(40) for _ in range(random.randint(1, 20))]
+        change(
+            environment,
+            model,
+            {key: random.choice([None, random.randbytes(random.randrange(30_000))]) for key in keys}
+            | {b"n": random.randbytes(8)},
+        )
+        if random.random() < 0.1:
+            snapshots.append((reader(environment), dict(model)))
+        if snapshots and random.random() < 0.15:
+            snapshots.pop(0)[0].abort()
+        before = allocated_bytes(tmp_path / "data.mdb")
+        if not pages.release():
+            pages = FreePages(environment)
+        released += before - allocated_bytes(tmp_path / "data.mdb")
+        with reader(environment) as current:
+            for transaction, expected in [*snapshots, (current, model)]:
+                assert dict(transaction.cursor()) == expected
+        data = (tmp_path / "data.mdb").read_bytes()
+        assert all(value in data for key, value in previous.items() if key in keys)
+    assert released > MB
+    check_structure(tmp_path / "data.mdb")
+
+
+@pytest.mark.parametrize("can_punch", [True, False])
+def test_copy_that_does_not_fit(tmp_path, monkeypatch, caplog, can_punch):
+    """O540: the disk has 1 MB free for 2 MB of live data.
+
+    Without hole punching the store is unchanged, and the reason is logged.
+    """
+    if not can_punch:
+        monkeypatch.setattr(free_pages, "punch_hole", lambda *_: False)
+    with opened(tmp_path) as (store, host):
+        mostly_deleted(store)
+        expected = digest(store)
+
+        def used():
+            return sum(allocated_bytes(path) for path in (tmp_path / "store").iterdir())
+
+        disk_bytes = used() + MB
+        monkeypatch.setattr(Environment, "disk_free_bytes", lambda _: disk_bytes - used())
+        store.compact(4 * MB)
+        finish(store, host)
+        assert (used() < 3 * MB) is can_punch
+        assert ("bytes of free disk space, found" in caplog.text) is not can_punch
+        assert digest(store) == expected
+    assert file_names(tmp_path) == ["data.mdb", "lock.mdb"]
+
+
+def test_holes_do_not_count_towards_the_size_of_a_snapshot(tmp_path):
+    """O604: the leader would refuse to make a snapshot that fits."""
+    (tmp_path / "copy").mkdir()
+    with opened(tmp_path) as (store, _):
+        mostly_deleted(store)
+        apply(store)
+        store.flush()
+        pages = FreePages(store._backend._environment)
+        while pages.release():
+            pass
+        assert store.reusable_bytes() < MB
+        store.copy(tmp_path / "copy")
+        assert store.copy_bytes() == pytest.approx((tmp_path / "copy" / "data.mdb").stat().st_size, rel=0.05)
+
+
+@pytest.mark.parametrize(("spare_mb", "is_copied"), [(-0.5, False), (0.5, True)])
+def test_copy_stays_out_of_the_reserve(tmp_path, monkeypatch, spare_mb, is_copied):
+    """O540: once the free pages are returned, a copy is not worth refusing publishes.
+
+    A copy that barely fits is completed.
+    """
+    with opened(tmp_path) as (store, host):
+        mostly_deleted(store)
+        reserve, lowest = 3 * MB, []
+
+        def disk_free_bytes(_):
+            used = sum(allocated_bytes(path) for path in (tmp_path / "store").iterdir())
+            lowest.append(int(disk_bytes - used))
+            return lowest[-1]
+
+        disk_bytes = 2 * store.space().live_bytes + reserve + spare_mb * MB
+        monkeypatch.setattr(Environment, "disk_free_bytes", disk_free_bytes)
+        store.compact(reserve)
+        finish(store, host)
+        assert (store.space().file_bytes < 3 * MB) is is_copied
+        assert store.space().has_failed is not is_copied
+        assert lowest[-1] >= reserve

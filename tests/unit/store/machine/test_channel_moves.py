@@ -1,0 +1,150 @@
+"""Channels that move between cluster groups."""
+
+import pytest
+
+from store.entries.operations import (
+    AdoptChannel,
+    CloseClient,
+    CloseSubscription,
+    GroupProgress,
+    OfferChannel,
+    Progress,
+    ReceiveChannel,
+    ReleaseChannel,
+)
+from store.machine import channel_moves
+from store.machine.state import Refusal, State
+from tests.unit.store.builders import SETUP, UNLIMITED, Machine, connect, messages, subscribe
+
+
+def source() -> Machine:
+    """Twenty messages in channel 1, an online subscription, an offline durable, and two queue groups, one empty."""
+    machine = Machine(*SETUP, connect("other"))
+    machine.publish(1, messages(1, 20))
+    machine.apply(
+        subscribe(1, durable="d", last_sent=2),
+        subscribe(2, client_id="other", last_sent=0),
+        subscribe(3, queue_group="g", last_sent=4),
+        subscribe(4, client_id="other", queue_group="g"),
+        subscribe(5, queue_group="left", durable="d", last_sent=9),
+        Progress(1, 9, 3, ((5, 6),)),
+        Progress(2, 20, 20, ()),
+        GroupProgress(3, 8, 4, (), (), 5, b"\1\0\0\0\2\0\1\0"),
+        CloseSubscription(1),
+        CloseSubscription(5),
+    )
+    return machine
+
+
+def target() -> Machine:
+    """Knows one of the clients, and has had subscriptions of its own."""
+    machine = Machine(*SETUP, subscribe(7), ReceiveChannel(2, "moved", UNLIMITED, 11, "eu"))
+    machine.publish(2, messages(11, 10))
+    return machine
+
+
+def moved_from(state: State, *, first_id: int = 100) -> AdoptChannel:
+    """Channel 1, as channel 2."""
+    count, content = channel_moves.encode(state, state.channels_by_id[1])
+    assert count == 6
+    return AdoptChannel(2, "us", first_id, content)
+
+
+def test_copy_begins_where_it_is_told() -> None:
+    """Its messages keep their sequences."""
+    state = target().state
+    channel = state.channels["moved"]
+    assert (channel.first_seq, channel.last_seq, state.arriving, state.homes) == (11, 20, {"moved": "eu"}, {})
+
+
+def test_subscriptions_go_on_as_they_were() -> None:
+    """O476: inboxes, progress and the holders of pending messages are preserved. Only the IDs differ."""
+    machine, old = target(), source().state
+    assert machine.one(moved_from(old)) is None
+    state = machine.state
+    assert (state.arriving, state.homes) == ({}, {"moved": "us"})
+    assert [one.client_id for one in state.clients.values()] == ["me", "other"]
+    new = [state.subscriptions[number] for number in state.channels["moved"].subscription_ids]
+    former = [old.subscriptions[number] for number in old.channels_by_id[1].subscription_ids]
+    assert [
+        (one.inbox, one.ack_inbox, one.is_online, one.last_sent, one.floor, one.acked, one.slot) for one in new
+    ] == [(one.inbox, one.ack_inbox, one.is_online, one.last_sent, one.floor, one.acked, one.slot) for one in former]
+    durable = state.durables["me", 2, "d"]
+    assert (durable.is_online, durable.floor, durable.last_sent) == (False, 3, 9)
+    group, left = state.groups_by_key[2, "", "g"], state.groups_by_key[2, "d", "left"]
+    assert group.holders.held_by([1, 2]) == {1: [5, 8], 2: [7]}
+    assert [one.client_id for one in group.members.values()] == ["me", "other"]
+    assert (left.members, left.last_member.client_id, state.channels["moved"].offline_groups) == ({}, "me", 1)
+    assert state.next_subscription_id == 106
+
+
+def test_what_moved_can_end() -> None:
+    """Clients find all their subscriptions, and take them along."""
+    machine = target()
+    machine.apply(moved_from(source().state))
+    assert machine.apply(CloseClient("other"), CloseClient("me")) == [None, None]
+    state = machine.state
+    assert [one.durable_name for one in state.subscriptions.values()] == ["d"]
+    assert [one.name for one in state.groups.values()] == ["left"]
+
+
+def test_offer() -> None:
+    """The offer names the cluster group that may copy the channel, until that group has it or the offer ends."""
+    machine = source()
+    name = machine.state.channels_by_id[1].name
+    assert machine.one(OfferChannel(1, "us")) is None
+    assert machine.state.offered == {name: "us"}
+    machine.apply(ReleaseChannel(1, "us"))
+    assert machine.state.offered == {}
+    machine.apply(OfferChannel(1, "us"), OfferChannel(1, ""))
+    assert machine.state.offered == {}
+
+
+def test_release_names_the_new_home() -> None:
+    """What is stored stays."""
+    machine = source()
+    assert machine.one(ReleaseChannel(1, "us")) is None
+    name = machine.state.channels_by_id[1].name
+    assert machine.state.homes == {name: "us"}
+    assert machine.state.channels[name].count == 20
+
+
+@pytest.mark.parametrize(
+    ("operation", "text"),
+    [
+        (AdoptChannel(1, "us", 100, b""), "stan: unknown channel"),
+        (AdoptChannel(9, "us", 100, b""), "stan: unknown channel"),
+        (AdoptChannel(2, "us", 7, b""), "subscription id 7 is not above all earlier ones"),
+        (ReleaseChannel(9, "us"), "stan: unknown channel"),
+        (OfferChannel(9, "us"), "stan: unknown channel"),
+        (OfferChannel(2, "us"), "stan: unknown channel"),
+        (ReleaseChannel(2, "us"), "stan: unknown channel"),
+        (ReceiveChannel(3, "moved", UNLIMITED, 1, "eu"), 'channel "moved" exists already'),
+    ],
+)
+def test_refused(operation: AdoptChannel | ReceiveChannel | ReleaseChannel, text: str) -> None:
+    """Nothing changes."""
+    assert target().one(operation) == Refusal(text)
+
+
+def test_adopted_once() -> None:
+    """A copy with subscriptions is none."""
+    machine = target()
+    machine.apply(subscribe(8, channel_id=2))
+    assert machine.one(moved_from(source().state)) == Refusal('channel "moved" has subscriptions already')
+
+
+def test_copy_must_be_complete() -> None:
+    """A subscription cannot have been sent more than there is."""
+    old = source()
+    old.publish(1, messages(21, 1))
+    old.apply(Progress(2, 21, 21, ()))
+    assert target().one(moved_from(old.state)) == Refusal("subscriptions were sent 21, the copy ends with 20")
+
+
+def test_id_after_a_move_is_free() -> None:
+    """The next subscription is refused with an id that the move has taken."""
+    machine = target()
+    machine.apply(moved_from(source().state))
+    assert isinstance(machine.one(subscribe(105)), Refusal)
+    assert machine.one(subscribe(106)) is None

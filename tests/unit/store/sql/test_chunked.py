@@ -1,0 +1,62 @@
+"""Covers store/sql/chunked.py: however many messages there are, each statement is short."""
+
+import pytest
+
+from store.entries.operations import CreateChannel, Expire, Limits, SetLimits
+from store.sql import chunked
+from tests.support.databases import DRIVERS, created
+from tests.support.store_digest import digest
+from tests.unit.store.builders import SETUP, UNLIMITED, fill, log_entry, opened
+from tests.unit.store.places import Tables
+
+CHUNK_ROWS = 10
+OVERLOADED = """
+CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF (SELECT COUNT(*) FROM gone) > 10 THEN RAISE EXCEPTION 'canceling statement due to statement timeout'; END IF;
+    RETURN NULL;
+END $$;
+CREATE TRIGGER slow AFTER DELETE ON Messages REFERENCING OLD TABLE AS gone FOR EACH STATEMENT EXECUTE FUNCTION refuse()
+"""
+"""A server that does not remove more than CHUNK_ROWS rows in the time it has for a statement."""
+
+
+@pytest.fixture(autouse=True)
+def _small_chunks(monkeypatch):
+    monkeypatch.setattr(chunked, "CHUNK_ROWS", CHUNK_ROWS)
+    monkeypatch.setattr("store.store.WAIT_MAX_S", 0.5)
+
+
+def test_many_messages_expire_at_once():
+    """O563, B328: else the same statement would fail for ever, and nothing would be acknowledged any more."""
+    tables = Tables("postgres", created("postgres"))
+    database = tables.connect()
+    with database.transaction() as connection:
+        connection.execute(OVERLOADED)
+    with opened(tables) as (store, _):
+        store.apply([log_entry(1, SETUP)])
+        fill(store, 95)
+        store.flush()
+        store.apply([log_entry(store.last_applied()[0] + 1, [Expire(1, 50)])])
+        store.flush()
+        store.apply([log_entry(store.last_applied()[0] + 1, [SetLimits(1, Limits(3, 0, 0))])])
+        store.flush()
+    with database.transaction() as connection:
+        assert connection.rows("SELECT COUNT(*), MIN(seq) FROM Messages") == [(3, 93)]
+    database.close()
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_channels_of_all_sizes_are_counted(driver):
+    """The counts at startup match the stored messages."""
+    tables = Tables(driver, created(driver))
+    sizes = {1: 4, 2: 10, 3: 0, 4: 35, 5: 1, 6: 9, 7: 11}
+    with opened(tables) as (store, _):
+        store.apply([log_entry(1, [*SETUP, *(CreateChannel(one, f"c{one}", UNLIMITED) for one in range(2, 8))])])
+        for channel_id, count in sizes.items():
+            fill(store, count, channel_id=channel_id)
+        store.apply([log_entry(store.last_applied()[0] + 1, [Expire(4, 3)])])
+        expected = digest(store)
+    with opened(tables) as (store, _):
+        assert digest(store) == expected
+        assert [one.count for one in store.state.channels_by_id.values()] == [4, 10, 0, 33, 1, 9, 11]

@@ -1,0 +1,129 @@
+"""Tallies and the lost count of subscriptions and queue groups: how they are applied, stored and moved."""
+
+from array import array
+
+import pytest
+
+from store.entries.operations import AdoptChannel, GroupProgress, Limits, Progress, ReceiveChannel, Unsubscribe
+from store.entries.tallies import PAGE
+from store.machine import channel_moves
+from store.machine.state import Changes, Refusal
+from store.sql.counts import SUBID_OFFSET
+from store.sql.load import load
+from tests.support.databases import DRIVERS, created
+from tests.unit.store.builders import SETUP, Machine, append, log_entry, messages, opened, subscribe
+from tests.unit.store.places import Tables
+from tests.unit.store.sql.test_collect import begin
+
+LAST = 10
+
+both_kinds = pytest.mark.parametrize("group", ["", "g"])
+
+
+def sent(group, last=LAST):
+    """Everything up to `last` is pending."""
+    if group:
+        return GroupProgress(1, last, 0, (), (), 1, array("H", [1] * last).tobytes())
+    return Progress(1, last, 0, ())
+
+
+def report(group, *, floor=0, acked=(), **counts):
+    if group:
+        return GroupProgress(1, 0, floor, acked, (), 0, b"", **counts)
+    return Progress(1, 0, floor, tuple((seq, seq) for seq in acked), **counts)
+
+
+def pending(group, last=LAST):
+    machine = Machine(*SETUP)
+    machine.publish(1, messages(1, last))
+    assert not any(machine.apply(subscribe(1, durable="d", queue_group=group), sent(group, last)))
+    return machine
+
+
+def counts(state, number=1):
+    record = state.groups.get(number) or state.subscriptions[number]
+    return {seq: record.tallies.at(seq) for seq in range(LAST + 2) if record.tallies.at(seq)}, record.lost
+
+
+@both_kinds
+def test_only_pending_sequences_have_a_tally(group):
+    """Acknowledgements remove tallies, also in a report that has none."""
+    machine = pending(group)
+    machine.apply(report(group, floor=1, acked=(5,), tallies=tuple((seq, seq) for seq in (11, 8, 7, 6, 5, 3, 2, 1))))
+    assert counts(machine.state) == ({2: 2, 3: 3, 6: 6, 7: 7, 8: 8}, 0)
+    machine.apply(report(group, floor=2, acked=(7,)))
+    assert counts(machine.state) == ({3: 3, 6: 6, 8: 8}, 0)
+    machine.apply(report(group, tallies=((3, 0), (6, 65535), (7, 1))))
+    assert counts(machine.state) == ({6: 65535, 8: 8}, 0)
+
+
+@both_kinds
+def test_lost_never_decreases(group):
+    """A repeated, older or refused report causes no write."""
+    machine = pending(group)
+    machine.apply(report(group, lost=4, tallies=((2, 1),)))
+    machine.state.changes = Changes()
+    machine.apply(report(group, lost=4, tallies=((2, 1),)), report(group, lost=3), report(group))
+    assert isinstance(machine.one(report(group, floor=LAST + 1, lost=9, tallies=((2, 2),))), Refusal)
+    assert counts(machine.state) == ({2: 1}, 4)
+    assert not machine.state.changes.counts
+
+
+@both_kinds
+def test_counts_move_with_their_channel(group):
+    """The recipient has them under the new id."""
+    machine = pending(group)
+    machine.apply(report(group, lost=4, tallies=((2, 7),)))
+    _, content = channel_moves.encode(machine.state, machine.state.channels["foo"])
+    recipient = Machine(*SETUP, ReceiveChannel(2, "moved", Limits(0, 0, 0), LAST + 1, "there"))
+    assert recipient.one(AdoptChannel(2, "here", 50, content)) is None
+    assert counts(recipient.state, 50) == ({2: 7}, 4)
+
+
+@both_kinds
+@pytest.mark.parametrize("driver", ["lmdb", *DRIVERS])
+def test_counts_survive_a_restart(driver, group, tmp_path):
+    """Each change is the only one of its transaction."""
+    place = tmp_path if driver == "lmdb" else Tables(driver, created(driver))
+    operation, block = append(1, 1, messages(1, LAST))
+    with opened(place) as (store, _):
+        store.apply([log_entry(1, [*SETUP, operation, subscribe(1, queue_group=group), sent(group)], [block])])
+    steps = [
+        (report(group, tallies=((2, 1), (4, 300))), ({2: 1, 4: 300}, 0)),
+        (report(group, lost=6), ({2: 1, 4: 300}, 6)),
+        (report(group, floor=2), ({4: 300}, 6)),
+        (report(group, acked=(4,), lost=7), ({}, 7)),
+    ]
+    for index, (change, expected) in enumerate(steps, 2):
+        with opened(place) as (store, _):
+            store.apply([log_entry(index, [change])])
+        with opened(place) as (store, _):
+            assert counts(store.state) == expected
+
+
+@both_kinds
+def test_sql_writes_only_the_changed_page(group):
+    """Every value fits the 64 KiB of the original's columns in MySQL."""
+    machine, (_, tables) = pending(group, 3 * PAGE), begin()
+    machine.apply(report(group, tallies=tuple((seq, 1) for seq in range(1, 3 * PAGE))))
+    rows = [row for row in tables.collect(machine.state, 1, 1).pending.rows if row[0] > SUBID_OFFSET]
+    assert [len(row[4]) < 65536 for row in rows] == [True] * 3
+    machine.apply(report(group, tallies=((PAGE, 2),)))
+    changes = tables.collect(machine.state, 2, 1).pending
+    assert (len(changes.rows), changes.acked) == (1, {SUBID_OFFSET + 1: [changes.rows[0][2]]})
+
+
+@both_kinds
+def test_sql_rows_are_deleted_with_their_owner(group):
+    """If an earlier release removed the owner, the first transaction after the start deletes them."""
+    machine, (rows, tables) = pending(group), begin()
+    machine.apply(report(group, lost=4, tallies=((2, 7),)))
+    rows.write(tables.collect(machine.state, 1, 1))
+    left = {key: row for key, row in rows.pending.items() if key[0] > SUBID_OFFSET}
+    machine.apply(Unsubscribe(1))
+    rows.write(tables.collect(machine.state, 2, 1))
+    assert (len(left), rows.pending) == (2, {})
+    rows.pending = left
+    state, tables = load(rows.stored(), is_caching=True)
+    rows.write(tables.collect(state, 3, 1))
+    assert rows.pending == {}
