@@ -15,6 +15,8 @@ from server.broker.delivery.engine import DeliveryStatistics
 from server.clock import now_ns
 from server.cluster.ft.group import FtGroup
 from server.config.model import Options
+from server.extensions.jetstream.mirrors import Mirrors
+from server.extensions.jetstream.status import MirrorOrSource
 from server.monitoring.losses import NO_DISPATCHERS, Dispatchers
 from server.monitoring.source import (
     ROLES,
@@ -117,7 +119,7 @@ class NodeMonitoringSource:
             longest_iteration_s=self.selector.longest_s,
             loop_load=self._load.share,
             is_caught_up=self._has_caught_up(),
-            jetstream=() if leadership is None else leadership.jetstream(),
+            jetstream=() if leadership is None else _jetstream(leadership),
         )
 
     def health(self) -> Health:
@@ -195,6 +197,11 @@ class NodeMonitoringSource:
         self._lag_ns = max(0, round((now_s - due_s) * 1e9))
         self._load.sample(now_s, self.selector.busy_s)
         self._timer = self.loop.call_at(now_s + LAG_SAMPLE_INTERVAL_S, self._sample, now_s + LAG_SAMPLE_INTERVAL_S)
+
+
+def _jetstream(leadership: Leadership) -> list[MirrorOrSource]:
+    extensions = leadership.components.extensions
+    return [copy for one in extensions if isinstance(one, Mirrors) for copy in one.mirrors_and_sources()]
 
 
 def _delivery(leadership: Leadership) -> DeliveryStatistics:

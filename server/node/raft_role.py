@@ -4,6 +4,7 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from raft.journal.sizing import trailing_bounds_for
@@ -22,6 +23,7 @@ from server.errors import NatsUnavailableError
 from server.extensions.jetstream.mirrors import Mirrors
 from server.nats.lobby import Lobby
 from server.node import banner
+from server.node.extensions import build_extensions
 from server.node.leader.leadership import Leadership, NodeServices
 from server.node.reload_plan import ReloadPlan
 from server.node.routing import ClientRouter
@@ -197,7 +199,7 @@ class RaftRole:
                     loop=self._loop,
                     propose=self._gate.propose if store.is_commit_point else self.raft.propose,
                     limit_warnings=self._limit_warnings,
-                    mirrors=self._mirrors,
+                    extensions=partial(build_extensions, mirrors=self._mirrors),
                     lobby=self._lobby,
                     missed=None if self._exchange is None else self._exchange.missed,
                     is_clustered=self._cluster is not None,

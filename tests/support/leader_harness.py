@@ -23,6 +23,7 @@ from server.broker.ingest.core import WORK_BUDGET, Core
 from server.config.model import Options, StoreLimits
 from server.errors import NatsUnavailableError
 from server.nats.outbox import Outbox
+from server.node.extensions import build_extensions
 from server.node.leader.leadership import Leadership, NodeServices
 from server.protocol import stan_pb2 as pb
 from store.entries import entry
@@ -373,6 +374,7 @@ class Leader:
                 monotonic_ns=self.monotonic_ns,
                 on_fatal=self.fatal.append,
                 on_unreadable=lambda _: self.unreadable.append(self.loop.now_ns),
+                extensions=build_extensions,
                 refusal=self.refusal,
                 is_clustered=self.is_clustered,
                 is_confirmed=self._confirm,

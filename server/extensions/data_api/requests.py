@@ -16,6 +16,7 @@ from server.errors import RequestError
 from server.extensions.data_api.context import DataContext, Request, Verb
 from server.extensions.data_api.fields import format_value
 from server.extensions.data_api.subjects import subject
+from server.extensions.port import BrokerPort, Extension
 from server.nats.message import Message
 from server.nats.outbox import Outbox
 from server.runtime.logs.output import RateLimit
@@ -37,19 +38,19 @@ MOVE_LOG_INTERVAL_NS: Final = 60_000_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class DataRequests:
+class DataRequests(Extension):
     """Serves the data API (`stan-admin`'s requests to read or change stored data) while this node is the leader."""
 
+    port: BrokerPort
     cluster_id: str
     outbox: Outbox
     verbs: Mapping[str, Verb]
     context: DataContext
     _move_log_limit: RateLimit = field(default_factory=lambda: RateLimit(MOVE_LOG_INTERVAL_NS))
 
-    @property
-    def subjects(self) -> str:
-        """The wildcard subject that matches every data API request for this cluster."""
-        return subject(self.cluster_id, ">")
+    def listen(self) -> None:
+        """Receive every data API request for this cluster."""
+        self.port.listen(subject(self.cluster_id, ">"), self.handle)
 
     def handle(self, message: Message) -> None:
         """Handle one request. The sender names itself in the `from` field, because NATS does not identify senders.

@@ -17,6 +17,7 @@ from server.extensions.jetstream.consumers import Progress, create_consumer
 from server.extensions.jetstream.mirror import Destination, Mirror
 from server.extensions.jetstream.source import POSITION_CHANNEL_PREFIX, Source
 from server.extensions.jetstream.status import MirrorOrSource
+from server.extensions.port import BrokerPort, Extension
 from server.nats.connection import ConnectOptions
 from server.nats.link import Link
 from server.protocol.stan_pb2 import PubMsg
@@ -36,7 +37,7 @@ NOT_MIRRORED: Final = EffectiveLimits(0, 0, 0, 0, 0)
 MIRRORED: Final = ChannelLimits(max_msgs=1)
 
 
-class Mirrors:
+class Mirrors(Extension):
     """Owns the JetStream connection, the mirrors (channel to stream) and the sources (stream to channel).
 
     It lives as long as the process, but copies messages only while this node is the leader.
@@ -74,28 +75,30 @@ class Mirrors:
 
     async def close(self) -> None:
         """Stop all mirrors and sources, and close the connection to JetStream."""
-        self.stop_leading()
+        self.stop()
         if self._connecting is not None:
             self._connecting.cancel()
         await self._link.close()
 
-    def start_leading(
-        self,
-        store: Store,
-        limits_of: Callable[[str], EffectiveLimits],
-        core: Core,
-        batches: Batches,
-        storable: Callable[[PubMsg, str], LiveChannel],
+    def attach(
+        self, port: BrokerPort, core: Core, batches: Batches, storable: Callable[[PubMsg, str], LiveChannel]
     ) -> None:
+        """Use the broker of a new leadership."""
+        self._broker = port, core, batches, storable
+
+    def start(self) -> Iterator[None]:
         """Start the mirrors of existing channels and all configured sources, because this node is now the leader."""
-        self._store, self._limits_of = store, limits_of
-        schedule_in_slices(self._note_in_steps(tuple(store.state.channels_by_id)), batches.loop, monotonic_ns)
+        port, core, batches, storable = self._broker
+        self._store = store = port.store
+        self._limits_of = port.limits_of
+        port.observe(self.note)
+        yield from self._note_in_steps(tuple(store.state.channels_by_id))
         for name, stream in self._options.sources().items():
             source = Source(name, stream, store, core, batches, storable, self._jetstream)
             self._sources.append(source)
             self._spawn(source.run())
 
-    def stop_leading(self) -> None:
+    def stop(self) -> None:
         """Stop all mirrors and sources, because this node's leadership has ended."""
         self._store = None
         tasks, self._tasks, self._by_channel = (*self._other_tasks, *self._tasks.values()), {}, {}

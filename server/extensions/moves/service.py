@@ -5,6 +5,7 @@ It dispatches each request from another cluster to the side that gives up the ch
 """
 
 import json
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -12,6 +13,7 @@ from server.errors import RequestError
 from server.extensions.moves.context import ChannelNotOfferedError, Fields, MoveContext
 from server.extensions.moves.donor import Donor
 from server.extensions.moves.recipient import Recipient
+from server.extensions.port import Extension
 from server.nats.message import Message
 
 FORWARDED_PREFIX: Final = "passed."
@@ -22,7 +24,7 @@ The kind of message and the channel name follow it in the subject.
 
 
 @dataclass(slots=True)
-class Moves:
+class Moves(Extension):
     """Runs the transfers of channels to and from other Raft clusters (channel moves) while this node is the leader."""
 
     context: MoveContext
@@ -31,6 +33,18 @@ class Moves:
 
     def __post_init__(self) -> None:
         self.donor, self.recipient = Donor(self.context), Recipient(self.context)
+
+    def recover(self) -> Iterator[None]:
+        """Resume the outgoing moves, so that client requests for a released channel are buffered from the start."""
+        return self.donor.recover()
+
+    def listen(self) -> None:
+        """Receive the requests of other cluster groups."""
+        self.context.listener.listen(self.subject, self.handle)
+
+    def start(self) -> Iterator[None]:
+        """Resume the incoming moves."""
+        return self.recipient.recover()
 
     def stop(self) -> None:
         """Cancel the tasks and timers of all moves, because the leadership is ending."""

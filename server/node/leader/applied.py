@@ -40,8 +40,8 @@ class AppliedEntries:
     batches: Batches
     outbox: Outbox
     on_fatal: Callable[[BaseException], None]
-    on_messages: Callable[[int], None] | None = None
-    """Called with a channel's ID when the channel has new messages."""
+    observers: list[Callable[[int], None]] = field(default_factory=list)
+    """Each is called with a channel's ID when the channel has new messages."""
     _entries: deque[AppliedBatch] = field(default_factory=deque)
 
     def add(self, batch: AppliedBatch) -> None:
@@ -117,15 +117,13 @@ class AppliedEntries:
             logger.warning("%s", warning)
 
     def note_messages(self, channel_id: int) -> None:
-        """Report that a channel has new messages to the retention task and to the mirror that copies it to JetStream.
-
-        The mirror is not notified while the channel is still being moved here from another Raft cluster.
-        """
+        """Report a channel's new messages to retention, and to the observers unless the channel is incomplete."""
         self.sweeper.note_messages(channel_id)
         state = self.store.state
         channel = state.channels_by_id.get(channel_id)
-        if self.on_messages is not None and channel is not None and channel.name not in state.arriving:
-            self.on_messages(channel_id)
+        if channel is not None and channel.name not in state.arriving:
+            for observer in self.observers:
+                observer(channel_id)
 
     def _answer(self, batch: AppliedBatch) -> None:
         if batch.progress:

@@ -33,13 +33,8 @@ from server.broker.retention.sweeper import Sweeper
 from server.cluster.partitioning.missed_connects import MissedConnects
 from server.cluster.partitioning.ownership import Ownership
 from server.config.model import Options
-from server.extensions.data_api.context import DataContext
-from server.extensions.data_api.requests import DataRequests
-from server.extensions.data_api.verbs import all_verbs
-from server.extensions.jetstream.mirrors import Mirrors
-from server.extensions.moves.context import MoveContext as MovingParts
 from server.extensions.moves.context import SubjectListener
-from server.extensions.moves.service import Moves
+from server.extensions.port import BrokerPort, Extension
 from server.nats.connection import NatsConnection
 from server.nats.lobby import Lobby
 from server.nats.outbox import Outbox
@@ -71,10 +66,10 @@ class NodeServices:
     on_fatal: Callable[[BaseException], None]
     on_unreadable: Callable[[CorruptionError], None]
     """Called on every failed attempt to read a message from the store (B238)."""
+    extensions: Callable[[BrokerPort, "Components"], Sequence[Extension]]
+    """Builds the extensions for one leadership."""
     refusal: str = ""
     """The error with which a new leader refuses publishes because storage is nearly full, or "" to accept them."""
-    mirrors: Mirrors | None = None
-    """The service that copies messages between channels and JetStream streams, if that is configured."""
     missed: MissedConnects | None = None
     """A record of clients' connect requests, so that the leader can register clients whose request it missed.
 
@@ -206,27 +201,7 @@ class Components:
         )  # fmt: skip
         if self.partition is not None:
             self.partition.connect_if_missed = self.clients.connect_if_missed
-        self.applied = AppliedEntries(
-            store, self.engine, self.sweeper, self.batches, outbox, ports.on_fatal,
-            None if ports.mirrors is None else ports.mirrors.note,
-        )  # fmt: skip
-        self.moves: Moves | None = None
-        if self.partition is not None and options.cluster_group:
-            moving = MovingParts(
-                options.cluster_id, options.cluster_group, store, core, self.channels, self.batches, self.engine,
-                self.partition, self.subscriptions, self.clients, self.departures, self.prober, self.requests, outbox,
-                loop, monotonic_ns, finish_iteration, listener, ports.connection.barrier, self.applied.note_messages,
-            )  # fmt: skip
-            self.moves = Moves(moving)
-        self.data_requests: DataRequests | None = None
-        """The handler of the data API. None unless `allow_data_requests` is set."""
-        if options.allow_data_requests:
-            parts = DataContext(
-                store, core, self.channels, self.batches, self.engine, self.unapplied, self.subscriptions,
-                self.departures, self.clients, self.sweeper, self.gate, wall_ns, monotonic_ns, ports.mirrors,
-                self.moves, options.logtime_utc,
-            )  # fmt: skip
-            self.data_requests = DataRequests(options.cluster_id, outbox, all_verbs(parts), parts)
+        self.applied = AppliedEntries(store, self.engine, self.sweeper, self.batches, outbox, ports.on_fatal)
         self.watchdog = Watchdog(self.engine, loop, is_behind=lambda: self.applied.is_busy)
         self.proposer = Proposer(
             batches=self.batches,
@@ -242,3 +217,9 @@ class Components:
             on_backlog_changed=self.flow.update,
             confirm=lease.confirm,
         )
+        self.ports, self.listener, self.finish_iteration = ports, listener, finish_iteration
+        broker = BrokerPort(
+            options, store, core, self.batches, self.channels, self.gate, self.partition, outbox, self.requests,
+            listener.listen, self.applied.observers.append,
+        )  # fmt: skip
+        self.extensions = ports.extensions(broker, self)

@@ -12,7 +12,7 @@ While the leader lease has lapsed, the leadership is *suspended*, and neither se
 """
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain
 from typing import Final
@@ -25,7 +25,6 @@ from server.broker.ingest.proposer import MESSAGE_MAX_BYTES
 from server.broker.ingest.trace import Trace
 from server.config.model import StoreLimits
 from server.errors import NatsUnavailableError
-from server.extensions.jetstream.status import MirrorOrSource
 from server.node.leader import held_requests, preamble
 from server.node.leader.components import Components, NodeServices
 from server.node.leader.listener import Listener
@@ -124,15 +123,14 @@ class Leadership:
                 lobby=ports.lobby,
             )
             self._stop_if_over()
-        if components.moves is not None:
-            await self._run_in_slices(components.moves.donor.recover())
+        await self._run_in_slices(chain.from_iterable(one.recover() for one in components.extensions))
         held = [] if ports.lobby is None else await ports.lobby.take_publishes()
         self._stop_if_over()
         self.listener.open_publishes(ports.core, components)
         held_requests.serve_publishes(held, ports.core)
         await self._run_in_slices(components.engine.recover(channels.get))  # slow, so publishes are accepted first
-        if components.moves is not None:  # only now, or a move could release a channel during its recovery
-            self.listener.listen(components.moves.subject, components.moves.handle)
+        for extension in components.extensions:  # only now, or a request could remove a channel during its recovery
+            extension.listen()
         self.listener.open(ports.core, components)
         self._is_delivering = True
         if ports.lobby is not None:
@@ -142,15 +140,10 @@ class Leadership:
         self._stop_if_over()
         await self._run_in_slices(components.clients.connect_missed())
         await self._run_in_slices(components.prober.recover(components.unapplied.client))
-        if components.moves is not None:
-            await self._run_in_slices(components.moves.recipient.recover())
+        await self._run_in_slices(chain.from_iterable(one.start() for one in components.extensions))
         self.is_serving = True
         self._connect_missed_soon()
         components.watchdog.start()
-        if ports.mirrors is not None:
-            ports.mirrors.start_leading(
-                ports.store, channels.limits_of, ports.core, components.batches, components.gate.storable
-            )
 
     async def _run_in_slices(self, steps: Iterator[None]) -> None:
         await run_in_slices(steps, self._ports.monotonic_ns)
@@ -189,10 +182,8 @@ class Leadership:
         if self._beginning is not None:
             self._beginning.cancel()
         ports, components, core = self._ports, self.components, self._ports.core
-        if ports.mirrors is not None:
-            ports.mirrors.stop_leading()
-        if components.moves is not None:
-            components.moves.stop()
+        for extension in components.extensions:
+            extension.stop()
         self.listener.end()
         self.lease.end()
         components.prober.stop_all()
@@ -229,8 +220,8 @@ class Leadership:
             await self._ports.connection.barrier()
         components.prober.pause()
         components.watchdog.stop()
-        if components.moves is not None:
-            components.moves.stop()
+        for extension in components.extensions:
+            extension.stop()
         components.requests.cancel_all()
         components.clients.refuse_probing()
         components.sweeper.stop()
@@ -249,10 +240,6 @@ class Leadership:
         if components.early is not None:
             components.early.stop()
         self._ports.outbox.flush()
-
-    def jetstream(self) -> Sequence[MirrorOrSource]:
-        """Return the status of the mirrors and sources that connect channels to JetStream streams."""
-        return () if self._ports.mirrors is None else self._ports.mirrors.mirrors_and_sources()
 
     # ---- suspension while the lease has lapsed
 

@@ -68,8 +68,6 @@ class Listener:
                 one.close: clients.close,
                 f"{one.connect}.pings": clients.ping,
             }
-        if components.data_requests is not None:
-            handlers[components.data_requests.subjects] = components.data_requests.handle
         handlers |= dict.fromkeys((one.connect for one in components.served), clients.connect)
         sids = {subject: self.listen(subject, handler) for subject, handler in handlers.items()}
         self.connect_sid = sids[subjects.connect]

@@ -11,6 +11,7 @@ from server.cluster.partitioning.missed_connects import MissedConnects
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
+from server.node.extensions import build_extensions
 from server.node.leader.leadership import Leadership, NodeServices
 from server.protocol.subjects import Subjects
 from store.entries.operations import Operation
@@ -129,6 +130,7 @@ class Group:
                 monotonic_ns=process.monotonic_ns,
                 on_fatal=self._fail,
                 on_unreadable=self._fail,
+                extensions=build_extensions,
                 is_clustered=True,
                 is_confirmed=lambda: process.is_confirmed,
                 missed=self._missed[node],

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
+from server.extensions.moves.service import Moves
 from server.protocol.stan_pb2 import MsgProto
 from store.entries.message import seq as sequence_of
 from store.entries.operations import AdoptChannel, DeleteChannel, Operation, ReceiveChannel, ReleaseChannel
@@ -139,8 +140,8 @@ class MovesSimulation:
             process = group.process
             if process is None or process.leadership is None or not process.leadership.is_serving:
                 return f"{group.name} has no leader that serves"
-            moves = process.leadership.components.moves
-            assert moves is not None
+            moves = process.leadership.components.extensions[0]
+            assert isinstance(moves, Moves)
             if moves.donor._offers or moves.recipient._tasks or moves.context.partition.transits:
                 busy = [*moves.donor._offers, *moves.recipient._tasks, *moves.context.partition.transits]
                 return f"{group.name} still moves {busy}"

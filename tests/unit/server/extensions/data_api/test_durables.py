@@ -303,7 +303,7 @@ def offline_since(leader):
 def test_the_time_of_going_offline_is_stored(leader, kind, is_connected):
     """It is the leader's time of the close, survives a restart, and is cleared when the durable is resumed."""
     me = left(leader, kind, is_connected=is_connected)
-    closed_ns = leader.leadership.components.data_requests.context.wall_ns()
+    closed_ns = leader.leadership.components.extensions[-1].context.wall_ns()
     assert offline_since(leader) == closed_ns
     leader.loop.move(1)
     leader.stop()
@@ -378,5 +378,5 @@ def test_all_durables_are_listed_in_pages(leader, monkeypatch):
 def test_the_log_may_be_in_utc():
     """O651: with `logtime_utc` the zone of the machine does not matter."""
     with leading(allow_data_requests=True, logtime_utc=True) as leader:
-        assert leader.leadership.components.data_requests.context.is_log_utc
+        assert leader.leadership.components.extensions[-1].context.is_log_utc
         assert ask(leader, "read.log_time", reading=1_700_000_000) == [1_700_000_000]

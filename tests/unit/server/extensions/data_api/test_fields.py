@@ -42,7 +42,7 @@ def leader():
 
 def test_unknown_fields_are_refused(leader):
     """O671: a misspelt limit must not select the default, which is everything."""
-    changes = {verb for verb in leader.leadership.components.data_requests.verbs if verb.startswith("change.")}
+    changes = {verb for verb in leader.leadership.components.extensions[-1].verbs if verb.startswith("change.")}
     for verb in changes | set(RELEASED):
         error, _, allowed = refusal(leader, verb, **RELEASED.get(verb, {}), to_seq=1).partition(", allowed: ")
         assert error == 'unknown field "to_seq"', verb

@@ -79,7 +79,9 @@ def test_changes_are_logged(leader, caplog):
 def test_waiting_is_logged_once_a_minute(leader, caplog):
     """O581: the tool that moves a channel polls for its progress."""
     caplog.set_level("INFO", "server.extensions.data_api")
-    leader.leadership.components.data_requests.verbs["change.slowly"] = lambda _request, done: done({"state": "moving"})
+    leader.leadership.components.extensions[-1].verbs["change.slowly"] = lambda _request, done: done(
+        {"state": "moving"}
+    )
     for seconds in (0, 1, 58, 1):
         leader.loop.move(seconds)
         ask(leader, "change.slowly", channel="foo")
