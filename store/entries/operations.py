@@ -4,14 +4,17 @@ The leader turns each client request or timer into an operation and writes it to
 that is not deterministic beforehand (channel and subscription IDs, sequences, timestamps and start positions), so every
 node gets the same result when it applies the operation.
 
-This module contains only data. `store.machine.apply` maps each operation to the handler that validates and applies it.
+This module contains only data. The handlers in `store.machine` validate and apply the operations.
 Each class has a protobuf message of the same name in entry.proto, and `store.codec` matches their fields by name.
+
+An operation's `level` is the cluster feature level that it requires. A node stops at an operation that it does not
+know, so the leader may propose one only when every member has that level: 1 is release 0.1.0, 2 is 0.2.0, 3 is 0.3.0.
 
 Times are Unix nanoseconds. Each channel numbers its messages from 1.
 """
 
 from dataclasses import dataclass
-from typing import Final
+from typing import ClassVar, Final
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +50,7 @@ NO_LIMITS: Final = Limits(0, 0, 0)
 class InitCluster:
     """Operation that starts a new log. It sets the cluster ID and the token that all ack subjects contain (B17)."""
 
+    level: ClassVar[int] = 1
     cluster_id: str
     ack_inbox_token: str
 
@@ -55,6 +59,7 @@ class InitCluster:
 class CreateChannel:
     """Create an empty channel. Channel IDs increase and are never reused."""
 
+    level: ClassVar[int] = 1
     channel_id: int
     name: str
     limits: Limits
@@ -64,6 +69,7 @@ class CreateChannel:
 class SetLimits:
     """Replace a channel's limits and enforce them immediately (O508)."""
 
+    level: ClassVar[int] = 1
     channel_id: int
     limits: Limits
 
@@ -72,6 +78,7 @@ class SetLimits:
 class DeleteChannel:
     """Delete a channel with its messages and subscriptions (B336)."""
 
+    level: ClassVar[int] = 1
     channel_id: int
 
 
@@ -79,6 +86,7 @@ class DeleteChannel:
 class ReceiveChannel:
     """Create an empty copy of a channel that is being moved to this Raft cluster from another (O476)."""
 
+    level: ClassVar[int] = 2
     channel_id: int
     name: str
     limits: Limits
@@ -92,6 +100,7 @@ class ReceiveChannel:
 class OfferChannel:
     """Allow another cluster group (Raft cluster) to copy a channel, as the first step of moving the channel there."""
 
+    level: ClassVar[int] = 2
     channel_id: int
     home: str
     """The name of the cluster group (Raft cluster) that the channel is to move to. Empty withdraws the offer."""
@@ -104,6 +113,7 @@ class ReleaseChannel:
     This cluster keeps the channel's data unchanged until the recipient has copied all of it.
     """
 
+    level: ClassVar[int] = 2
     channel_id: int
     home: str
     """The name of the cluster group (Raft cluster) that owns the channel from now on."""
@@ -116,6 +126,7 @@ class AdoptChannel:
     The copy made during the move becomes a normal channel, and receives the channel's subscriptions.
     """
 
+    level: ClassVar[int] = 2
     channel_id: int
     home: str
     """The name of the cluster group (Raft cluster) that receives the channel and applies this operation."""
@@ -132,6 +143,7 @@ class Append:
     The block is not part of the operation: it follows the operations in the encoded entry.
     """
 
+    level: ClassVar[int] = 1
     channel_id: int
     first_seq: int
     count: int
@@ -144,6 +156,7 @@ class Append:
 class Expire:
     """Remove a channel's messages with sequences below `first_seq` (B328)."""
 
+    level: ClassVar[int] = 1
     channel_id: int
     first_seq: int
 
@@ -152,6 +165,7 @@ class Expire:
 class ConnectClient:
     """Register a client connection (B44)."""
 
+    level: ClassVar[int] = 1
     client_id: str
     conn_id: bytes
     heartbeat_inbox: str
@@ -164,6 +178,7 @@ class ConnectClient:
 class CloseClient:
     """Unregister a client and close all its subscriptions (B345)."""
 
+    level: ClassVar[int] = 1
     client_id: str
 
 
@@ -171,6 +186,7 @@ class CloseClient:
 class Subscribe:
     """Create a subscription, add a member to a queue group, or resume an offline durable (B283)."""
 
+    level: ClassVar[int] = 1
     subscription_id: int
     """A new ID, or the ID of the durable to resume."""
     channel_id: int
@@ -189,6 +205,7 @@ class Subscribe:
 class CloseSubscription:
     """Close a subscription. A durable goes offline and keeps its position; any other is removed (B350)."""
 
+    level: ClassVar[int] = 1
     subscription_id: int
 
 
@@ -196,6 +213,7 @@ class CloseSubscription:
 class Unsubscribe:
     """Remove a subscription and its position, even if it is durable (B350)."""
 
+    level: ClassVar[int] = 1
     subscription_id: int
 
 
@@ -206,6 +224,7 @@ class Progress:
     A message is pending (sent but unacknowledged) if `floor < sequence <= last_sent` and it is not in `acked`.
     """
 
+    level: ClassVar[int] = 1
     subscription_id: int
     last_sent: int
     """The highest sequence sent to the subscriber."""
@@ -235,6 +254,7 @@ class GroupProgress:
     then; any of these that `sent` does not assign to a slot is acknowledged.
     """
 
+    level: ClassVar[int] = 1
     group_id: int
     last_sent: int
     """The highest sequence sent to any queue member."""
@@ -271,6 +291,8 @@ class CleanStop:
     The next leader therefore need not assume that further messages were already delivered.
     """
 
+    level: ClassVar[int] = 1
+
 
 @dataclass(frozen=True, slots=True)
 class BeginLeadership:
@@ -280,6 +302,7 @@ class BeginLeadership:
     Unless it stopped cleanly, those messages are flagged as redelivered when they are sent (B394).
     """
 
+    level: ClassVar[int] = 1
     send_ahead: int
     """The maximum number of messages that the previous leader may have sent to one subscription without recording the
     deliveries in the log. It bounds how many messages the new leader flags as possibly redelivered."""
@@ -306,3 +329,6 @@ Operation = (
     | CleanStop
     | BeginLeadership
 )
+
+FEATURE_LEVEL: Final = 3
+"""The highest cluster feature level whose operations this release can apply."""
