@@ -1,16 +1,35 @@
-"""Checks that the messages that readers saw are consistent with the publishes (R1 to R5), by sorting. Pure.
+"""The history checker: judges what clients observed, in the simulation and on real servers alike. Pure.
+
+It follows docs/spec/reliability.md, not the server's code. Times are nanoseconds of one monotonic clock.
 
 The payload of each publish is its unique ID. Its result is ok, error or unknown. A timeout is always unknown, because
-the message may be in the log (B214, B402). Times are nanoseconds of one monotonic clock.
+the message may be in the log (B214, B402). The publishes are compared with the contents of the channels (R1 to R5).
+
+Deliveries and acks may be lost on broken links (B237, B369), so there are two sets of rules for them. These always
+apply: every subscriber receives the stored message (R4); the sequences of new messages increase, provided that no
+network path can delay old ones (R9); every message arrives eventually (R10); a sequence arrives without the redelivered
+flag at most once, at one queue member (R13, R16); the flag agrees with the redelivery count (R16, B272); and a message
+becomes a dead letter at most once (B277).
+
+These apply only in calm periods: no message is skipped (R9); an acked message is not redelivered (R11, R12); at most
+MaxInFlight messages are pending, and none is redelivered before AckWait (R14); nothing arrives after the subscription
+has ended (R15); and the redelivery count increases (R16, B271).
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import Final, assert_never
 
-SHOWN_EXAMPLES = 5
+SHOWN_EXAMPLES: Final = 5
 """The number of IDs or sequence numbers listed in a violation's message. The count is always exact."""
+
+SLACK_NS: Final = 1_000_000_000
+"""The default of `Conditions.slack_ns`, for real processes on a busy machine."""
+
+EARLY_NS: Final = SLACK_NS // 2
+"""A redelivery may appear this much too early to a real client, if the first delivery was queued for longer."""
 
 
 class Outcome(StrEnum):
@@ -31,6 +50,7 @@ class Publish:
     invoked_ns: int
     returned_ns: int | None = None
     outcome: Outcome = Outcome.UNKNOWN
+    ack_count: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,11 +65,92 @@ class Violation:
         return f"{self.invariant} {self.channel}: {self.text}"
 
 
+class Kind(StrEnum):
+    """The kind of a subscription, which determines the rules that apply."""
+
+    PLAIN = "plain"
+    DURABLE = "durable"
+    GROUP = "group"
+
+
+@dataclass(frozen=True, slots=True)
+class Opened:
+    """A subscribe response arrived. A durable or queue group is opened again, as a new member, on each resumption."""
+
+    at_ns: int
+    member: str
+
+
+@dataclass(frozen=True, slots=True)
+class Received:
+    """A message came to a member."""
+
+    at_ns: int
+    member: str
+    sequence: int
+    redelivered: bool
+    count: int
+    unique_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class Acked:
+    """A member sent an ack."""
+
+    at_ns: int
+    member: str
+    sequence: int
+
+
+@dataclass(frozen=True, slots=True)
+class Ended:
+    """The response to a close or unsubscribe request arrived."""
+
+    at_ns: int
+    member: str
+
+
+Event = Opened | Received | Acked | Ended
+
+
+@dataclass(slots=True)
+class Recording:
+    """All events of one subscription, durable or group over its whole life, in order of time."""
+
+    name: str
+    channel: str
+    kind: Kind
+    max_in_flight: int
+    ack_wait_ns: int
+    start_sequence: int = 1
+    events: list[Event] = field(default_factory=list)
+    seen: set[int] = field(default_factory=set)
+    """Sequences received so far."""
+    dead_letters: list[tuple[int, str]] = field(default_factory=list)
+    """The original sequence and the unique ID of each dead letter that names this subscriber."""
+    first_kept: int = 1
+    """Limits or an operator have removed the messages below this sequence, possibly before they were delivered."""
+    is_abandoned: bool = False
+    """Whether the subscriber left for good before the end of the run, so that it need not receive everything."""
+
+    def add(self, event: Event) -> None:
+        """Record an event that has just occurred."""
+        self.events.append(event)
+        if isinstance(event, Received):
+            self.seen.add(event.sequence)
+
+    def missing(self, last_sequence: int) -> list[int]:
+        """R10: the messages that must arrive and have not."""
+        first = last_sequence + 1 if self.is_abandoned else max(self.start_sequence, self.first_kept)
+        return [seq for seq in range(first, last_sequence + 1) if seq not in self.seen]
+
+
 @dataclass(slots=True)
 class History:
-    """All publishes of a run, by unique id, in the order of invocation."""
+    """All publishes of a run, by unique ID and in the order of invocation, and all recorded subscriptions."""
 
     publishes: dict[str, Publish] = field(default_factory=dict)
+    recordings: list[Recording] = field(default_factory=list)
 
     def invoke(self, worker: str, channel: str, unique_id: str, now_ns: int) -> None:
         """Record a publish immediately before it is sent."""
@@ -61,6 +162,7 @@ class History:
         publish = self.publishes[unique_id]
         publish.outcome = outcome
         publish.returned_ns = now_ns
+        publish.ack_count += outcome is Outcome.OK
 
     def count(self, outcome: Outcome) -> int:
         """Number of publishes with this outcome."""
@@ -71,8 +173,47 @@ class History:
         return sorted({publish.channel for publish in self.publishes.values()})
 
 
-def check(history: History, read: Mapping[str, Iterable[tuple[int, str]]]) -> list[Violation]:
-    """Return the violations of R1 to R5. `read` holds, for each channel, everything that a new reader received.
+@dataclass(slots=True)
+class Calm:
+    """The disturbed times of a run, monotonic nanoseconds; everything else is calm."""
+
+    disturbed: list[tuple[int, int]] = field(default_factory=list)
+    """Begin and end, sorted, without overlap."""
+
+    @classmethod
+    def except_for(cls, spans: Iterable[tuple[int, int]], *, before_ns: int, after_ns: int) -> "Calm":
+        """Build the calm periods from disturbed spans. Each span is widened for in-flight work and for settling."""
+        merged: list[tuple[int, int]] = []
+        for start, end in sorted((start - before_ns, end + after_ns) for start, end in spans):
+            if merged and start <= merged[-1][1]:
+                merged[-1] = (merged[-1][0], max(end, merged[-1][1]))
+            else:
+                merged.append((start, end))
+        return cls(merged)
+
+    def covers(self, start_ns: int, end_ns: int) -> bool:
+        """Whether the whole time from `start_ns` to `end_ns` was calm."""
+        return all(end < start_ns or start > end_ns for start, end in self.disturbed)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Conditions:
+    """The circumstances of a run, which determine how strict the checks are. By default nothing went wrong."""
+
+    calm: Calm = field(default_factory=Calm)
+    holds_back: bool = False
+    """Whether a fault can delay messages, so that those of an old leader arrive after those of a new one."""
+    stays: Mapping[str, Calm] = field(default_factory=dict)
+    """When each channel was not moving. A channel move resets the redelivery counts."""
+    slack_ns: int = SLACK_NS
+    """An ack counts as received if it was calm for this long before and after it. It is replicated, and messages that
+    were in flight have arrived, within twice this time."""
+
+
+def check(
+    history: History, read: Mapping[str, Iterable[tuple[int, str]]], conditions: Conditions | None = None
+) -> list[Violation]:
+    """Return the violations of a finished run. `read` holds, for each channel, everything that a new reader received.
 
     Each item is a pair (sequence number, unique ID). Pairs may repeat (redelivery) and may be in any order.
     """
@@ -80,12 +221,17 @@ def check(history: History, read: Mapping[str, Iterable[tuple[int, str]]]) -> li
     published: dict[str, dict[str, Publish]] = defaultdict(dict)
     for publish in history.publishes.values():
         published[publish.channel][publish.unique_id] = publish
-    for channel in sorted({*published, *read}):
+    for channel in sorted({*published, *read, *(one.channel for one in history.recordings)}):
         pairs = list(read.get(channel, ()))
         found += _check_sequences(channel, pairs)
         by_sequence = dict(sorted(pairs))
         found += _check_sets(channel, published[channel], list(by_sequence.values()))
         found += _check_order(channel, published[channel], by_sequence)
+        for recording in history.recordings:
+            if recording.channel == channel:
+                found += _summarise(
+                    recording, list(_Reference(recording, conditions or Conditions()).replay(by_sequence))
+                )
     return found
 
 
@@ -115,12 +261,15 @@ def _check_sequences(channel: str, pairs: list[tuple[int, str]]) -> list[Violati
 
 
 def _check_sets(channel: str, invoked: Mapping[str, Publish], read_ids: list[str]) -> list[Violation]:
-    """R1: acked ids were read. R2: read ids were published there, and not twice."""
+    """R1: acked ids were read. R2: read ids were published there, and not twice. R18: one PubAck each."""
     found = []
     seen = set(read_ids)
     lost = {unique_id for unique_id, p in invoked.items() if p.outcome is Outcome.OK and unique_id not in seen}
     foreign = seen - invoked.keys()
     doubled = {unique_id for unique_id, times in Counter(read_ids).items() if times > 1}
+    repeated = {unique_id for unique_id, publish in invoked.items() if publish.ack_count > 1}
+    if repeated:
+        found.append(Violation("R18", channel, f"{len(repeated)} messages were acked twice: {_some(repeated)}"))
     if lost:
         found.append(Violation("R1", channel, f"{len(lost)} acked messages are lost: {_some(lost)}"))
     if foreign:
@@ -166,3 +315,151 @@ def _check_order(channel: str, invoked: Mapping[str, Publish], by_sequence: Mapp
 def _some(items: set[int] | set[str]) -> str:
     shown = ", ".join(str(item) for item in sorted(items)[:SHOWN_EXAMPLES])
     return shown + (", …" if len(items) > SHOWN_EXAMPLES else "")
+
+
+def _summarise(recording: Recording, found: Sequence[tuple[str, str]]) -> list[Violation]:
+    """One violation for each invariant, with a few examples."""
+    by_invariant: dict[str, list[str]] = {}
+    for invariant, text in found:
+        by_invariant.setdefault(invariant, []).append(text)
+    return [
+        Violation(invariant, recording.channel, f"{recording.name}: {len(texts)} times: {'; '.join(texts[:3])}")
+        for invariant, texts in sorted(by_invariant.items())
+    ]
+
+
+class _Reference:
+    """The client's view at one point of the replay."""
+
+    def __init__(self, recording: Recording, conditions: Conditions) -> None:
+        self._recording = recording
+        self._calm = conditions.calm
+        self._stays = conditions.stays.get(recording.channel, Calm())
+        self._holds_back = conditions.holds_back
+        self._slack_ns = conditions.slack_ns
+        self._opened_ns: dict[str, int] = {}
+        self._ended_ns: dict[str, int] = {}
+        self._last: dict[int, Received] = {}
+        self._first_unflagged: dict[int, Received] = {}
+        self._highest_new: dict[str, Received] = {}
+        self._highest = recording.start_sequence - 1
+        self._previous_ns: int | None = None
+        self._surely_acked_ns: dict[int, int] = {}
+        self._held: set[int] = set()
+        self._released = {*range(recording.first_kept), *(seq for seq, _ in recording.dead_letters)}
+        """The messages that the server may no longer count as pending."""
+
+    def replay(self, stored: Mapping[int, str]) -> Iterator[tuple[str, str]]:
+        """Yield the invariant and text of each violation. `stored` has the channel's unique IDs by sequence."""
+        if missing := self._recording.missing(max(stored, default=0)):
+            yield "R10", f"{len(missing)} messages never came, first {missing[:SHOWN_EXAMPLES]}"
+        for (seq, unique_id), count in Counter(self._recording.dead_letters).items():
+            if count > 1 or stored.get(seq) != unique_id:
+                yield "B277", f"sequence {seq} is {stored.get(seq)!r}, and has {count} dead letters with {unique_id!r}"
+        for event in self._recording.events:
+            match event:
+                case Opened():
+                    self._opened_ns[event.member] = event.at_ns
+                    self._previous_ns = self._previous_ns or event.at_ns
+                case Received():
+                    if stored.get(event.sequence) != event.unique_id:
+                        yield (
+                            "R4",
+                            f"got {event.unique_id!r} as {event.sequence}, stored is {stored.get(event.sequence)!r}",
+                        )
+                    yield from self._check_flag(event)
+                    yield from self._check_end(event)
+                    yield from self._check_new(event)
+                    yield from self._check_again(event)
+                    self._note(event)
+                case Acked():
+                    self._ack(event)
+                case Ended():
+                    self._ended_ns[event.member] = event.at_ns
+                case _:
+                    assert_never(event)
+
+    def _note(self, event: Received) -> None:
+        self._last[event.sequence] = event
+        self._highest = max(self._highest, event.sequence)
+        self._previous_ns = event.at_ns
+        if event.sequence not in self._released:
+            self._held.add(event.sequence)
+        if not event.redelivered:
+            self._first_unflagged.setdefault(event.sequence, event)
+            highest = self._highest_new.get(event.member)
+            if highest is None or event.sequence > highest.sequence:
+                self._highest_new[event.member] = event
+
+    def _ack(self, event: Acked) -> None:
+        self._held.discard(event.sequence)
+        self._released.add(event.sequence)
+        # A new leader ignores the ack of a message whose delivery its predecessor had not logged.
+        since_ns = self._last.get(event.sequence, event).at_ns
+        if event.member not in self._ended_ns and self._calm.covers(
+            since_ns - self._slack_ns, event.at_ns + self._slack_ns
+        ):
+            self._surely_acked_ns.setdefault(event.sequence, event.at_ns)
+
+    def _check_flag(self, event: Received) -> Iterator[tuple[str, str]]:
+        if event.redelivered != (event.count > 0):
+            yield "R16", f"sequence {event.sequence}: redelivered={event.redelivered} with count {event.count}"
+
+    def _check_end(self, event: Received) -> Iterator[tuple[str, str]]:
+        ended_ns = self._ended_ns.get(event.member)
+        if ended_ns is None:
+            return
+        # Only what was sent after the end counts; in calm everything sent before has arrived by the answer.
+        if self._calm.covers(max(ended_ns, event.at_ns - 2 * self._slack_ns), event.at_ns):
+            late_ms = (event.at_ns - ended_ns) / 1e6
+            yield "R15", f"sequence {event.sequence} came to {event.member} {late_ms:.0f} ms after its end"
+
+    def _check_new(self, event: Received) -> Iterator[tuple[str, str]]:
+        """Check a message that has no redelivered flag."""
+        if event.redelivered:
+            return
+        recording, seq = self._recording, event.sequence
+        before = self._first_unflagged.get(seq)
+        if before is not None:
+            invariant = "R13" if recording.kind is Kind.GROUP and before.member != event.member else "R16"
+            yield invariant, f"sequence {seq} came unflagged to {before.member} and to {event.member}"
+        last = self._last.get(seq)
+        if before is None and last is not None and self._is_ordered(last.at_ns, event.at_ns):
+            yield "R16", f"sequence {seq} came unflagged to {event.member} after a redelivery to {last.member}"
+        highest = self._highest_new.get(event.member)
+        is_lower = highest is not None and seq < highest.sequence
+        if highest is not None and is_lower and self._is_ordered(highest.at_ns, event.at_ns):
+            yield "R9", f"new message {seq} came to {event.member} after {highest.sequence}"
+        if recording.kind is Kind.GROUP:
+            return  # what a member does not get goes to another one, and what each holds is not seen at one place
+        if (
+            self._previous_ns is not None
+            and seq > max(self._highest + 1, recording.first_kept)
+            and self._calm.covers(self._previous_ns - self._slack_ns, event.at_ns)
+        ):
+            yield "R9", f"new message {seq} came to {event.member} after {self._highest}: skipped"
+        held = len(self._held | {seq})
+        if held > recording.max_in_flight and self._calm.covers(event.at_ns - recording.ack_wait_ns, event.at_ns):
+            yield "R14", f"new message {seq} came to {event.member} with {held} unacked of {recording.max_in_flight}"
+
+    def _check_again(self, event: Received) -> Iterator[tuple[str, str]]:
+        """Check a message that was delivered before."""
+        acked_ns = self._surely_acked_ns.get(event.sequence)
+        if acked_ns is not None and event.at_ns > acked_ns + 2 * self._slack_ns:
+            is_resumed = self._opened_ns.get(event.member, 0) > acked_ns
+            late_ms = (event.at_ns - acked_ns) / 1e6
+            text = f"sequence {event.sequence} came to {event.member} {late_ms:.0f} ms after its ack"
+            yield "R12" if is_resumed else "R11", text
+        last = self._last.get(event.sequence)
+        if last is None or not event.redelivered or not self._calm.covers(last.at_ns - self._slack_ns, event.at_ns):
+            return
+        if event.count <= last.count and self._stays.covers(last.at_ns, event.at_ns):
+            yield "R16", f"sequence {event.sequence}: count {event.count} after {last.count}"
+        is_due_ns = last.at_ns + self._recording.ack_wait_ns - self._slack_ns // 2
+        if self._recording.kind is not Kind.GROUP and last.member == event.member and event.at_ns < is_due_ns:
+            early_ms = (event.at_ns - last.at_ns) / 1e6
+            yield "R14", f"sequence {event.sequence} came again to {event.member} after {early_ms:.0f} ms"
+
+    def _is_ordered(self, start_ns: int, end_ns: int) -> bool:
+        """Whether messages of this time arrive in the order they were sent."""
+        return not self._holds_back or self._calm.covers(start_ns, end_ns)

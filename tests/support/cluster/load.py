@@ -14,12 +14,11 @@ from typing import Final
 
 from server.protocol import stan_pb2 as pb
 from tests.support.cluster import churn
-from tests.support.cluster.delivery_check import EARLY_NS, Kind, Recording
 from tests.support.cluster.movers import Mover
 from tests.support.cluster.publishers import Publisher
 from tests.support.cluster.receivers import SECOND_NS, Member
 from tests.support.cluster.sessions import FAILURES, REQUEST_TIMEOUT_S, Session
-from tests.support.history import History, Outcome
+from tests.support.history import EARLY_NS, History, Kind, Outcome, Recording
 from tests.support.load import read_channel
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import RawNats
@@ -68,7 +67,7 @@ class Load:
         groups: Sequence[str] = (),
     ) -> None:
         self.history = History()
-        self.recordings: list[Recording] = []
+        self.recordings = self.history.recordings
         """The deliveries to each subscription."""
         self._urls = urls
         self._cluster_id = cluster_id

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.protocol import stan_pb2 as pb
-from tests.support.cluster.delivery_check import Acked, Ended, Opened, Received, Recording
 from tests.support.cluster.sessions import FAILURES, REQUEST_TIMEOUT_S, RETRY_PAUSE_S, Session
+from tests.support.history import Acked, Ended, Opened, Received, Recording
 from tests.support.load import id_of
 from tests.support.raw_nats import NatsMessage
 

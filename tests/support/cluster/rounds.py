@@ -18,8 +18,7 @@ from benchmarks.processes import Crowd, GeneratorError
 from server.broker.delivery.watchdog import STUCK_TEXT
 from server.runtime.loop_timing import BLOCKED_TEXT
 from store.store import Store
-from tests.support.cluster import artefacts, capabilities, churn, crowd, delivery_check, leadership, offline
-from tests.support.cluster.calm import Calm
+from tests.support.cluster import artefacts, capabilities, churn, crowd, leadership, offline
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.cluster import NODES, Cluster, NoLeaderError
 from tests.support.cluster.faults import FAULTS
@@ -29,7 +28,7 @@ from tests.support.cluster.node import Node, NodeSettings
 from tests.support.cluster.processes import ProcessWaitError
 from tests.support.cluster.publishers import UNKNOWN_CLIENT_TEXT
 from tests.support.cluster.scene import Scene
-from tests.support.history import Outcome, Violation, check
+from tests.support.history import Calm, Conditions, Outcome, Violation, check
 from tests.support.store_digest import digest
 
 HEAL_BOUND_S: Final = 20.0
@@ -289,14 +288,8 @@ class _Round:
         holds_back = any(one.holds_back for one in self._classes)
         if holds_back:
             self._forget_order(calm)
-        result.violations += check(load.history, read)
-        for recording in load.recordings:
-            moves = chain.from_iterable(one.moves for one in load.movers if one.channel == recording.channel)
-            stays = Calm.except_for(moves, before_ns=0, after_ns=0)
-            result.violations += delivery_check.check(
-                recording, last[recording.channel], calm, holds_back=holds_back, stays=stays
-            )
-        result.violations += self._check_contents(read)
+        stays = {one.channel: Calm.except_for(one.moves, before_ns=0, after_ns=0) for one in load.movers}
+        result.violations += check(load.history, read, Conditions(calm=calm, holds_back=holds_back, stays=stays))
         result.violations += self._check_leaders()
         result.violations += self._compare_stores()
 
@@ -316,18 +309,6 @@ class _Round:
         for publish in self._load.history.publishes.values():
             if not calm.covers(publish.invoked_ns, publish.invoked_ns):
                 publish.worker = f"{publish.worker} {publish.unique_id}"
-
-    def _check_contents(self, read: dict[str, list[tuple[int, str]]]) -> list[Violation]:
-        """R2, R4: at each sequence number, every subscriber received the same message as the reader."""
-        found = []
-        for recording in self._load.recordings:
-            stored = dict(read[recording.channel])
-            events = [event for event in recording.events if isinstance(event, delivery_check.Received)]
-            wrong = [event for event in events if stored.get(event.sequence) != event.unique_id]
-            if wrong:
-                text = f"{recording.name} got something else {len(wrong)} times: {wrong[0]}"
-                found.append(Violation("R4", recording.channel, text))
-        return found
 
     def _check_leaders(self) -> list[Violation]:
         found = []

@@ -11,15 +11,12 @@ from collections.abc import Iterator
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.support.cluster import delivery_check
-from tests.support.cluster.calm import Calm
 from tests.support.cluster.client_loop import ClientLoop
-from tests.support.cluster.delivery_check import Acked, Ended, Kind, Opened, Received, Recording
 from tests.support.cluster.load import Load, LoadSettings
 from tests.support.cluster.publishers import Publisher
 from tests.support.cluster.receivers import SECOND_NS, Member
 from tests.support.cluster.sessions import Session
-from tests.support.history import History, Outcome, check
+from tests.support.history import Acked, Ended, History, Kind, Opened, Outcome, Received, Recording, check
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import NatsMessage, RawNats
 from tests.support.server_process import ServerProcess
@@ -84,10 +81,7 @@ def test_whole_load_on_a_whole_server_breaks_nothing(server: ServerProcess, loop
     last = {channel: len(pairs) for channel, pairs in read.items()}
     loop.call(load.drain(last), timeout_s=TIMEOUT_S)
     loop.call(load.close(), timeout_s=TIMEOUT_S)
-    found = check(load.history, read)
-    for recording in load.recordings:
-        found += delivery_check.check(recording, last[recording.channel], Calm(), holds_back=False)
-    assert found == []
+    assert check(load.history, read) == []
     assert load.history.count(Outcome.OK) > 0
     assert len(load.recordings) == 5
     assert all(recording.seen for recording in load.recordings)

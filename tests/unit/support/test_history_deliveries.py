@@ -1,9 +1,22 @@
-"""The delivery check detects each kind of violation, and reports none in a correct run."""
+"""The history checker detects each kind of wrong delivery, and reports none in a correct run."""
+
+from typing import Any
 
 import pytest
 
-from tests.support.cluster.calm import Calm
-from tests.support.cluster.delivery_check import Acked, Ended, Event, Kind, Opened, Received, Recording, check
+from tests.support.history import (
+    Acked,
+    Calm,
+    Conditions,
+    Ended,
+    Event,
+    History,
+    Kind,
+    Opened,
+    Received,
+    Recording,
+    check,
+)
 
 MS = 1_000_000
 CALM = Calm()
@@ -40,13 +53,17 @@ def broken(
     start: int = 1,
     calm: Calm = CALM,
     holds_back: bool = False,
+    **fields: Any,
 ) -> list[str]:
     """The ids of what is broken; by default the channel ends with the highest sequence received."""
-    recording = Recording("sub", "orders", kind, max_in_flight, ACK_WAIT_MS * MS, start)
+    recording = Recording("sub", "orders", kind, max_in_flight, ACK_WAIT_MS * MS, start, **fields)
     for event in events:
         recording.add(event)
-    highest = last or max(recording.seen, default=0)
-    return [violation.invariant for violation in check(recording, highest, calm, holds_back=holds_back)]
+    history = History(recordings=[recording])
+    read = [(seq, f"id-{seq}") for seq in range(1, (last or max(recording.seen, default=0)) + 1)]
+    for _, unique_id in read:
+        history.invoke("publisher", "orders", unique_id, 0)
+    return [one.invariant for one in check(history, {"orders": read}, Conditions(calm=calm, holds_back=holds_back))]
 
 
 def test_correct_run_has_no_violation() -> None:
@@ -117,6 +134,20 @@ def test_too_many_unacked_are_found() -> None:
 def test_missing_message_is_found(calm: Calm) -> None:
     """R10: in the end everything has arrived, whatever happened meanwhile."""
     assert broken(got(10, 1), got(20, 2), last=3, calm=calm) == ["R10"]
+
+
+def test_removed_messages_need_not_arrive() -> None:
+    """R9, R10, R14: a message that a limit removed may be skipped, and no longer counts as pending."""
+    assert broken(got(10, 1), got(20, 3), max_in_flight=1, first_kept=3) == []
+    assert broken(got(10, 1), got(20, 3), max_in_flight=1) == ["R10", "R14", "R9"]
+
+
+def test_wrong_contents_and_repeated_dead_letters_are_found() -> None:
+    """R4, B277: deliveries and dead letters carry the stored message, and a message is given up only once."""
+    assert broken(Received(0, "m", 1, False, 0, "other")) == ["R4"]
+    assert broken(got(10, 1), dead_letters=[(1, "id-1")]) == []
+    assert broken(got(10, 1), dead_letters=[(1, "other")]) == ["B277"]
+    assert broken(got(10, 1), dead_letters=[(1, "id-1")] * 2) == ["B277"]
 
 
 def test_start_sequence_is_respected() -> None:
