@@ -17,7 +17,7 @@ from store.codec import oneof_codecs
 from store.constants import ENTRY_FORMAT_VERSION
 from store.entries import entry_pb2 as pb
 from store.entries.holders import SLOT_MAX
-from store.entries.operations import Append, CloseClient, CloseSubscription, GroupProgress, Operation, Progress
+from store.entries.operations import Append, GroupProgress, Operation, Progress
 from store.entries.tallies import TALLY_MAX
 from store.errors import EntryError, FormatVersionError
 
@@ -86,8 +86,8 @@ def decode(data: memoryview) -> Entry:
 def decode_own(data: memoryview, operations: list[Operation]) -> Entry:
     """Build the Entry for `data`, which this process encoded from `operations`, without decoding them again.
 
-    The entry's timestamp is 0 unless an operation needs it, because reading it means parsing the entry's protobuf
-    header.
+    The entry's timestamp is 0 if the entry has only messages and delivery progress. These do not need it, and reading
+    it means parsing the entry's protobuf header.
     """
     position = PREFIX.size + PREFIX.unpack_from(data)[0]
     needs_time = False
@@ -96,7 +96,7 @@ def decode_own(data: memoryview, operations: list[Operation]) -> Entry:
         if type(operation) is Append:
             blocks.append(data[position : position + operation.size])
             position += operation.size
-        elif type(operation) in (CloseClient, CloseSubscription):
+        elif type(operation) not in (Progress, GroupProgress):
             needs_time = True
     time_ns = _envelope(data)[0].time_ns if needs_time else 0
     return Entry(ENTRY_FORMAT_VERSION, time_ns, operations, blocks, is_own=True)

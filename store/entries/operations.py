@@ -330,5 +330,8 @@ Operation = (
     | BeginLeadership
 )
 
+UNRECORDED_LEVEL: Final = 2
+"""The highest feature level whose use is not recorded in the state, because its release did not record it."""
+
 FEATURE_LEVEL: Final = 3
 """The highest cluster feature level whose operations this release can apply."""

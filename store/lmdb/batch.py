@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from store.constants import BLOCK_MAX_BYTES
+from store.constants import BLOCK_MAX_BYTES, STORE_FORMAT_VERSION
 from store.entries import block
 from store.lmdb import layout, records
 from store.machine import subscribers
@@ -103,6 +103,9 @@ class Collector:
         meta[layout.APPLIED_KEY] = records.seal(layout.APPLIED_KEY, records.encode_applied(index, term))
         if changes.is_cluster_changed:
             meta[layout.CLUSTER_KEY] = records.seal(layout.CLUSTER_KEY, records.encode_cluster(state))
+            if state.used_level:
+                version = records.encode_version(STORE_FORMAT_VERSION, state.used_level)
+                meta[layout.FORMAT_KEY] = records.seal(layout.FORMAT_KEY, version)
         channels = state.channels_by_id
         changed_channels = [number for (number,) in map(layout.ID_KEY.unpack, encoded[layout.CHANNELS])]
         ends = {} if archived is None else _ends(state, {*changed_channels, *archived}, changes.deleted)

@@ -20,6 +20,7 @@ import lmdb
 from store.constants import LMDB_MAP_MIN_BYTES, STORE_FORMAT_VERSION
 from store.encryption.keyring import Keyring, must_store, open_keyring
 from store.encryption.operator_key import OperatorKey
+from store.entries.operations import FEATURE_LEVEL
 from store.errors import CorruptionError, FormatVersionError, IdentityError, StoreError
 from store.files.system import MAP_MAX_BYTES, address_limit, free_bytes, make_mappable, sync_directory
 from store.lmdb import layout, records, stored
@@ -346,9 +347,11 @@ def _check(transaction: "lmdb.Transaction[bytes]", meta: "_Database", identity: 
 
 def checked_identity(transaction: "lmdb.Transaction[bytes]", meta: "_Database", data_path: str) -> StoreIdentity:
     """Return the stored identity. Raises FormatVersionError if the format is newer, or CorruptionError."""
-    version = records.decode_version(meta_content(transaction, meta, layout.FORMAT_KEY, data_path))
+    version, level = records.decode_version(meta_content(transaction, meta, layout.FORMAT_KEY, data_path))
     if version > STORE_FORMAT_VERSION:
         raise FormatVersionError(f"store {data_path}", version, STORE_FORMAT_VERSION)
+    if level > FEATURE_LEVEL:
+        raise FormatVersionError(f"the feature set of store {data_path}", level, FEATURE_LEVEL)
     content = meta_content(transaction, meta, layout.IDENTITY_KEY, data_path)
     return StoreIdentity(*records.decode_identity(content))
 

@@ -43,15 +43,18 @@ def unseal(key: bytes, record: bytes, where: str) -> bytes:
     return content
 
 
-def encode_version(version: int) -> bytes:
-    """Encode the store's format version."""
-    return VERSION.pack(version)
+def encode_version(version: int, level: int = 0) -> bytes:
+    """Encode the store's format version, followed by the feature level that its data requires unless that is 0.
+
+    Releases below level 3 accept only the version, so they refuse a store whose data they would drop.
+    """
+    return VERSION.pack(version) + (VERSION.pack(level) if level else b"")
 
 
-def decode_version(content: bytes) -> int:
-    """Decode the store's format version."""
-    (version,) = VERSION.unpack(content)
-    return int(version)
+def decode_version(content: bytes) -> tuple[int, int]:
+    """Decode the store's format version and the feature level that its data requires."""
+    (version,) = VERSION.unpack_from(content)
+    return version, int.from_bytes(content[VERSION.size : 2 * VERSION.size], "little")
 
 
 def encode_identity(cluster_id: str, node_id: str, incarnation: str) -> bytes:

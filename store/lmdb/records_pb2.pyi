@@ -18,7 +18,7 @@ class Identity(_message.Message):
     def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[str] = ...) -> None: ...
 
 class Cluster(_message.Message):
-    __slots__ = ("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "progress_is_exact", "configuration", "former_subjects", "homes", "arriving", "offered")
+    __slots__ = ("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "progress_is_exact", "configuration", "former_subjects", "homes", "arriving", "offered", "used_level")
     class HomesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -51,6 +51,7 @@ class Cluster(_message.Message):
     HOMES_FIELD_NUMBER: _ClassVar[int]
     ARRIVING_FIELD_NUMBER: _ClassVar[int]
     OFFERED_FIELD_NUMBER: _ClassVar[int]
+    USED_LEVEL_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     ack_inbox_token: str
     next_channel_id: int
@@ -62,7 +63,8 @@ class Cluster(_message.Message):
     homes: _containers.ScalarMap[str, str]
     arriving: _containers.ScalarMap[str, str]
     offered: _containers.ScalarMap[str, str]
-    def __init__(self, cluster_id: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., former_subjects: _Optional[_Union[ClientSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    used_level: int
+    def __init__(self, cluster_id: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., former_subjects: _Optional[_Union[ClientSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ..., used_level: _Optional[int] = ...) -> None: ...
 
 class ClientSubjects(_message.Message):
     __slots__ = ("connect", "publish_prefix", "subscribe", "unsubscribe", "close_subscription", "close")

@@ -13,9 +13,11 @@ from itertools import count
 from store.entries.operations import AdoptChannel, ConnectClient, OfferChannel, ReceiveChannel, ReleaseChannel
 from store.machine import channels, clients, refusals, subscribers
 from store.machine import subscribers_pb2 as pb
+from store.machine.handlers import applies
 from store.machine.state import Channel, Group, Refusal, Result, State, Subscription, group_key
 
 
+@applies(ReceiveChannel)
 def receive(state: State, operation: ReceiveChannel) -> Result:
     """Create an empty channel to receive the messages of a channel that another Raft cluster is moving here.
 
@@ -29,6 +31,7 @@ def receive(state: State, operation: ReceiveChannel) -> Result:
     return refusal
 
 
+@applies(OfferChannel)
 def offer(state: State, operation: OfferChannel) -> Result:
     """Start a channel move by recording which other Raft cluster (cluster group) may copy the channel and take it over.
 
@@ -44,6 +47,7 @@ def offer(state: State, operation: OfferChannel) -> Result:
     return None
 
 
+@applies(ReleaseChannel)
 def release(state: State, operation: ReleaseChannel) -> Result:
     """Commit a channel's move to another cluster group (Raft cluster) by recording that group as its owner."""
     channel = state.channels_by_id.get(operation.channel_id)
@@ -97,6 +101,7 @@ def ack_inboxes_of(content: bytes) -> list[str]:
     return [one.ack_inbox for one in subscriptions if one.is_online]
 
 
+@applies(AdoptChannel)
 def adopt(state: State, operation: AdoptChannel) -> Result:
     """Complete a channel's move to this Raft cluster: serve its copy, and add its subscriptions and queue groups.
 

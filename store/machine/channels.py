@@ -2,9 +2,11 @@
 
 from store.entries.operations import CreateChannel, DeleteChannel, ReceiveChannel
 from store.machine import queue_groups, refusals, subscriptions
+from store.machine.handlers import applies
 from store.machine.state import Channel, Refusal, Result, State
 
 
+@applies(CreateChannel)
 def create(state: State, operation: CreateChannel | ReceiveChannel) -> Result:
     """Create a channel, unless its name exists or its ID has been used before.
 
@@ -25,6 +27,7 @@ def create(state: State, operation: CreateChannel | ReceiveChannel) -> Result:
     return None
 
 
+@applies(DeleteChannel)
 def delete(state: State, operation: DeleteChannel) -> Result:
     """Delete a channel with its messages, queue groups and subscriptions, including those that are online."""
     channel = state.channels_by_id.get(operation.channel_id)

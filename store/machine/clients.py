@@ -2,9 +2,11 @@
 
 from store.entries.operations import CloseClient, ConnectClient
 from store.machine import refusals, subscriptions
+from store.machine.handlers import applies
 from store.machine.state import Client, Result, State
 
 
+@applies(ConnectClient)
 def connect(state: State, operation: ConnectClient) -> Result:
     """Register a client, unless a client with the same ID is already registered."""
     if operation.client_id in state.clients:
@@ -27,6 +29,7 @@ def connect(state: State, operation: ConnectClient) -> Result:
     return None
 
 
+@applies(CloseClient)
 def close(state: State, operation: CloseClient, time_ns: int = 0) -> Result:
     """Unregister a client. Its durables go offline at `time_ns`; its other subscriptions are removed (B345, B350)."""
     client = state.clients.get(operation.client_id)

@@ -8,10 +8,12 @@ which marks those messages as possible redeliveries before anything is delivered
 Raft's own entries (no-ops and configurations) do not cause deliveries, so the state remains complete across them.
 """
 
-from store.entries.operations import BeginLeadership, InitCluster
+from store.entries.operations import BeginLeadership, CleanStop, InitCluster
+from store.machine.handlers import applies
 from store.machine.state import Refusal, Result, State
 
 
+@applies(InitCluster)
 def init(state: State, operation: InitCluster) -> Result:
     """Initialize the cluster's identity: its ID, and the token used in the subjects on which subscribers send acks.
 
@@ -34,6 +36,7 @@ def configure(state: State, configuration: bytes) -> None:
     state.changes.is_cluster_changed = True
 
 
+@applies(BeginLeadership)
 def begin_leadership(state: State, operation: BeginLeadership) -> Result:
     """Record which messages the previous leader may have sent without replicating that fact.
 
@@ -62,6 +65,12 @@ def begin_leadership(state: State, operation: BeginLeadership) -> Result:
         if group.members and suspect_to > max(group.holders.last, group.suspect_to):
             group.suspect_to = suspect_to
             state.changes.groups.add(group.group_id)
+    return None
+
+
+@applies(CleanStop)
+def clean_stop(_state: State, _operation: CleanStop) -> Result:
+    """Do nothing: the operation takes effect in `end_entry`, and only if it is the last of its entry."""
     return None
 
 

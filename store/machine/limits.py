@@ -13,6 +13,7 @@ from itertools import accumulate
 from store.entries import block
 from store.entries.operations import Expire, SetLimits
 from store.machine import refusals
+from store.machine.handlers import applies
 from store.machine.ports import BlockReader
 from store.machine.state import Channel, HeadLengths, Refusal, Result, State
 
@@ -27,6 +28,7 @@ def enforce(state: State, channel: Channel, reader: BlockReader) -> None:
         _record_trim(state, channel)
 
 
+@applies(SetLimits)
 def replace(state: State, operation: SetLimits, reader: BlockReader) -> Result:
     """Replace the channel's limits and enforce them. Raising a limit does not restore removed messages."""
     channel = state.channels_by_id.get(operation.channel_id)
@@ -40,6 +42,7 @@ def replace(state: State, operation: SetLimits, reader: BlockReader) -> Result:
     return None
 
 
+@applies(Expire)
 def expire(state: State, operation: Expire, reader: BlockReader) -> Result:
     """Remove all messages below `first_seq`, which may empty the channel. Does nothing if they are already removed."""
     channel = state.channels_by_id.get(operation.channel_id)

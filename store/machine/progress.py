@@ -7,9 +7,11 @@ channel, is refused as a whole, because applying it would lose messages.
 
 from store.entries.operations import Progress
 from store.machine import refusals
+from store.machine.handlers import applies
 from store.machine.state import Refusal, Result, State, Subscription
 
 
+@applies(Progress)
 def advance(state: State, operation: Progress) -> Result:
     """Merge the reported deliveries and acks into the subscription.
 

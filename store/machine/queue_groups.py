@@ -11,6 +11,7 @@ from itertools import chain, count, islice
 from store.entries.holders import SLOT_MAX, Holders, slots_of
 from store.entries.operations import GroupProgress
 from store.machine import refusals
+from store.machine.handlers import applies
 from store.machine.state import Channel, FormerMember, Group, Refusal, Result, State, Subscription, group_key
 
 
@@ -93,6 +94,7 @@ def remove(state: State, group: Group) -> None:
     state.changes.group_progress.add(group.group_id)
 
 
+@applies(GroupProgress)
 def advance(state: State, operation: GroupProgress) -> Result:
     """Apply the leader's report of which messages a queue group has been sent and has acknowledged.
 

@@ -290,6 +290,8 @@ class State:
 
     That is the case only if the last log entry ended with the operation that a leader writes when it stops cleanly.
     """
+    used_level: int = 0
+    """The highest feature level of any operation in the log so far, or 0 if none was above `UNRECORDED_LEVEL`."""
     configuration: bytes = b""
     """The latest Raft configuration entry, opaque to the state machine. Empty if there has been none."""
     former_subjects: ClientSubjects | None = None
@@ -319,6 +321,12 @@ class State:
     tail: Tail = field(default_factory=Tail)
     changes: Changes = field(default_factory=Changes)
     """The records that have changed in memory and have yet to be passed to the storage backend (LMDB or SQL)."""
+
+    def use_level(self, level: int) -> None:
+        """Record that the log or the state now contains something that only releases with this feature level know."""
+        if level > self.used_level:
+            self.used_level = level
+            self.changes.is_cluster_changed = True
 
 
 def all_records_changed(state: State) -> Changes:

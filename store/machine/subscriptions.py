@@ -5,9 +5,11 @@ from collections.abc import Iterable, Sequence
 from store.entries.operations import CloseSubscription, Subscribe, Unsubscribe
 from store.entries.ranges import Ranges
 from store.machine import queue_groups, refusals
+from store.machine.handlers import applies
 from store.machine.state import Channel, Refusal, Result, State, Subscription
 
 
+@applies(Subscribe)
 def subscribe(state: State, operation: Subscribe) -> Result:
     """Resume an offline durable if the subscription ID exists; otherwise create a subscription or queue member."""
     channel = state.channels_by_id.get(operation.channel_id)
@@ -21,6 +23,7 @@ def subscribe(state: State, operation: Subscribe) -> Result:
     return _create(state, channel, operation)
 
 
+@applies(CloseSubscription)
 def close(state: State, operation: CloseSubscription, time_ns: int) -> Result:
     """Close an online subscription. A durable goes offline at `time_ns`, and any other subscription is removed."""
     subscription = state.subscriptions.get(operation.subscription_id)
@@ -31,6 +34,7 @@ def close(state: State, operation: CloseSubscription, time_ns: int) -> Result:
     return None
 
 
+@applies(Unsubscribe)
 def unsubscribe(state: State, operation: Unsubscribe) -> Result:
     """Remove a subscription, whether it is online or offline."""
     subscription = state.subscriptions.get(operation.subscription_id)

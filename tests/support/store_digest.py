@@ -32,7 +32,7 @@ def digest_state(state: State) -> str:
     content = [
         (state.cluster_id, state.ack_inbox_token),
         (state.next_channel_id, state.next_subscription_id, state.next_client_number),
-        state.progress_is_exact,
+        (state.progress_is_exact, state.used_level),
         state.configuration,
         state.former_subjects,
         (sorted(state.homes.items()), sorted(state.arriving.items()), sorted(state.offered.items())),
