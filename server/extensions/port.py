@@ -10,7 +10,6 @@ from dataclasses import dataclass
 
 from server.broker.ingest.batches import Batches, Done
 from server.broker.ingest.core import Core
-from server.broker.ingest.internal import add_message
 from server.broker.requests.channels import Channels
 from server.broker.requests.partition import Partition
 from server.broker.requests.publish import PublishGate
@@ -105,7 +104,7 @@ class BrokerPort:
         as the message, so its result tells whether the message was stored.
         """
         channel = self._gate.storable(PubMsg(subject=name, reply=reply, data=data), name)
-        add_message(self._core, channel, reply, data)
+        self._batches.publish(channel, reply, data)
 
     # ---- NATS
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from server.broker.ingest.callbacks import admit_nothing, handle_nothing
-from server.broker.ingest.core import WORK_BUDGET, Core
+from server.broker.ingest.core import Core
 from server.clock import now_ns
 from server.monitoring.source import Traffic
 from server.nats.connection import DEFAULT_MAX_PAYLOAD, ConnectOptions, NatsConnection
@@ -44,7 +44,6 @@ class ClientRouter:
         """The client traffic counters accumulated during this process's earlier terms as leader."""
         self._earlier_silent = 0
         self.core = Core(admit_nothing, handle_nothing, DEFAULT_MAX_PAYLOAD)
-        self.core.work_budget = WORK_BUDGET
         self.connection = NatsConnection(
             name=f"_NSS-{cluster_id}-general",
             on_data=self._received,
@@ -104,10 +103,8 @@ class ClientRouter:
         """
         core = self.core
         core.feed(data, now_ns())
-        if core.control:
-            lines, core.control = core.control, []
-            for line in lines:
-                self.connection.on_control(line)
+        for line in core.take_control():
+            self.connection.on_control(line)
         if self.leadership is not None:
             try:
                 self.leadership.finish_iteration()
@@ -119,7 +116,6 @@ class ClientRouter:
     def _connected(self) -> None:
         self.connects += 1
         self.core.reset_connection()
-        self.core.forget_lines()
         if self.leadership is not None:
             self.leadership.on_connected()
 

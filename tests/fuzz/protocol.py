@@ -138,9 +138,8 @@ def _feed_one_turn(served: World, pieces: Iterable[bytes]) -> list[bytes]:
         leader.core.feed(piece, leader.wall_ns())
     leader.leadership.finish_iteration()
     leader.loop.run()
-    assert (leader.core.rest, leader.core.chunks, leader.core.missing_bytes) == (b"", [], 0)
-    lines, leader.core.control = leader.core.control, []
-    return lines
+    assert (leader.core._rest, leader.core._chunks, leader.core._missing_bytes) == (b"", [], 0)
+    return leader.core.take_control()
 
 
 def _comparable(frames: list[Frame]) -> dict[str, list[bytes]]:
@@ -207,7 +206,6 @@ def check_damage(drawn: tuple[list[Item], list[Damage], list[float], bytes]) -> 
         except ProtocolError:
             pass
         leader.core.reset_connection()
-        leader.core.forget_lines()
         leader.leadership.on_connected()
         leader.leadership.finish_iteration()
         leader.loop.run()
@@ -220,7 +218,7 @@ def check_damage(drawn: tuple[list[Item], list[Damage], list[float], bytes]) -> 
 
 def _take_control(served: World) -> None:
     """Pass control lines to their parser."""
-    lines, served.leader.core.control = served.leader.core.control, []
+    lines = served.leader.core.take_control()
     for line in lines:
         match control.verb(line):
             case control.Verb.INFO:

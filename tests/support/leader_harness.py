@@ -19,7 +19,7 @@ from raft.errors import NotLeaderError
 from raft.node.proposals import Applied, Outcome, Unknown
 from server.broker.delivery.engine import DeliveryStatistics
 from server.broker.ingest.callbacks import admit_nothing, handle_nothing
-from server.broker.ingest.core import WORK_BUDGET, Core
+from server.broker.ingest.core import Core
 from server.config.model import Options, StoreLimits
 from server.errors import NatsUnavailableError
 from server.nats.outbox import Outbox
@@ -574,9 +574,9 @@ def assert_ended(leader: Leader) -> None:
     assert leader.loop.timers() == []
     assert leader.loop.errors == []
     assert leader.nats.is_reading
-    assert (core.publish_sids, core.ack_sids, core.ack_subjects, core.lines) == (frozenset(), frozenset(), {}, {})
-    assert (core.dirty, core.acks, core.batch_bytes) == ([], [], 0)
-    assert (core.replies, core.touched, core.is_traced) == ([], [], False)
+    assert not any((core._publish_sids, core._ack_sids, core.ack_subjects, core._lines, core._dependents))
+    assert (core.batch.channels, core.batch.acks, core.batch.size) == ([], [], 0)
+    assert (core._replies, core._touched, core._is_traced) == ([], [], False)
     assert leader.outbox.parts == []
 
 
@@ -594,6 +594,4 @@ def leading(*, limits: StoreLimits | None = None, **options: object) -> Iterator
 
 
 def _idle_core(max_payload: int) -> Core:
-    core = Core(admit_nothing, handle_nothing, max_payload)
-    core.work_budget = WORK_BUDGET
-    return core
+    return Core(admit_nothing, handle_nothing, max_payload)

@@ -7,8 +7,6 @@ from typing import Final
 
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
 from server.broker.ingest.batches import Batches
-from server.broker.ingest.core import Core
-from server.broker.ingest.internal import add_message
 from server.broker.ingest.live_channel import LiveChannel
 from server.config.units import quote
 from server.errors import RequestError
@@ -27,7 +25,6 @@ LOG_INTERVAL_NS: Final = 60_000_000_000
 class DeadLetterChannels:
     """Writes messages that exceeded `max_deliveries` to dead-letter channels, and logs the outcome. Leader only."""
 
-    core: Core
     batches: Batches
     storable: Callable[[PubMsg, str], LiveChannel]
     """Returns the named channel if the message could be published there now. Otherwise raises RequestError."""
@@ -61,7 +58,7 @@ class DeadLetterChannels:
         except RequestError as error:
             self._refused(name, letter, error.wire_text)
             return False
-        add_message(self.core, channel, reply, data)
+        self.batches.publish(channel, reply, data)
         self.log_outcome(letter, f'is moved to "{name}"')
         return True
 

@@ -126,9 +126,8 @@ class Engine:
         for number in channel.subscription_ids:
             known = self._by_subscription.pop(number, None)
             if known is not None:
-                del self.core.ack_subjects[known[0].ack_inbox.encode()]
+                self.core.remove_window(known[0].ack_inbox.encode())
                 self.context.probes.remove(number)
-        self.core.forget_lines()
         for dispatcher in dispatchers:
             self._drop(dispatcher, keep_counts=False)
         return progress
@@ -191,8 +190,7 @@ class Engine:
         if known is None:
             return None
         record, dispatcher = known
-        del self.core.ack_subjects[record.ack_inbox.encode()]
-        self.core.forget_lines()
+        self.core.remove_window(record.ack_inbox.encode())
         subscriber = self.context.probes.remove(subscription_id)
         if dispatcher.triage is not None:
             dispatcher.triage.left(subscriber)
@@ -307,12 +305,11 @@ class Engine:
     def take_acks(self, touched: list[AckWindow]) -> None:
         """React to newly received acks: schedule their replication, and further deliveries (B232, B249).
 
-        `touched` has one record of unacknowledged messages for each subscription that received acks. It is cleared.
+        `touched` has one record of unacknowledged messages for each subscription that received acks.
         """
         scheduler, subscribers = self.context.scheduler, self.context.probes.subscribers
         now_ns = self.context.monotonic_ns()
         for window in touched:
-            window.is_touched = False
             window.trim()
             if window.subscription_id in self._by_subscription:
                 _, dispatcher = self._by_subscription[window.subscription_id]
@@ -320,7 +317,6 @@ class Engine:
                 scheduler.note_change(dispatcher)
                 if dispatcher.next_seq <= dispatcher.channel.deliverable_seq:
                     scheduler.wake_acked(dispatcher)
-        touched.clear()
 
     def take_progress(self, max_count: int) -> list[AnyProgress]:
         """Return operations that record new deliveries and acks, to be replicated in the next Raft log entry.
@@ -396,8 +392,7 @@ class Engine:
             dispatcher = self._add_plain(subscriber, channel)
             window = dispatcher.window
         self._by_subscription[record.subscription_id] = (record, dispatcher)
-        self.core.ack_subjects[record.ack_inbox.encode()] = window
-        self.core.forget_lines()
+        self.core.add_window(record.ack_inbox.encode(), window)
         self.context.scheduler.wake(dispatcher)
         return dispatcher, is_new
 

@@ -211,7 +211,7 @@ class Probes:
 
         Ignore other tokens.
         """
-        self.port.batches.core.work_left += REQUEST_WORK - ANSWER_COST
+        self.port.batches.core.charge(ANSWER_COST - REQUEST_WORK)
         first, _, second = token[1:].partition(b"-")
         if not first.isdigit() or len(token) > 64:
             return

@@ -1,8 +1,8 @@
 """Collects messages and operations into batches, each of which becomes one log entry.
 
-New input goes into the open batch, the one being filled. Full batches wait ahead of it in a queue. `Core`, the object
-that parses publishes, holds the messages and PubAcks of the open batch until that batch is full or is taken to be
-proposed to Raft.
+New input goes into the open batch, the one being filled. Full batches wait ahead of it in a queue. The messages and
+PubAcks of the open batch are in `Core.batch`, where the parser can reach them, until that batch is full or is taken to
+be proposed to Raft.
 """
 
 import asyncio
@@ -14,9 +14,10 @@ from itertools import chain
 from typing import Final
 
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
-from server.broker.ingest.core import Core
+from server.broker.ingest.core import REQUEST_WORK, Core
 from server.broker.ingest.live_channel import LiveChannel
 from server.protocol import responses
+from store.entries.message import timestamp_ns
 from store.entries.operations import CloseClient, ConnectClient, CreateChannel, Operation, ReceiveChannel, Subscribe
 from store.machine.state import Refusal, Result
 
@@ -92,6 +93,7 @@ class Batches:
 
     core: Core
     loop: asyncio.AbstractEventLoop
+    wall_ns: Callable[[], int]
     kick: Callable[[], None] = field(init=False)
     """Callback that proposes the next batch to Raft, unless an earlier log entry is still in flight. It is assigned
     later, because the component that proposes entries is constructed after this object."""
@@ -114,6 +116,24 @@ class Batches:
     """Whether a fatal error stopped the batches. If so, no callback is called any more."""
 
     # ---- adding
+
+    def publish(self, channel: LiveChannel, reply: str, data: bytes) -> None:
+        """Add a message that the server itself produced. No PubAck is sent. Does nothing once stopped.
+
+        An operation that the caller adds before yielding to the event loop follows the message in the same log entry.
+        """
+        if not self.is_stopped:
+            head, body = channel.fields(reply, data)
+            self.core.batch.advance_clock(self.wall_ns())
+            self.core.batch.publish(channel, head, body, len(head) + len(body))
+            self.kick_soon()
+
+    def append(self, channel: LiveChannel, messages: list[bytes]) -> None:
+        """Like `publish`, but for encoded messages that already have timestamps and the channel's next sequences."""
+        if not self.is_stopped:
+            self.core.batch.advance_clock(timestamp_ns(messages[-1]))
+            self.core.batch.append(channel, messages, sum(map(len, messages)))
+            self.kick_soon()
 
     def add(
         self, operation: Operation, done: Done | None = None, *, wait_max_s: float = math.inf, cost: int = 1
@@ -139,7 +159,7 @@ class Batches:
             return
         self._cost += cost
         self._bytes += _bytes_of(operation)
-        self.core.charge_requests(cost - 1)
+        self.core.charge((cost - 1) * REQUEST_WORK)
         self._operations.append(PendingOperation(operation, done, self.loop.time() + wait_max_s))
         self.kick_soon()
 
@@ -204,14 +224,16 @@ class Batches:
 
     @property
     def _open_bytes(self) -> int:
-        return self.core.batch_bytes + self._bytes
+        return self.core.batch.size + self._bytes
 
     # ---- used by the proposer
 
     def close_if_full(self) -> bool:
         """If the batch being filled is full, queue it for proposal to Raft, start a new one, and return True."""
         is_full = (
-            self._open_bytes >= BATCH_MAX_BYTES or len(self.core.dirty) >= CHANNELS_MAX or self._cost >= REQUESTS_MAX
+            self._open_bytes >= BATCH_MAX_BYTES
+            or len(self.core.batch.channels) >= CHANNELS_MAX
+            or self._cost >= REQUESTS_MAX
         )
         if is_full:
             self._full.append(self._close())
@@ -220,7 +242,9 @@ class Batches:
     @property
     def is_due(self) -> bool:
         """Whether there is anything to propose."""
-        return bool(self._full or self.core.dirty or self._operations or self._creations or self._progress_wanted)
+        return bool(
+            self._full or self.core.batch.channels or self._operations or self._creations or self._progress_wanted
+        )
 
     def take(self) -> EntryBatch:
         """Remove and return the oldest batch for proposing to Raft: a full one, or else the one still being filled."""
@@ -248,7 +272,7 @@ class Batches:
 
         No other leader can have received them, so they get a PubAck or an error even if leadership is lost.
         """
-        self._confirmed_acks = len(self.core.acks)
+        self._confirmed_acks = len(self.core.batch.acks)
 
     def stop(self, *, is_suspended: bool = False, is_failed: bool = False) -> list[EntryBatch]:
         """Stop accepting operations when leadership ends, and remove and return all batches not yet proposed.
@@ -272,8 +296,8 @@ class Batches:
     def _close(self) -> EntryBatch:
         """Return the messages and operations collected so far as the batch for one log entry, and start a new batch."""
         size = self._open_bytes
-        messages, acks = self.core.take_batch()
-        batch = EntryBatch(size, self._creations, messages, self._operations, acks, self.core.last_timestamp_ns)
+        messages, acks = self.core.batch.take()
+        batch = EntryBatch(size, self._creations, messages, self._operations, acks, self.core.batch.timestamp_ns)
         self._creations = []
         self._operations = []
         self._cost = self._bytes = self._confirmed_acks = 0

@@ -7,14 +7,14 @@ wrapper object per message, and its fields hold sentinels instead of None. A pub
 decode takes the *general path*, which uses the protobuf runtime.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import repeat
 from typing import Final
 
 from google.protobuf.message import DecodeError
 
 from server.broker.ingest.ack_windows import AckWindow
-from server.broker.ingest.callbacks import Observer
+from server.broker.ingest.callbacks import Observer, admit_nothing, handle_nothing
 from server.broker.ingest.control_lines import (
     CONTROL_LINE_MAX_BYTES,
     KIND_ACK,
@@ -26,6 +26,7 @@ from server.broker.ingest.control_lines import (
 )
 from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
 from server.broker.ingest.message_size import ENCODING_MARGIN_BYTES
+from server.broker.ingest.open_batch import OpenBatch
 from server.broker.ingest.templates import NO_TEMPLATE, learn_template
 from server.broker.ingest.uniform_runs import columns, consecutive_acks, plausible_run
 from server.errors import ProtocolError, RequestError
@@ -52,7 +53,8 @@ _SIZES: Final[dict[bytes, int]] = {b"%d" % i: i for i in range(4096)}
 class Core(LineParser):
     """Parses the bytes that arrive from NATS, and accumulates the publishes in them for the next Raft log entry.
 
-    It also holds the other results of the last `feed` call, such as replies to send, for the caller to process.
+    It also holds the other results of the last `feed` call, such as replies to send, for the caller to take. Code
+    outside this package may read the public fields, but changes them only through methods.
     """
 
     def __init__(
@@ -63,40 +65,32 @@ class Core(LineParser):
         Args:
             admit: called with the message, control line and payload of each publish on the general path. It returns the
                 channel to store the message in, raises RequestError to refuse the publish, or returns NO_CHANNEL to
-                skip it without a reply.
+                skip it without replying or counting it.
             handle: called for every message that is neither a publish nor an ack, in order of arrival relative to them
                 (B127). It must not raise.
             max_payload: the largest payload that the NATS server accepts, in bytes.
 
         """
         super().__init__()
-        self.admit: Callable[[PubMsg, Line, bytes], LiveChannel] = admit
-        self.handle: Callable[[Message], None] = handle
+        self._admit: Callable[[PubMsg, Line, bytes], LiveChannel] = admit
+        self._handle: Callable[[Message], None] = handle
+        self._observer: Observer = Observer()
+        self._is_traced: bool = False
         self.max_payload: int = max_payload
-        self.observer: Observer = Observer()
-        self.is_traced: bool = False
-        # Unparsed input: `rest` starts at a control line, and `chunks` hold a message that lacks `missing_bytes`.
-        self.rest: bytes = b""
-        self.chunks: list[bytes] = []
-        self.missing_bytes: int = 0
-        self.last_timestamp_ns: int = 0
-        self.timestamp_field: bytes = b""
-        # The leadership's wall clock, for messages that the server publishes itself. The default returns 0.
-        self.wall_ns: Callable[[], int] = int
-        # The open batch: channels with new messages, PubAck fragments and size. Only `take_batch` empties it.
-        self.dirty: list[LiveChannel] = []
-        self.acks: list[bytes] = []
-        self.batch_bytes: int = 0
+        self.batch: Final = OpenBatch()
+        # Unparsed input: `_rest` starts at a control line, and `_chunks` hold a message that lacks `_missing_bytes`.
+        self._rest: bytes = b""
+        self._chunks: list[bytes] = []
+        self._missing_bytes: int = 0
         # Output for the caller of `feed`: other control lines, error PubAcks and windows that have received acks.
-        self.control: list[bytes] = []
-        self.replies: list[bytes] = []
-        self.touched: list[AckWindow] = []
-        self.general_count: int = 0
+        self._control: list[bytes] = []
+        self._replies: list[bytes] = []
+        self._touched: list[AckWindow] = []
         # Totals for monitoring (O322): decoded publishes, including refused ones, and their payload bytes.
         self.received_count: int = 0
         self.received_bytes: int = 0
         # The work budget of one `feed` call and its unspent part. Input beyond the budget waits for the next call.
-        self.work_budget: int = 2**62
+        self.work_budget: int = WORK_BUDGET
         self.work_left: int = 0
 
     def observe(self, observer: Observer, *, is_traced: bool = False) -> None:
@@ -104,56 +98,72 @@ class Core(LineParser):
 
         With `is_traced`, the fast path is disabled so that the observer sees every publish and ack.
         """
-        self.observer = observer
-        self.is_traced = is_traced
+        self._observer = observer
+        self._is_traced = is_traced
+
+    def set_max_payload(self, max_payload: int) -> None:
+        """Change the size limit of a publish. Templates stay valid, because the fast path compares each size."""
+        self.max_payload = max_payload
 
     def reset_connection(self) -> None:
         """Discard partly read input and unhandled control lines, because the NATS connection was replaced."""
-        self.control = []
-        self.rest = b""
-        self.chunks = []
-        self.missing_bytes = 0
+        self._control = []
+        self._rest = b""
+        self._chunks = []
+        self._missing_bytes = 0
+        self._clear_cache()
 
-    def reset_leadership(
+    def begin_leadership(
         self,
         admit: Callable[[PubMsg, Line, bytes], LiveChannel],
         handle: Callable[[Message], None],
         observer: Observer,
+        newest_ns: int,
     ) -> None:
-        """Discard all state from this node's previous time as leader, and install new callbacks.
+        """Install the callbacks of a new leadership. `newest_ns` is the timestamp of the newest stored message."""
+        self.end_leadership()
+        self._admit, self._handle, self._observer = admit, handle, observer
+        self.batch.advance_clock(newest_ns)
 
-        A partly read message is kept, because the NATS connection stays open.
-        """
-        self.admit = admit
-        self.handle = handle
-        self.observe(observer)
-        self.publish_sids = frozenset()
-        self.ack_sids = frozenset()
-        self.ack_subjects = {}
-        self.forwarded_acks = {}
-        self.lines = {}
-        self.take_batch()
-        self.replies = []
-        self.touched = []
+    def end_leadership(self) -> None:
+        """Discard the leadership's state. A partly read message is kept, because the NATS connection stays open."""
+        self._admit, self._handle = admit_nothing, handle_nothing
+        self.observe(Observer())
+        self._clear_routes()
+        self.batch.take()
+        self._replies = []
+        self._touched = []
 
-    def charge_requests(self, requests: int) -> None:
-        """Count the work of `requests` more requests against the limit on how long one socket read may be processed."""
-        self.work_left -= requests * REQUEST_WORK
+    def charge(self, work: int) -> None:
+        """Count `work` more units against the budget of the current socket read. A negative number is a refund."""
+        self.work_left -= work
 
-    def take_batch(self) -> tuple[list[tuple[LiveChannel, int, list[bytes]]], list[bytes]]:
-        """Remove and return the publishes accumulated for the next Raft log entry, and their acknowledgements.
+    def prepend_publishes(self, publishes: Iterable[tuple[bytes, bytes, bytes]]) -> None:
+        """Make the next `feed` call parse these (subject, payload, reply subject) tuples ahead of all other input."""
+        sid = min(self._publish_sids, default=0)  # any publish subscription will do
+        frames = (
+            b"MSG %b %d %b %d\r\n%b\r\n" % (subject, sid, reply, len(data), data) for subject, data, reply in publishes
+        )
+        # The unparsed input begins at the start of a frame, so complete frames can precede it.
+        self._rest = b"".join((*frames, self._rest, *self._chunks))
+        self._chunks, self._missing_bytes = [], 0
 
-        The messages are returned as one (channel, first sequence, encoded messages) tuple per channel. The
-        acknowledgements are byte strings that concatenate to the NATS messages that acknowledge the publishes.
-        """
-        messages = [(one, one.seq + 1 - len(one.messages), one.messages) for one in self.dirty]
-        for channel in self.dirty:
-            channel.messages = []
-        acks = self.acks
-        self.dirty = []
-        self.acks = []
-        self.batch_bytes = 0
-        return messages, acks
+    def take_control(self) -> list[bytes]:
+        """Remove and return the control lines that do not introduce a message, such as PING."""
+        control, self._control = self._control, []
+        return control
+
+    def take_replies(self) -> list[bytes]:
+        """Remove and return the NATS messages that refuse publishes."""
+        replies, self._replies = self._replies, []
+        return replies
+
+    def take_touched(self) -> list[AckWindow]:
+        """Remove and return the windows that have received acks."""
+        touched, self._touched = self._touched, []
+        for window in touched:
+            window.is_touched = False
+        return touched
 
     def feed(self, data: bytes, now_ns: int) -> None:
         """Parse one socket read.
@@ -168,31 +178,30 @@ class Core(LineParser):
 
         """
         self.work_left = self.work_budget  # also discards charges that timers made since the last call
-        if self.missing_bytes:
-            self.chunks.append(data)
-            self.missing_bytes -= len(data)
-            if self.missing_bytes > 0:
+        if self._missing_bytes:
+            self._chunks.append(data)
+            self._missing_bytes -= len(data)
+            if self._missing_bytes > 0:
                 return
-            data = b"".join(self.chunks)
-            self.chunks = []
-            self.missing_bytes = 0
-        elif self.rest:
-            data = self.rest + data
-            self.rest = b""
-        self.last_timestamp_ns = max(self.last_timestamp_ns, now_ns)
-        self.timestamp_field = b"(" + varint(self.last_timestamp_ns)
-        lines = self.lines
+            data = b"".join(self._chunks)
+            self._chunks = []
+            self._missing_bytes = 0
+        elif self._rest:
+            data = self._rest + data
+            self._rest = b""
+        self.batch.advance_clock(now_ns)
+        lines = self._lines
         pos = 0
         end = len(data)
         while pos < end:
             if self.work_left <= 0:
-                self.rest = data[pos:]
+                self._rest = data[pos:]
                 return
             line_end = data.find(CRLF, pos)
             if line_end < 0:
                 if end - pos > CONTROL_LINE_MAX_BYTES:
                     raise ProtocolError("control line is not terminated", line=data[pos : pos + 64])
-                self.rest = data[pos:]
+                self._rest = data[pos:]
                 return
             space = data.rfind(b" ", pos, line_end)
             key = data[pos:space] if space >= 0 else b""
@@ -200,7 +209,7 @@ class Core(LineParser):
             if line is None:
                 text = data[pos:line_end]
                 if not text.startswith((b"MSG ", b"HMSG ")):
-                    self.control.append(text)
+                    self._control.append(text)
                     pos = line_end + 2
                     continue
                 line = self.parse_line(key, text)
@@ -210,21 +219,21 @@ class Core(LineParser):
             start = line_end + 2
             stop = start + size
             if stop + 2 > end:
-                self.chunks = [data[pos:]]
-                self.missing_bytes = stop + 2 - end
+                self._chunks = [data[pos:]]
+                self._missing_bytes = stop + 2 - end
                 return
             kind = line.kind
-            if kind == KIND_PUBLISH and not line.header_bytes and not self.is_traced:
+            if kind == KIND_PUBLISH and not line.header_bytes and not self._is_traced:
                 pos = self.feed_publishes(data, pos, start, stop, line)
                 continue
-            if kind == KIND_ACK and not line.header_bytes and not self.is_traced:
+            if kind == KIND_ACK and not line.header_bytes and not self._is_traced:
                 pos = self.feed_acks(data, pos, start, stop, line.window)
                 continue
             pos = stop + 2
             body = start + line.header_bytes
             if kind == KIND_OTHER:
                 self.work_left -= REQUEST_WORK
-                self.handle(Message(line.sid, line.subject, line.reply, data[start:body], data[body:stop]))
+                self._handle(Message(line.sid, line.subject, line.reply, data[start:body], data[body:stop]))
             elif kind == KIND_PUBLISH:  # traced, or with NATS headers, which STAN ignores
                 self.general_publish(line, data[body:stop])
             elif kind == KIND_ACK:
@@ -268,10 +277,11 @@ class Core(LineParser):
             self.general_publish(line, data[start:stop])
             return stop + 2
 
+        batch = self.batch
         channel = template.channel
         messages = channel.messages
         if not messages:
-            self.dirty.append(channel)
+            batch.channels.append(channel)
             self.work_left -= 1
         add = messages.append
         join = b"".join
@@ -281,16 +291,16 @@ class Core(LineParser):
             channel.renumber()
         table = channel.table
         head = channel.high + template.head
-        stamp = self.timestamp_field
+        stamp = batch.timestamp_field
         add(join((table[seq & 16383], head, data[body:body_end], stamp)))
-        guids = [data[start + len(template.prefix) : guid_end]]
+        guids = [data[start + template.guid_start : guid_end]]
         next_pos = stop + 2
         line_text = data[pos:start]
         if starts(line_text, next_pos):
             # The whole control line repeats, so all offsets are fixed and three comparisons prove a match.
             lead = line_text + template.prefix
             lead_bytes = len(lead)
-            guid_bytes = template.guid_end - len(template.prefix)
+            guid_bytes = template.guid_end - template.guid_start
             to_guid_end = lead_bytes + guid_bytes
             fixed = middle + data[body:at]
             to_body = len(middle)
@@ -329,11 +339,11 @@ class Core(LineParser):
                 next_pos = body_end + tail_bytes
         channel.seq = seq
         count = len(guids)
-        self.batch_bytes += next_pos - pos
+        batch.size += next_pos - pos
         self.received_count += count
         self.received_bytes += count * (stop - start)
         ack_head = template.ack_head
-        acks = self.acks
+        acks = batch.acks
         acks.append(ack_head)
         acks.append((CRLF + ack_head).join(guids))
         acks.append(CRLF)
@@ -401,29 +411,27 @@ class Core(LineParser):
 
         If its encoding is canonical, keep its constant bytes as a template that decodes later publishes faster.
         """
-        self.general_count += 1
         self.work_left -= REQUEST_WORK
         try:
             message = PubMsg.FromString(payload)
         except DecodeError:
-            message = PubMsg()  # `admit` refuses this, because it has no guid
+            message, is_decoded = PubMsg(), False  # `admit` refuses this, because it has no guid
         else:
-            self.received_count += 1
-            self.received_bytes += len(payload)
-            self.observer.published(message)
+            is_decoded = True
+            self._observer.published(message)
         guid = message.guid
         try:
-            channel = self.admit(message, line, payload)
+            channel = self._admit(message, line, payload)
         except RequestError as error:
+            if is_decoded:
+                self.count_publish(payload)
             self.reply_error(line.reply, guid, error.wire_text)
             return
         if channel is NO_CHANNEL:
             return
+        self.count_publish(payload)
         head, body = channel.fields(message.reply, message.data)
-        if not channel.messages:
-            self.dirty.append(channel)
-        channel.add(head, body, self.timestamp_field)
-        self.batch_bytes += len(payload) + 64
+        self.batch.publish(channel, head, body, len(payload))
         if line.reply:
             encoded = guid.encode()
             ack_head = b"PUB %b %d\r\n\n%b" % (
@@ -431,8 +439,14 @@ class Core(LineParser):
                 len(encoded) + 1 + len(varint(len(encoded))),
                 varint(len(encoded)),
             )
-            self.acks += (ack_head, encoded, CRLF)
+            self.batch.acks += (ack_head, encoded, CRLF)
             line.template = learn_template(message, encoded, payload, channel, head, ack_head)
+            self._depend(line, ("channel", channel.name), ("client", message.connID or message.clientID))
+
+    def count_publish(self, payload: bytes) -> None:
+        """Add an accepted or refused publish to the totals for monitoring (O322)."""
+        self.received_count += 1
+        self.received_bytes += len(payload)
 
     def reply_error(self, reply: bytes, guid: str, text: str) -> None:
         """Queue an error PubAck for a refused publish. It is sent immediately, outside any batch (B90).
@@ -441,7 +455,7 @@ class Core(LineParser):
         """
         payload = PubAck(guid=guid, error=text).SerializeToString()
         if reply and len(payload) <= self.max_payload:
-            self.replies.append(b"PUB %b %d\r\n%b\r\n" % (reply, len(payload), payload))
+            self._replies.append(b"PUB %b %d\r\n%b\r\n" % (reply, len(payload), payload))
 
     def general_ack(self, window: AckWindow, payload: bytes) -> None:
         """Process one ack with the protobuf runtime; drop it if it is malformed or for another channel (B110, B111)."""
@@ -449,7 +463,7 @@ class Core(LineParser):
             ack = Ack.FromString(payload)
         except DecodeError:
             ack = Ack()  # matches no channel
-        self.observer.acked(window.subscription_id, ack.subject, ack.sequence)
+        self._observer.acked(window.subscription_id, ack.subject, ack.sequence)
         if ack.subject == window.channel.name and window.ack(ack.sequence):
             self.touch(window)
 
@@ -457,7 +471,7 @@ class Core(LineParser):
         """Note that a subscription's acks changed in this socket read, so that its delivery is checked afterwards."""
         if not window.is_touched:
             window.is_touched = True
-            self.touched.append(window)
+            self._touched.append(window)
 
 
 def _read_varint(data: bytes, at: int, end: int) -> int:

@@ -1,4 +1,4 @@
-"""Assigns sequence numbers to a channel's new messages on the leader, and encodes them as MsgProto. Pure.
+"""A channel's newest sequence number and unproposed messages on the leader, and their encoding as MsgProto. Pure.
 
 The hot path (`server.broker.ingest.core`) updates these objects for every message, so it uses the sentinel NO_CHANNEL
 instead of None.
@@ -43,7 +43,11 @@ class LiveChannel:
             self.high = varint(self.seq >> 14)
 
     def fields(self, reply: str, data: bytes) -> tuple[bytes, bytes]:
-        """Encode a message's subject, reply and data as the `head` and `body` arguments of `add`."""
+        """Encode the fields of a MsgProto that lie between its sequence and its timestamp, as a head and a body.
+
+        The head holds the subject field, the reply field and the data tag. The body holds the length-prefixed data. A
+        message without data has neither a data tag nor a body.
+        """
         head = self.subject_field
         if reply:
             encoded = reply.encode()
@@ -51,18 +55,6 @@ class LiveChannel:
         if not data:
             return head, b""
         return head + b'"', varint(len(data)) + data
-
-    def add(self, head: bytes, body: bytes, timestamp_field: bytes) -> None:
-        """Assign the next sequence number to a message, encode it and append it to `messages`.
-
-        `head` holds the subject field, the reply field and the data tag. `body` holds the length-prefixed data. A
-        message without data has neither a data tag nor a body.
-        """
-        seq = self.seq + 1
-        self.seq = seq
-        if not seq & 16383:
-            self.renumber()
-        self.messages.append(b"".join((self.table[seq & 16383], self.high, head, body, timestamp_field)))
 
 
 NO_CHANNEL: Final = LiveChannel("", 0, 0)

@@ -16,8 +16,9 @@ from store.entries.message import varint
 class Template:
     """The bytes that all publishes from one publisher to one channel share, used to decode them without protobuf.
 
-    A matching payload consists of `prefix`, the guid (up to offset `guid_end`), `middle`, the data with its length, and
-    `suffix`. `head` is the constant part of the stored MsgProto, and `ack_head` is the PubAck frame up to the guid.
+    A matching payload consists of `prefix`, the guid (from `guid_start` to `guid_end`), `middle`, the data with its
+    length, and `suffix`. `head` is the constant part of the stored MsgProto, and `ack_head` is the PubAck frame up to
+    the guid.
     """
 
     def __init__(
@@ -31,6 +32,7 @@ class Template:
         ack_head: bytes,
     ) -> None:
         self.prefix: bytes = prefix
+        self.guid_start: int = len(prefix)
         self.guid_end: int = len(prefix) + guid_bytes
         self.middle: bytes = middle
         self.suffix: bytes = suffix

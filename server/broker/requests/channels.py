@@ -168,14 +168,12 @@ class Channels:
     def open(self, name: str) -> LiveChannel:
         """Allow clients to use a channel whose move here from another Raft cluster is complete, and return it."""
         self.deleting.discard(name)
-        channel = self.by_name[name]
-        channel.renumber()
-        return channel
+        return self.by_name[name]
 
     def close(self, name: str) -> None:
         """Refuse requests for the channel until its deletion is applied or refused (B339)."""
         self.deleting.add(name)
-        self.core.forget_lines()
+        self.core.channel_changed(name)
 
     def delete(self, name: str, done: Callable[[Result], None], *, cost: int = 1) -> None:
         """Propose deleting a channel whose subscriptions are all offline (B336), and call `done` with the result.
@@ -202,6 +200,7 @@ class Channels:
     def _forget(self, name: str) -> None:
         for known, key in ((self.by_name, name), (self.by_folded_name, name.lower()), (self._limits, name)):
             known.pop(key, None)
+        self.core.channel_changed(name)
 
     def created(self, creations: list[Creation], results: list[Result]) -> None:
         """Handle the results of channel creations: log the new channels and unregister the refused ones."""

@@ -9,7 +9,6 @@ from google.protobuf.message import DecodeError
 
 from server.broker.heartbeats.sender import HeartbeatSender
 from server.broker.ingest.batches import Batches
-from server.broker.ingest.core import Core
 from server.broker.requests.awaiting_connect import EarlyRequests
 from server.broker.requests.disconnects import Disconnects
 from server.broker.requests.refusal_log import RefusedRequests
@@ -67,7 +66,6 @@ class Clients:
     """
 
     state: State
-    core: Core
     batches: Batches
     outbox: Outbox
     requests: Requests
@@ -255,7 +253,6 @@ class Clients:
     def _registered(self, request: ConnectRequest, reply: bytes, result: Result, log_text: str) -> None:
         """Reply to a connect request, once Raft has applied or refused the client's registration (B42, B43)."""
         self.connecting.discard(request.clientID)
-        self.core.forget_lines()
         if result == refusals.DUPLICATE_CLIENT_ID:
             # A channel move has meanwhile registered the client's previous connection here, so start over.
             self.connect(Message(0, b"", reply, b"", request.SerializeToString()))

@@ -17,7 +17,6 @@ from typing import Final
 from server.broker.delivery.engine import Engine
 from server.broker.heartbeats.schedule import Heartbeats
 from server.broker.ingest.batches import Batches
-from server.broker.ingest.core import Core
 from server.broker.requests import subscription_log
 from server.broker.requests.subscriptions import Subscriptions
 from server.broker.requests.unapplied import AnySubscription, Unapplied
@@ -38,7 +37,6 @@ class Disconnects:
     """The queue of clients that are being closed, which are processed one at a time."""
 
     state: State
-    core: Core
     batches: Batches
     heartbeats: Heartbeats
     subscriptions: Subscriptions
@@ -68,7 +66,6 @@ class Disconnects:
                 logger.debug("[Client:%s] Closed (Inbox=%s)", client_id, inbox)
             done(result)
 
-        self.core.forget_lines()
         self.heartbeats.stop(client_id)
         self.unapplied.begin_client_close(client_id)
         self._waiting[client_id] = ended

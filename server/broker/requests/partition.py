@@ -8,12 +8,12 @@ the client's connect.
 """
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol
 
-from server.broker.ingest.control_lines import KIND_IGNORED, KIND_PUBLISH, Line
+from server.broker.ingest.control_lines import KIND_PUBLISH, Line
 from server.broker.ingest.core import Core
 from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
 from server.broker.requests.awaiting_connect import EarlyRequests
@@ -86,7 +86,7 @@ class Partition:
     gate: PublishGate
     early: EarlyRequests
     core: Core
-    transits: dict[str, Transit] = field(default_factory=dict)
+    _transits: dict[str, Transit] = field(default_factory=dict)
     """The handlers of requests for the channels that are being moved between Raft clusters, by channel name."""
     connect_if_missed: Callable[[str], None] = lambda _client_id: None
     """Called with a subscribing client's ID, to register the client if this leader missed its connect request."""
@@ -101,16 +101,31 @@ class Partition:
     def open(self, subscribe: Callable[[str], int]) -> frozenset[int]:
         """Subscribe to the publishes for this server's channels, and return the NATS subscription IDs."""
         self._sids = {entry: subscribe(f"{self.gate.publish_prefixes[0]}.{entry}") for entry in self.channels.entries}
-        for channel in self.transits:
+        for channel in self._transits:
             self.open_one(channel, subscribe)
         return frozenset(self._sids.values())
+
+    @property
+    def transits(self) -> Mapping[str, Transit]:
+        """The handlers that `begin_transit` has installed, by channel name."""
+        return self._transits
+
+    def begin_transit(self, channel: str, transit: Transit) -> None:
+        """Pass the client requests for `channel` to `transit`, which replaces any earlier handler."""
+        self._transits[channel] = transit
+        self.core.channel_changed(channel)
+
+    def end_transit(self, channel: str) -> None:
+        """Remove the handler of `channel`, if it has one."""
+        self._transits.pop(channel, None)
+        self.core.channel_changed(channel)
 
     def acked(self, message: Message) -> None:
         """Pass a subscriber's ack to the handler of the move if its channel is being moved to another Raft cluster.
 
         An empty payload is not an ack. It is the "no responders" status that NATS returns for a forwarded ack.
         """
-        transit = self.transits.get(self.core.forwarded_acks.get(message.subject, ""))
+        transit = self._transits.get(self.core.forwarded_acks.get(message.subject, ""))
         if transit is not None and message.payload:
             transit.take(ChannelRequest(ACK, message.subject, message.payload))
 
@@ -118,7 +133,8 @@ class Partition:
         """Subscribe to the publishes for a channel being moved between Raft clusters, unless already subscribed."""
         if not self._sid_of(channel):
             self._sids[channel] = sid = subscribe(f"{self.gate.publish_prefixes[0]}.{channel}")
-            self.core.publish_sids |= {sid}
+            self.core.add_publish_sids([sid])
+            self.core.channel_changed(channel)
 
     def close_one(self, channel: str, unsubscribe: Callable[[int], None]) -> None:
         """Stop receiving publishes for a channel that was moved to another Raft cluster.
@@ -127,7 +143,7 @@ class Partition:
         """
         sid = self._sids.pop(channel, 0)
         if sid:
-            self.core.publish_sids -= {sid}
+            self.core.remove_publish_sid(sid, channel)
             unsubscribe(sid)
 
     def publish(self, channel: str, channel_request: ChannelRequest) -> None:
@@ -176,7 +192,7 @@ class Partition:
 
         If the channel is being moved between Raft clusters, pass the request to the move's handler and return False.
         """
-        transit = None if self._is_forwarded else self.transits.get(channel)
+        transit = None if self._is_forwarded else self._transits.get(channel)
         if transit is None:
             return self.has(channel)
         transit.take(channel_request)
@@ -194,17 +210,14 @@ class Partition:
         is registered.
         """
         name = line.subject[len(self.gate.publish_prefixes[0]) + 1 :].decode(errors="replace")
-        if self._sid_of(name) != line.sid or not (self.has(name) or name in self.transits):
-            line.kind = KIND_IGNORED  # also ignores later publishes with the same control line
-            self._count(payload, -1)
+        if self._sid_of(name) != line.sid or not (self.has(name) or name in self._transits):
+            self.core.ignore(line, name)
             return NO_CHANNEL
         if not self.handles_locally(name, ChannelRequest(PUBLISH, line.reply, payload)):
-            self._count(payload, -1)  # it is counted where it is finally handled
             return NO_CHANNEL
         try:
             return self.gate.admit(message, line, payload, may_be_early=True)
         except UnknownClientError:
-            self._count(payload, -1)  # it is counted when it is retried or refused
             self.hold(
                 message.connID or message.clientID,
                 len(payload),
@@ -214,10 +227,6 @@ class Partition:
             return NO_CHANNEL
 
     def _refuse(self, message: PubMsg, line: Line, payload: bytes) -> None:
-        self._count(payload, 1)
+        self.core.count_publish(payload)
         self.gate.refused.publish(message)
         self.core.reply_error(line.reply, message.guid, responses.INVALID_PUBLISH)
-
-    def _count(self, payload: bytes, number: int) -> None:
-        self.core.received_count += number
-        self.core.received_bytes += number * len(payload)

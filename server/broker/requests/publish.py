@@ -89,15 +89,15 @@ class PublishGate:
 
     def refuse(self, refusal: str) -> None:
         """Refuse all publishes with the error `refusal` from now on, or accept them again if it is empty."""
-        if refusal != self.refusal:
-            self.refusal = refusal
-            self.core.forget_lines()
+        if refusal and not self.refusal:
+            self.core.publishes_refused()
+        self.refusal = refusal
 
     def set_full(self, is_full: bool) -> None:
         """Start or stop refusing publishes because too many are waiting to be written to the Raft log."""
-        if is_full != self.is_full:
-            self.is_full = is_full
-            self.core.forget_lines()
+        if is_full and not self.is_full:
+            self.core.publishes_refused()
+        self.is_full = is_full
 
     def _is_registered(self, message: PubMsg) -> bool:
         """Return whether the publisher is registered, by its connection ID or, if it has none, its client ID (B91)."""

@@ -190,7 +190,7 @@ class Subscriptions:
             for first_seq, messages in self.batches.waiting(channel):
                 if timestamp_ns(messages[0]) < time_ns:
                     return first_seq + bisect_left(messages, time_ns, key=timestamp_ns)
-            return channel.seq + 1 if time_ns > self.core.last_timestamp_ns else applied + 1
+            return channel.seq + 1 if time_ns > self.core.batch.timestamp_ns else applied + 1
 
         try:
             return last_sent_for(

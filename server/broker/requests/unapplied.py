@@ -5,6 +5,7 @@ subscription that is being registered does. An ending subscription is identified
 durable keeps its ID but gets a new ack inbox.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from store.entries.operations import Subscribe
@@ -23,6 +24,8 @@ class Unapplied:
 
     state: State
     """The replicated state (clients, channels and subscriptions) as of the last applied log entry."""
+    on_client_closing: Callable[[str, bytes], None]
+    """Called with the client ID and the connection ID of each client that stops counting as registered."""
     _closing: set[str] = field(default_factory=set)
     """IDs of the clients that are being closed. They already count as unregistered (B345)."""
     contested: set[str] = field(default_factory=set)
@@ -42,6 +45,7 @@ class Unapplied:
     def begin_client_close(self, client_id: str) -> None:
         """Record that the client is being closed."""
         self._closing.add(client_id)
+        self.on_client_closing(client_id, self.state.clients[client_id].conn_id)
 
     def finish_client_close(self, client_id: str) -> None:
         """Record that the client's close was applied, refused or lost."""

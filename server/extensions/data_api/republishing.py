@@ -9,7 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from server.broker.ingest.internal import add_message
 from server.errors import RequestError
 from server.extensions.data_api.context import DataContext, Done
 from server.extensions.data_api.fields import format_value
@@ -160,7 +159,7 @@ class Republisher:
         name, reply = self.destination(message)
         check_target(context, name)
         channel = context.gate.storable(PubMsg(subject=name, reply=reply, data=message.data), name)
-        add_message(context.core, channel, reply, message.data)
+        context.batches.publish(channel, reply, message.data)
 
     def _reply_if_finished(self) -> None:
         """Send the reply once the last chunk has been applied or refused.

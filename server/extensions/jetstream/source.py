@@ -12,7 +12,6 @@ from typing import Final
 
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.core import Core
-from server.broker.ingest.internal import add_message
 from server.broker.ingest.live_channel import LiveChannel
 from server.errors import RequestError
 from server.extensions.jetstream.api import REQUEST_TIMEOUT_S, JetStream, JetStreamError
@@ -201,9 +200,9 @@ class Source:
         )
         stored: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         for _, payload in messages:
-            add_message(self.core, channel, "", payload)
+            self.batches.publish(channel, "", payload)
         position = messages[-1][0]
-        add_message(self.core, positions, self._identity, b"%d" % position)
+        self.batches.publish(positions, self._identity, b"%d" % position)
         self.batches.add(Expire(positions.channel_id, positions.seq), stored.set_result)
         result = await stored
         if isinstance(result, Refusal):

@@ -143,8 +143,7 @@ class MoveContext:
         Does nothing if a newer move of the channel has replaced `transit`.
         """
         if self.partition.transits.get(name) is transit:
-            del self.partition.transits[name]
-            self.core.forget_lines()
+            self.partition.end_transit(name)
 
     async def commit(self, operation: Operation) -> None:
         """Propose `operation` and wait until it and all earlier operations are applied.

@@ -308,9 +308,8 @@ class Donor:
                 context.subject(recipient, f"passed.{client_message.kind}.{name}"), client_message.payload, reply
             )
 
-        context.partition.transits[name] = OutgoingTransit(forward, copy=copy)
+        context.partition.begin_transit(name, OutgoingTransit(forward, copy=copy))
         self._listen_for_acks(name)
-        context.core.forget_lines()
 
     def _listen_for_acks(self, name: str) -> None:
         """Start forwarding the acks of a moving channel's subscribers to the channel's new owner.
@@ -321,7 +320,7 @@ class Donor:
         if isinstance(transit, OutgoingTransit) and name in state.channels:
             known = [state.subscriptions[number] for number in state.channels[name].subscription_ids]
             transit.ack_inboxes = [one.ack_inbox.encode() for one in known if one.is_online]
-            self.context.core.forwarded_acks |= dict.fromkeys(transit.ack_inboxes, name)
+            self.context.core.forward_acks(transit.ack_inboxes, name)
 
     def _taken(self, name: str, copy: int) -> bool:
         """Forward the buffered client messages and delete the local channel, now that its new owner serves it.
@@ -348,7 +347,6 @@ class Donor:
         if self.context.partition.transits.get(name) is transit:
             if name in self._transit_timers:
                 self._transit_timers.pop(name).cancel()
-            for inbox in transit.ack_inboxes:
-                self.context.core.forwarded_acks.pop(inbox, None)
+            self.context.core.stop_forwarding_acks(transit.ack_inboxes)
             self.context.partition.close_one(name, self.context.listener.unsubscribe)
         self.context.end_transit(name, transit)

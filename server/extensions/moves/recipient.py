@@ -169,8 +169,7 @@ class Recipient:
         context = self.context
         await self._copy(name, origin, is_released=False)
         context.partition.open_one(name, context.listener.subscribe)
-        context.partition.transits[name] = IncomingTransit(partial(self._handle, name), context.loop.time)
-        context.core.forget_lines()
+        context.partition.begin_transit(name, IncomingTransit(partial(self._handle, name), context.loop.time))
         await context.barrier()
         # Let the subscription reach all NATS servers: every message sent after the release must also arrive here.
         await asyncio.sleep(PROPAGATION_S)
@@ -278,7 +277,7 @@ class Recipient:
     def _drop(self, name: str) -> None:
         """Discard the partial copy of a channel, because the donor has cancelled the move or deleted the channel."""
         context = self.context
-        context.partition.transits.pop(name, None)
+        context.partition.end_transit(name)
         context.partition.close_one(name, context.listener.unsubscribe)
         for sid in self._ack_sids.pop(name, {}).values():
             context.listener.unsubscribe(sid)
@@ -330,15 +329,10 @@ class Recipient:
 
     async def _add(self, name: str, messages: list[bytes]) -> None:
         """Append `messages` unchanged to the local copy of the channel, and wait until they are applied."""
-        context, core, live = self.context, self.context.core, self.context.channels.by_name[name]
+        context, live = self.context, self.context.channels.by_name[name]
         if context.batches.is_stopped:
             raise asyncio.CancelledError
-        if not live.messages:
-            core.dirty.append(live)
-        live.messages += messages
-        live.seq += len(messages)
-        core.batch_bytes += sum(map(len, messages))
-        core.last_timestamp_ns = max(core.last_timestamp_ns, timestamp_ns(messages[-1]))
+        context.batches.append(live, messages)
         await context.commit(Expire(live.channel_id, 0))  # removes nothing; returns once the messages are applied
 
     async def _mark_lost(self, name: str, last: int, time_ns: int) -> None:
@@ -386,4 +380,4 @@ class Recipient:
         for inbox in channel_moves.ack_inboxes_of(subscriptions):
             if inbox not in known and not inbox.startswith(own):
                 known[inbox] = sid = self.context.listener.listen(inbox, self.context.partition.acked)
-                core.ack_sids |= {sid}
+                core.add_ack_sids([sid])

@@ -111,8 +111,8 @@ class Components:
         (B12).
         """
         self.refused = RefusedRequests(state.channels, monotonic_ns)
-        self.unapplied = Unapplied(state)
-        self.batches = Batches(core, loop)
+        self.unapplied = Unapplied(state, core.client_closed)
+        self.batches = Batches(core, loop, wall_ns)
         heartbeats = Heartbeats(options.hb_interval_ns, options.hb_fail_count)
         port = Port(ports.connection, outbox, self.batches, lease)
         scheduler: Scheduler[Dispatcher] = Scheduler(port, loop, monotonic_ns)
@@ -175,14 +175,14 @@ class Components:
             self.partition = Partition(channels, self.gate, self.early, core)
         is_local = self.partition.has if self.partition is not None else bool  # `bool` accepts every non-empty name
         self.delivery.dead_letter_channels = DeadLetterChannels(
-            core, self.batches, self.gate.storable, is_local, monotonic_ns
+            self.batches, self.gate.storable, is_local, monotonic_ns
         )
         self.subscriptions = Subscriptions(
             store, core, self.channels, self.batches, self.engine, outbox, self.refused, self.unapplied, self.sweeper,
             wall_ns, options.replace_durable, self.partition,
         )  # fmt: skip
         self.departures = Disconnects(
-            state, core, self.batches, heartbeats, self.subscriptions, self.engine, self.unapplied, monotonic_ns
+            state, self.batches, heartbeats, self.subscriptions, self.engine, self.unapplied, monotonic_ns
         )
         self.prober = HeartbeatSender(
             heartbeats=heartbeats,
@@ -196,7 +196,7 @@ class Components:
             confirm=lease.confirm,
         )
         self.clients = Clients(
-            state, core, self.batches, outbox, self.requests, self.prober, self.departures, self.subjects,
+            state, self.batches, outbox, self.requests, self.prober, self.departures, self.subjects,
             self.refused, self.unapplied, self.early, ports.missed,
         )  # fmt: skip
         if self.partition is not None:

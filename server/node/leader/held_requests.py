@@ -6,29 +6,13 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from server.broker.ingest.core import Core
-from server.nats.lobby import Lobby, Publish, Request
+from server.nats.lobby import Lobby, Request
 from server.nats.message import Message
 from server.node.leader.listener import Listener
 from server.protocol.stan_pb2 import ConnectRequest
 
 LOBBY_SID: Final = 0
 """A placeholder NATS subscription ID for the connect requests that were held during startup. Real IDs start at 1."""
-
-
-def serve_publishes(publishes: Iterable[Publish], core: Core) -> None:
-    """Feed the publishes that were buffered while the server was starting to the parser, ahead of all newer data.
-
-    Call this right after subscribing to the publish subjects (`Listener.open_publishes`). The publishes are parsed with
-    the next socket read, at the latest with the PONG that confirms the new leader's NATS subscriptions.
-    """
-    sid = min(core.publish_sids, default=0)  # any publish subscription will do
-    frames = (
-        b"MSG %b %d %b %d\r\n%b\r\n" % (subject, sid, reply, len(data), data) for subject, data, reply in publishes
-    )
-    # The parser's leftover bytes begin at the start of a frame, so complete frames can precede them.
-    core.rest = b"".join((*frames, core.rest, *core.chunks))
-    core.chunks, core.missing_bytes = [], 0
 
 
 def serve_connects(

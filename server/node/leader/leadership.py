@@ -19,7 +19,6 @@ from typing import Final
 
 from server.broker.heartbeats.duplicate_server import refuse_second_server
 from server.broker.ingest import trace
-from server.broker.ingest.callbacks import Observer, admit_nothing, handle_nothing
 from server.broker.ingest.lease_gate import LeaseGate
 from server.broker.ingest.proposer import MESSAGE_MAX_BYTES
 from server.broker.ingest.trace import Trace
@@ -71,12 +70,9 @@ class Leadership:
         self._connected = asyncio.Event()
         self._buffered_frames: list[bytes] = []
         """Outgoing NATS messages that are buffered from a lapse of the leader lease until its renewal."""
-        core.reset_leadership(
-            (self.components.partition or self.components.gate).admit, self.listener.handle, self.components.refused
-        )
         newest_ns = max((one.last_timestamp_ns for one in state.channels.values()), default=0)
-        core.last_timestamp_ns = max(core.last_timestamp_ns, newest_ns)
-        core.wall_ns = ports.wall_ns
+        admit = (self.components.partition or self.components.gate).admit
+        core.begin_leadership(admit, self.listener.handle, self.components.refused, newest_ns)
         self.adopt_trace()
         self._adopt_max_payload()
 
@@ -127,7 +123,7 @@ class Leadership:
         held = [] if ports.lobby is None else await ports.lobby.take_publishes()
         self._stop_if_over()
         self.listener.open_publishes(ports.core, components)
-        held_requests.serve_publishes(held, ports.core)
+        ports.core.prepend_publishes(held)  # parsed with the next read, at the latest with the PONG awaited below
         await self._run_in_slices(components.engine.recover(channels.get))  # slow, so publishes are accepted first
         for extension in components.extensions:  # only now, or a request could remove a channel during its recovery
             extension.listen()
@@ -199,8 +195,7 @@ class Leadership:
         components.clients.refuse_probing()
         components.departures.abort()
         components.proposer.stop()
-        core.forget_lines()  # a read that is still being parsed could use the cached protocol lines
-        core.reset_leadership(admit_nothing, handle_nothing, Observer())
+        core.end_leadership()
         components.flow.end()
         schedule_in_slices(
             chain(components.engine.discard_state(), components.channels.clear_in_steps()),
@@ -297,11 +292,9 @@ class Leadership:
         if not self.lease.confirm():
             return
         core, outbox, components = self._ports.core, self._ports.outbox, self.components
-        if core.replies:
-            outbox.parts += core.replies
-            core.replies = []
-        if core.touched:
-            components.engine.take_acks(core.touched)
+        outbox.parts += core.take_replies()
+        if touched := core.take_touched():
+            components.engine.take_acks(touched)
         components.proposer.kick()
         if components.engine.has_progress:
             components.batches.want_progress()
@@ -340,7 +333,7 @@ class Leadership:
         """Limit the size of a publish to the smallest of NATS's max_payload and the log's and store's size limits."""
         allowed = self._ports.connection.max_payload
         self.components.delivery.max_payload = allowed
-        self._ports.core.max_payload = min(allowed, MESSAGE_MAX_BYTES, self._ports.store.message_max_bytes)
+        self._ports.core.set_max_payload(min(allowed, MESSAGE_MAX_BYTES, self._ports.store.message_max_bytes))
 
     def on_writable(self) -> None:
         """Resume delivering messages to subscribers, because the NATS connection's write buffer has drained."""

@@ -43,9 +43,9 @@ class Listener:
         """Subscribe to the subjects on which clients publish."""
         if components.partition is None:
             publishes = {f"{one.publish_prefix}.>" for one in components.served}
-            core.publish_sids = frozenset(map(self.subscribe, publishes))
+            core.add_publish_sids(map(self.subscribe, publishes))
         else:
-            core.publish_sids = components.partition.open(self.subscribe)
+            core.add_publish_sids(components.partition.open(self.subscribe))
 
     def open(self, core: Core, components: Components) -> None:
         """Subscribe to the NATS subjects on which clients send acks and requests.
@@ -56,9 +56,10 @@ class Listener:
         prefix = f"{subscriptions.ack_inbox_prefix}."
         known = (*core.ack_subjects, *core.forwarded_acks)
         imported = [one.decode() for one in known if not one.startswith(prefix.encode())]
-        core.ack_sids = frozenset(map(self.subscribe, (f"{prefix}*", *imported)))
+        ack_sids = [self.subscribe(one) for one in (f"{prefix}*", *imported)]
+        core.add_ack_sids(ack_sids)
         if components.partition is not None:
-            self._handlers |= dict.fromkeys(core.ack_sids, components.partition.acked)
+            self._handlers |= dict.fromkeys(ack_sids, components.partition.acked)
         handlers: dict[str, Callable[[Message], None]] = {}
         for one in components.served:
             handlers |= {

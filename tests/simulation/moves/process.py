@@ -7,7 +7,7 @@ from random import Random
 from typing import Any, Final
 
 from server.broker.ingest.callbacks import admit_nothing, handle_nothing
-from server.broker.ingest.core import WORK_BUDGET, Core
+from server.broker.ingest.core import Core
 from server.errors import NatsUnavailableError
 from server.nats.outbox import Outbox
 from server.node.leader.leadership import Leadership
@@ -147,7 +147,6 @@ class LeaderProcess:
         self.name = name
         self.loop = LeaderLoop(time, number)
         self.core = Core(admit_nothing, handle_nothing, MAX_PAYLOAD)
-        self.core.work_budget = WORK_BUDGET
         self.connection = Connection(self, nats, name, server)
         self.outbox = Outbox(self.connection.write, self.loop)  # type: ignore[arg-type]  # it has what our code calls
         self.leadership: Leadership | None = None
@@ -173,8 +172,7 @@ class LeaderProcess:
         """Process input as `ClientRouter` does, and return whether any remains."""
         core, leadership = self.core, self.leadership
         core.feed(data, self.wall_ns())
-        lines, core.control = core.control, []
-        for line in lines:
+        for line in core.take_control():
             self.connection.control(line)
         if leadership is not None:
             leadership.finish_iteration()
@@ -183,7 +181,6 @@ class LeaderProcess:
     def connected(self) -> None:
         """Handle a reconnect to NATS."""
         self.core.reset_connection()
-        self.core.forget_lines()
         if self.leadership is not None:
             self.loop.call_soon(self.leadership.on_connected)
 

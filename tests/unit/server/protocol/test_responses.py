@@ -26,7 +26,7 @@ def acks_of(received):
     """Build a batch's PubAck frames, repeating each publish as specified with new GUIDs of the same length."""
     channel = LiveChannel("foo", 1, 0)
     core = Core(lambda _message, _line, _payload: channel, lambda _message: None, MAX_PAYLOAD)
-    core.publish_sids = frozenset((1,))
+    core.add_publish_sids([1])
     expected, data = [], b""
     for number, (reply, guid, count) in enumerate(received):
         for copy in range(count):
@@ -35,7 +35,7 @@ def acks_of(received):
             data += b"MSG p 1 %b %d\r\n%b\r\n" % (reply.encode(), len(payload), payload)
             expected.append((reply, unique))
     core.feed(data, 1)
-    return core.acks, expected
+    return core.batch.acks, expected
 
 
 @given(publishes)

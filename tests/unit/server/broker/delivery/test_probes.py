@@ -140,4 +140,4 @@ def test_many_answers_fit_into_one_loop_iteration(leader):
     """B450: a publish must not be delayed for long by the probe replies for clients that died together."""
     subject = f"{leader.leadership.components.requests.inbox_prefix}.p1-1"
     leader.feed_once(leader.message(subject, b"", "") * 500)
-    assert leader.core.rest == b""
+    assert leader.core._rest == b""

@@ -44,8 +44,9 @@ class Gate:
 def core_and_gate(first_seq: int = 1, max_payload: int = 1024 * 1024) -> tuple[Core, Gate]:
     gate = Gate(first_seq)
     core = Core(gate.admit, gate.messages.append, max_payload)
-    core.publish_sids = frozenset((1,))
-    core.ack_sids = frozenset((2,))
+    core.add_publish_sids([1])
+    core.add_ack_sids([2])
+    core.work_budget = 2**62
     return core, gate
 
 
@@ -128,9 +129,9 @@ def test_records_and_acks_equal_protobuf(runs, sizes, first_seq, effort_max):
     for piece in cut(b"".join(stream), sizes):
         core.feed(piece, NOW)
         while core.work_left <= 0:
-            before = core.general_count
+            before = gate.calls
             core.feed(b"", NOW)
-            assert core.general_count <= before + 1 + effort_max // REQUEST_WORK
+            assert gate.calls <= before + 1 + effort_max // REQUEST_WORK
     for name, published in expected.items():
         wanted = [
             MsgProto(
@@ -140,11 +141,11 @@ def test_records_and_acks_equal_protobuf(runs, sizes, first_seq, effort_max):
         ]
         assert gate.channels[name].messages == wanted
         assert gate.channels[name].seq == first_seq + len(published) - 1
-    assert [ack.guid for _, ack in pub_acks(core.acks)] == accepted
-    assert {(ack.guid, ack.error) for _, ack in pub_acks(core.replies)} == {
+    assert [ack.guid for _, ack in pub_acks(core.batch.acks)] == accepted
+    assert {(ack.guid, ack.error) for _, ack in pub_acks(core.take_replies())} == {
         (g, responses.INVALID_PUBLISH) for g in refused
     }
-    assert [c.name for c in core.dirty] == list(expected)
+    assert [c.name for c in core.batch.channels] == list(expected)
 
 
 @pytest.mark.parametrize("place", [1, 2, 9, 17, 30, 39])
@@ -170,7 +171,7 @@ def test_one_of_another_kind_among_equal_frames(place, odd):
     accepted = [one for one in sent if one.subject == "foo"]  # B90: a subject within that is not the one outside
     stored = [MsgProto.FromString(one) for one in gate.channels["foo"].messages]
     assert [(one.sequence, one.data) for one in stored] == list(enumerate([one.data for one in accepted], 1))
-    assert [ack.guid for _, ack in pub_acks(core.acks)] == [one.guid for one in accepted]
+    assert [ack.guid for _, ack in pub_acks(core.batch.acks)] == [one.guid for one in accepted]
 
 
 def test_equal_publishes_take_the_template_path():
@@ -180,18 +181,8 @@ def test_equal_publishes_take_the_template_path():
         core.feed(
             publish(PubMsg(clientID="a", guid=f"{size:022d}", subject="foo", data=b"z" * size, connID=b"c" * 22)), NOW
         )
-    assert core.general_count == gate.calls == 1
+    assert gate.calls == 1
     assert len(gate.channels["foo"].messages) == 6
-
-
-def test_forgotten_lines_are_checked_again():
-    """B345: after a client connects or closes, every publisher is checked again."""
-    core, gate = core_and_gate()
-    one = publish(PubMsg(clientID="a", guid="g" * 22, subject="foo", data=b"z", connID=b"c" * 22))
-    core.feed(one + one, NOW)
-    core.forget_lines()
-    core.feed(one + one, NOW)
-    assert gate.calls == 2
 
 
 @pytest.mark.parametrize(
@@ -224,10 +215,10 @@ def test_template_never_accepts_appended_fields(suffix):
     stored = [MsgProto.FromString(record) for record in gate.channels["foo"].messages]
     if parsed.subject == "foo":
         assert [one.data for one in stored] == [b"z" * 5, parsed.data, parsed.data]
-        assert [ack.guid for _, ack in pub_acks(core.acks)] == [base.guid, parsed.guid, parsed.guid]
+        assert [ack.guid for _, ack in pub_acks(core.batch.acks)] == [base.guid, parsed.guid, parsed.guid]
     else:
         assert len(stored) == 1
-        assert len(pub_acks(core.replies)) == 2
+        assert len(pub_acks(core.take_replies())) == 2
 
 
 def test_padded_length_takes_the_general_path():
@@ -248,14 +239,14 @@ def test_publish_without_reply_is_stored():
     core, gate = core_and_gate()
     core.feed(publish(PubMsg(clientID="a", guid="g", subject="foo", data=b"z"), reply=b"") * 3, NOW)
     assert len(gate.channels["foo"].messages) == 3
-    assert core.acks == []
+    assert core.batch.acks == []
 
 
 def test_undecodable_publish_is_answered():
     """B25: garbage gets the publish error, with no guid, and the next publish is served."""
     core, gate = core_and_gate()
     core.feed(msg(PREFIX + b"foo", 1, b"r", b"dummy") + publish(PubMsg(guid="g", subject="foo", data=b"1")), NOW)
-    assert pub_acks(core.replies) == [(b"r", PubAck(error=responses.INVALID_PUBLISH))]
+    assert pub_acks(core.take_replies()) == [(b"r", PubAck(error=responses.INVALID_PUBLISH))]
     assert len(gate.channels["foo"].messages) == 1
 
 
@@ -284,7 +275,7 @@ def test_requests_keep_their_place():
     seen: list[int] = []
     gate = Gate()
     core = Core(gate.admit, lambda _message: seen.append(gate.channels["foo"].seq), 1024)
-    core.publish_sids = frozenset((1,))
+    core.add_publish_sids([1])
     one = publish(PubMsg(clientID="a", guid="g" * 22, subject="foo", data=b"z", connID=b"c" * 22))
     core.feed(one * 3 + msg(b"_STAN.sub.c", 5, b"r", b"body") + one * 2 + msg(b"_STAN.sub.c", 5, b"r", b"body"), NOW)
     assert seen == [3, 5]
@@ -296,7 +287,7 @@ def test_half_a_message_is_waited_for():
     core.work_budget = 50
     one = publish(PubMsg(clientID="a", guid="g", subject="foo", data=b"z"))
     core.feed(one[:-5], NOW)
-    core.work_left -= 100
+    core.charge(100)
     core.feed(one[-5:-3], NOW)
     assert core.work_left > 0
 
@@ -321,7 +312,7 @@ def test_control_lines_and_requests_are_handed_on():
         + b"-ERR 'x y'\r\nPONG\r\n+OK\r\n",
         NOW,
     )
-    assert core.control == [b'INFO {"a": 1}', b"PING", b"-ERR 'x y'", b"PONG", b"+OK"]
+    assert core.take_control() == [b'INFO {"a": 1}', b"PING", b"-ERR 'x y'", b"PONG", b"+OK"]
     assert [(m.sid, m.subject, m.reply, m.headers, m.payload) for m in gate.messages] == [
         (5, b"_STAN.sub.c", b"r", b"", b"body"),
         (7, b"_INBOX.t.1", b"", b"NATS/1.0 503\r\n\r\n", b""),
@@ -343,7 +334,7 @@ def test_headers_of_publishes_and_acks_are_stripped():
         core.feed(with_headers(PREFIX + b"foo", 1, b" r", one), NOW)
     core.feed(with_headers(b"_INBOX.a.s", 2, b"", Ack(subject="foo", sequence=2).SerializeToString()), NOW)
     assert [MsgProto.FromString(record).data for record in gate.channels["foo"].messages] == [b"z"] * 3
-    assert [ack.guid for _, ack in pub_acks(core.acks)] == ["g" * 22] * 3
+    assert [ack.guid for _, ack in pub_acks(core.batch.acks)] == ["g" * 22] * 3
     assert sub.pending(1, 3) == [1, 3]
 
 
@@ -373,7 +364,7 @@ def test_lines_of_a_lost_connection_are_forgotten():
     with pytest.raises(ProtocolError):
         core.feed(b"PONG\r\nMSG foo\r\n", NOW)
     core.reset_connection()
-    assert core.control == []
+    assert core.take_control() == []
 
 
 def test_large_message_in_many_reads_is_joined_once():
@@ -392,7 +383,7 @@ def subscription(core: Core, next_seq: int = 1, sent: int = 0) -> AckWindow:
     channel = LiveChannel("foo", 1, next_seq + sent - 1)
     sub = AckWindow(channel, 9, 1024, next_seq)
     sub.sent_to(next_seq + sent)
-    core.ack_subjects[b"_INBOX.a.s"] = sub
+    core.add_window(b"_INBOX.a.s", sub)
     return sub
 
 
@@ -420,8 +411,9 @@ def test_window_equals_a_plain_set(first, sent, runs, sizes):
     assert sub.pending(first, first + sent) == sorted(pending)
     assert sub.pending_count() == len(pending)
     assert sub.floor == (min(pending) if pending else first + sent)
-    assert core.touched in ([], [sub])
-    assert core.touched or len(pending) == sent  # whatever moved is reported
+    touched = core.take_touched()
+    assert touched in ([], [sub])
+    assert touched or len(pending) == sent  # whatever moved is reported
     assert all(sub.is_pending(seq) == (seq in pending) for seq in range(first, first + sent + 3))
 
 

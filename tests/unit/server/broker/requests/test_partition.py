@@ -100,7 +100,7 @@ def test_publish_that_comes_twice_is_stored_once(leader):
         for entry in ("bar.*", "*.baz"):
             line = f"MSG {prefix}bar.baz {sids[prefix + entry]} acks {len(payload)}\r\n"
             leader.feed(line.encode() + payload + b"\r\n")
-            leader.core.forget_lines()  # as it may happen between both
+            leader.core.channel_changed("bar.baz")  # as it may happen between both
     assert [ack.guid for ack in leader.pub_acks()] == ["g0", "g1", "g2"]
     assert leader.channel("bar.baz").last_seq == 3
     assert leader.core.received_count - before == 3
@@ -271,7 +271,8 @@ def test_requests_for_a_channel_that_has_moved_here_may_come_early(leader):
         else:
             roles.partition.request(roles.subscriptions.subscribe, asked)
 
-    roles.partition.transits["foo"] = transit = IncomingTransit(serve, leader.loop.time)
+    transit = IncomingTransit(serve, leader.loop.time)
+    roles.partition.begin_transit("foo", transit)
     transit.open()
     client = Client(leader, "new")
     leader.feed(client.publish_bytes("foo") + client.subscribe_bytes("foo", "in"))

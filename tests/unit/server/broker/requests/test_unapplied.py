@@ -28,7 +28,7 @@ def machine():
 @pytest.fixture
 def unapplied(machine):
     """Nothing is decided yet."""
-    return Unapplied(machine.state)
+    return Unapplied(machine.state, lambda _client_id, _conn_id: None)
 
 
 def applied(machine, subscription_id):

@@ -2,7 +2,6 @@
 
 import pytest
 
-from server.broker.ingest.internal import add_message
 from server.broker.retention.dead_letter_search import SEARCH_MAX_COUNT
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
@@ -345,7 +344,7 @@ def store(leader, name, *replies, data=b"data"):
     """Store a message with each of these reply fields."""
     roles = leader.leadership.components
     for reply in replies:
-        add_message(roles.channels.core, roles.channels.find_or_create(name), reply, data)
+        roles.batches.publish(roles.channels.find_or_create(name), reply, data)
     leader.client(f"publisher-{name}").publish(name)
 
 

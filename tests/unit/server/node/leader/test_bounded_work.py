@@ -141,17 +141,17 @@ class World:
         leader, before = self.leader, self.meter.lines
         with self.meter.counting():
             is_busy = leader.loop.iterate()
-            if data or leader.core.rest:
+            if data or leader.core._rest:
                 leader.feed_once(data)
         leader.nats.writes.clear()
         lines = self.meter.lines - before
         assert lines <= ITERATION_MAX_LINES, f"one iteration ran {lines} lines after: {', '.join(self.history)}"
-        return is_busy or bool(data or leader.core.rest)
+        return is_busy or bool(data or leader.core._rest)
 
     def feed(self, data: bytes) -> None:
         """Let the leader read all of `data`."""
         self.iterate(data)
-        while self.leader.core.rest:
+        while self.leader.core._rest:
             self.iterate()
 
     def run(self, iterations: int) -> None:

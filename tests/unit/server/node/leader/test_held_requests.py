@@ -2,7 +2,7 @@
 
 import pytest
 
-from server.node.leader.held_requests import newest_of_each_client, serve_publishes
+from server.node.leader.held_requests import newest_of_each_client
 from server.protocol.stan_pb2 import ConnectRequest, PubMsg
 from tests.unit.server.broker.ingest.test_core import NOW, PREFIX, core_and_gate, pub_acks, publish
 
@@ -13,9 +13,9 @@ def test_held_publishes_precede_a_half_read_message(cut: int) -> None:
     core, _ = core_and_gate()
     held, later = (PubMsg(clientID="me", guid=guid, subject="foo", data=b"data") for guid in ("held", "later"))
     core.feed(publish(later)[:cut], NOW)
-    serve_publishes([(PREFIX + b"foo", held.SerializeToString(), b"_STAN.acks.x")], core)
+    core.prepend_publishes([(PREFIX + b"foo", held.SerializeToString(), b"_STAN.acks.x")])
     core.feed(publish(later)[cut:], NOW)
-    _, acks = core.take_batch()
+    _, acks = core.batch.take()
     assert [(ack.guid, ack.error) for _, ack in pub_acks(acks)] == [("held", ""), ("later", "")]
 
 

@@ -324,7 +324,7 @@ def test_tracing_ends_with_the_leadership(leader, monkeypatch):
     monkeypatch.setattr("server.broker.ingest.trace.is_enabled", lambda: True)
     leader.lose()
     leader.regain()
-    assert leader.core.is_traced
+    assert leader.core._is_traced
     monkeypatch.setattr("server.broker.ingest.trace.is_enabled", lambda: False)
     leader.lose()
     assert_ended(leader)

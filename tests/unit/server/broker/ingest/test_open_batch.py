@@ -1,6 +1,5 @@
 """Messages that the server generates are stored like published ones."""
 
-from server.broker.ingest.internal import add_message
 from store.entries.operations import Append, Expire
 from tests.support.leader_harness import EPOCH_NS, leading
 from tests.support.moved_loop import NS
@@ -15,10 +14,9 @@ def test_it_is_numbered_and_delivered_like_a_published_one() -> None:
         leader.loop.move(5)
         leader.take()
         channel = leader.leadership.components.channels.find_or_create("foo")
-        add_message(leader.core, channel, "answers", b"mine")
-        add_message(leader.core, channel, "", b"")
-        assert leader.core.batch_bytes > 0
-        leader.leadership.components.batches.kick_soon()
+        leader.leadership.components.batches.publish(channel, "answers", b"mine")
+        leader.leadership.components.batches.publish(channel, "", b"")
+        assert leader.core.batch.size > 0
         leader.loop.run()
         me.publish("foo")
         first, second, third = leader.received("in")
@@ -34,7 +32,7 @@ def test_an_operation_of_the_same_step_is_in_the_same_entry() -> None:
         leader.client().publish("dead")
         leader.log.applied.clear()
         roles = leader.leadership.components
-        add_message(leader.core, roles.channels.find_or_create("foo"), "", b"back")
+        roles.batches.publish(roles.channels.find_or_create("foo"), "", b"back")
         roles.batches.add(Expire(leader.channel("dead").channel_id, 2))
         leader.loop.run()
         moved = next(one for one in leader.log.applied if any(isinstance(step, Expire) for step in one))
@@ -47,8 +45,9 @@ def test_time_does_not_go_back() -> None:
     with leading() as leader:
         leader.client().publish("foo")
         leader.wall_offset_ns -= 60 * NS
-        add_message(leader.core, leader.leadership.components.channels.find_or_create("foo"), "", b"late")
-        leader.leadership.components.batches.kick_soon()
+        leader.leadership.components.batches.publish(
+            leader.leadership.components.channels.find_or_create("foo"), "", b"late"
+        )
         leader.loop.run()
         assert leader.channel("foo").last_seq == 2
         assert leader.channel("foo").last_timestamp_ns >= EPOCH_NS

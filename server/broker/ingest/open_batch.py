@@ -1,0 +1,55 @@
+"""The messages and PubAcks that are being collected for the next log entry. Pure."""
+
+from server.broker.ingest.live_channel import LiveChannel
+from store.entries.message import varint
+
+
+class OpenBatch:
+    """Numbers and timestamps new messages, and holds them until they are taken for a log entry.
+
+    Every message is added by `append`. The only exception is `Core.feed_publishes`, which inlines it for speed.
+    """
+
+    def __init__(self) -> None:
+        self.channels: list[LiveChannel] = []
+        """Exactly those channels whose `messages` are not empty, in the order of their first message."""
+        self.acks: list[bytes] = []
+        """Byte strings that concatenate to the NATS messages that acknowledge the publishes."""
+        self.size: int = 0
+        """The approximate size of the messages and PubAcks, in bytes."""
+        self.timestamp_ns: int = 0
+        """The timestamp that new messages get, in Unix nanoseconds. It never decreases (B203)."""
+        self.timestamp_field: bytes = b"(\0"
+        """`timestamp_ns`, encoded as a field of MsgProto."""
+
+    def advance_clock(self, now_ns: int) -> None:
+        """Timestamp the following messages with `now_ns`, unless an earlier message may have a later timestamp."""
+        if now_ns > self.timestamp_ns:
+            self.timestamp_ns = now_ns
+            self.timestamp_field = b"(" + varint(now_ns)
+
+    def append(self, channel: LiveChannel, messages: list[bytes], size: int) -> None:
+        """Add one or more encoded messages that have the channel's next sequences, and count them as `size` bytes."""
+        if not channel.messages:
+            self.channels.append(channel)
+        channel.messages += messages
+        channel.seq += len(messages)
+        if channel.seq & 16383 < len(messages):
+            channel.renumber()
+        self.size += size
+
+    def publish(self, channel: LiveChannel, head: bytes, body: bytes, size: int) -> None:
+        """Append a message with the next sequence and the current timestamp, given its `LiveChannel.fields`."""
+        message = b"".join((b"\x08", varint(channel.seq + 1), head, body, self.timestamp_field))
+        self.append(channel, [message], size + 64)  # the constant stands for the fields added here and the PubAck
+
+    def take(self) -> tuple[list[tuple[LiveChannel, int, list[bytes]]], list[bytes]]:
+        """Empty the batch. Return a (channel, first sequence, encoded messages) tuple per channel, and the PubAcks."""
+        messages = [(one, one.seq + 1 - len(one.messages), one.messages) for one in self.channels]
+        for channel in self.channels:
+            channel.messages = []
+        acks = self.acks
+        self.channels = []
+        self.acks = []
+        self.size = 0
+        return messages, acks
