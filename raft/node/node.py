@@ -209,6 +209,10 @@ class RaftNode:
         """Return the status, such as free disk space, that each reachable node last announced."""
         return self._messenger.peer_infos()
 
+    def feature_levels(self) -> dict[Member, int]:
+        """Return the feature level of every other member and reachable node. It is 0 for an unreachable member."""
+        return {} if self._peers is None else self._peers.feature_levels()
+
     def is_full(self, member: Member) -> bool:
         """Return whether another node reports that its disk is full (O603)."""
         return self._messenger.is_full(member)

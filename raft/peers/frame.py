@@ -132,6 +132,8 @@ class NodeInfo:
 
     0 means that the node has plenty, or does not report it.
     """
+    feature_level: int = 0
+    """Which log entries the node can apply, or 0 if it does not report that. The application defines the numbers."""
 
 
 def derive_key(secret: bytes, cluster_id: str) -> bytes:
@@ -301,6 +303,7 @@ def encode_info(info: NodeInfo) -> bytes:
         excluded_in_term=info.excluded_in_term,
         space=info.space,
         headroom_mib=info.headroom_mib,
+        feature_level=info.feature_level,
     ).SerializeToString()
 
 
@@ -335,4 +338,5 @@ def decode_info(body: bytes) -> NodeInfo:
         excluded_in_term=encoded.excluded_in_term,
         space=SpaceLevel(min(encoded.space, SpaceLevel.FULL)),  # a later release may define more severe levels
         headroom_mib=encoded.headroom_mib,
+        feature_level=encoded.feature_level,
     )

@@ -1,7 +1,8 @@
 """Tracks the other nodes: which are reachable, which belong to a different cluster, and which are unresponsive.
 
 Nodes of clusters that were formed separately never mix, even if their cluster IDs are equal. A node of such a cluster
-is called foreign, and its messages are dropped. The module performs I/O only through its callbacks.
+is ignored: it counts as unreachable, and its messages are dropped. So is a node whose feature level is too low to apply
+the log. The module performs I/O only through its callbacks.
 """
 
 import logging
@@ -45,6 +46,13 @@ class Network:
 
     This node includes the hash in its periodic status message, so that a mismatch can be detected.
     """
+    feature_level: int = 0
+    """The feature level that this node announces."""
+    accepts_level: Callable[[int], bool] = lambda _level: True
+    """Returns whether a node that announces the given feature level may take part in the cluster.
+
+    It is called when a link comes up, and when a node's status, this node's role or the configuration changes.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,7 +76,7 @@ class PeerPorts:
 
 
 class Peers:
-    """A clustered node's view of the other nodes. It wraps `Links` and filters out nodes of other clusters."""
+    """A clustered node's view of the other nodes. It wraps `Links` and filters out the nodes that are ignored."""
 
     def __init__(
         self,
@@ -84,8 +92,9 @@ class Peers:
         self._peers: tuple[str, ...] = ()
         self._peers_digest = 0
         self._settings_digest = network.settings_digest
-        self._info = NodeInfo()
-        self._foreign: set[Member] = set()
+        self._accepts_level = network.accepts_level
+        self._info = NodeInfo(release=RELEASE, feature_level=network.feature_level)
+        self._ignored: set[Member] = set()
         self._down_since: dict[Member, float] = {}  # infinity once the warning has been logged
         self._links = Links(
             cluster_id=network.cluster_id,
@@ -100,24 +109,30 @@ class Peers:
     # ---- queries
 
     def is_up(self, member: Member) -> bool:
-        """Return whether `member` is reachable and does not belong to a different cluster.
+        """Return whether `member` is reachable and not ignored.
 
         A node that has the member's ID but a different journal (Raft log on disk) does not count as that member.
         """
-        return member not in self._foreign and self._links.is_up(member)
+        return member not in self._ignored and self._links.is_up(member)
 
     def is_alive(self, member: Member) -> bool:
         """Return whether `member` was heard from recently, even if the link is to another process with its node ID."""
         return self._links.is_alive(member)
 
     def up_members(self) -> list[Member]:
-        """Return the reachable nodes, excluding those of a different cluster."""
-        return [member for member in self._links.up_members() if member not in self._foreign]
+        """Return the reachable nodes, excluding the ignored ones."""
+        return [member for member in self._links.up_members() if member not in self._ignored]
 
     def peer_infos(self) -> dict[Member, NodeInfo]:
-        """Return the latest `NodeInfo` of every reachable node, including those of a different cluster."""
+        """Return the latest `NodeInfo` of every reachable node, including the ignored ones."""
         found = ((member, self._links.peer_info(member)) for member in self._links.up_members())
         return {member: info for member, info in found if info is not None}
+
+    def feature_levels(self) -> dict[Member, int]:
+        """Return the feature level of every other member and reachable node. It is 0 for an unreachable member."""
+        members = () if self._configuration is None else self._configuration.members
+        up = {member: info.feature_level for member, info in self.peer_infos().items() if member not in self._ignored}
+        return {member: 0 for member in members if member != self._me} | up
 
     # ---- commands
 
@@ -143,18 +158,16 @@ class Peers:
         wanted = dict.fromkeys((*(member.node_id for member in members), *self._peers, *newcomers))
         self._links.set_targets([one for one in wanted if one != self._me.node_id])
         genesis = b"" if configuration is None else configuration.genesis
-        self._info = NodeInfo(
+        self._info = replace(
+            self._info,
             genesis=genesis,
             is_fresh=is_new,
             peers_digest=self._peers_digest,
-            release=RELEASE,
             settings_digest=self._settings_digest(),
-            space=self._info.space,
-            headroom_mib=self._info.headroom_mib,
         )
         self._links.set_info(self._info)
         for member, info in self.peer_infos().items():
-            self._check_genesis(member, info)
+            self._check_ignored(member, info)
 
     def set_followers(self, leader_term: int, followers: Iterable[Member]) -> None:
         """Set the nodes to which this node replicates in `leader_term`, which is 0 unless this node is the leader."""
@@ -170,7 +183,8 @@ class Peers:
 
         A node that has the member's ID but a different journal (Raft log on disk) does not count as that member.
         """
-        self._links.send(member, message)
+        if member not in self._ignored:
+            self._links.send(member, message)
 
     def receive(self, data: bytes | memoryview) -> None:
         """Process one frame that has arrived from another node."""
@@ -225,31 +239,35 @@ class Peers:
         self._ports.connected(member)
 
     def on_fragment(self, member: Member) -> None:
-        """Report that part of a large message has arrived, unless its sender belongs to a different cluster."""
-        if member not in self._foreign:
+        """Report that part of a large message has arrived, unless its sender is ignored."""
+        if member not in self._ignored:
             self._ports.fragment_received(member)
 
     def on_message(self, member: Member, message: Message) -> None:
-        """Pass a received message to the Raft node, unless its sender belongs to a different cluster."""
-        if member not in self._foreign:
+        """Pass a received message to the Raft node, unless its sender is ignored."""
+        if member not in self._ignored:
             self._ports.message(member, message)
 
     def _update_info(self, member: Member, info: NodeInfo) -> None:
-        self._check_genesis(member, info)
-        if info.excluded_in_term and member not in self._foreign:
+        self._check_ignored(member, info)
+        if info.excluded_in_term and member not in self._ignored:
             self._ports.excluded(info.excluded_in_term)
 
-    def _check_genesis(self, member: Member, info: NodeInfo) -> None:
+    def _check_ignored(self, member: Member, info: NodeInfo) -> None:
         own = b"" if self._configuration is None else self._configuration.genesis
-        if not own or not info.genesis or own == info.genesis:
-            self._foreign.discard(member)
-        elif member not in self._foreign:
-            self._foreign.add(member)
-            logger.error(
-                'ignoring node "%s": it belongs to a separately formed cluster with the same ID; delete the data of'
-                " the cluster that was started by mistake",
-                member.node_id,
-            )
+        is_foreign = own and info.genesis and own != info.genesis
+        if not is_foreign and self._accepts_level(info.feature_level):
+            self._ignored.discard(member)
+        elif member not in self._ignored:
+            self._ignored.add(member)
+            if is_foreign:
+                logger.error(
+                    'ignoring node "%s": it belongs to a separately formed cluster with the same ID; delete the data of'
+                    " the cluster that was started by mistake",
+                    member.node_id,
+                )
+            else:
+                logger.error('ignoring node "%s": it lacks a feature level that the cluster has used', member.node_id)
 
     def _report_unreachable(self, now: float) -> None:
         """Log one warning for each member that has been unreachable for `UNREACHABLE_S` (O415)."""

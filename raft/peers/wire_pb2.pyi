@@ -192,7 +192,7 @@ class FrameHeader(_message.Message):
     def __init__(self, version: _Optional[int] = ..., kind: _Optional[int] = ..., source_node_id: _Optional[str] = ..., source_incarnation: _Optional[str] = ..., source_session: _Optional[int] = ..., destination_node_id: _Optional[str] = ..., destination_session: _Optional[int] = ..., sequence: _Optional[int] = ..., fragment_number: _Optional[int] = ..., fragment_count: _Optional[int] = ..., body_size: _Optional[int] = ..., checksum: _Optional[int] = ...) -> None: ...
 
 class NodeInfo(_message.Message):
-    __slots__ = ("genesis", "is_fresh", "peers_digest", "release", "settings_digest", "excluded_in_term", "space", "headroom_mib")
+    __slots__ = ("genesis", "is_fresh", "peers_digest", "release", "settings_digest", "excluded_in_term", "space", "headroom_mib", "feature_level")
     GENESIS_FIELD_NUMBER: _ClassVar[int]
     IS_FRESH_FIELD_NUMBER: _ClassVar[int]
     PEERS_DIGEST_FIELD_NUMBER: _ClassVar[int]
@@ -201,6 +201,7 @@ class NodeInfo(_message.Message):
     EXCLUDED_IN_TERM_FIELD_NUMBER: _ClassVar[int]
     SPACE_FIELD_NUMBER: _ClassVar[int]
     HEADROOM_MIB_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     genesis: bytes
     is_fresh: bool
     peers_digest: int
@@ -209,4 +210,5 @@ class NodeInfo(_message.Message):
     excluded_in_term: int
     space: int
     headroom_mib: int
-    def __init__(self, genesis: _Optional[bytes] = ..., is_fresh: _Optional[bool] = ..., peers_digest: _Optional[int] = ..., release: _Optional[str] = ..., settings_digest: _Optional[int] = ..., excluded_in_term: _Optional[int] = ..., space: _Optional[int] = ..., headroom_mib: _Optional[int] = ...) -> None: ...
+    feature_level: int
+    def __init__(self, genesis: _Optional[bytes] = ..., is_fresh: _Optional[bool] = ..., peers_digest: _Optional[int] = ..., release: _Optional[str] = ..., settings_digest: _Optional[int] = ..., excluded_in_term: _Optional[int] = ..., space: _Optional[int] = ..., headroom_mib: _Optional[int] = ..., feature_level: _Optional[int] = ...) -> None: ...

@@ -27,6 +27,9 @@ BUILD: Final = "stan_build_info"
 IS_MEMBER: Final = "stan_raft_is_member"
 HAS_LEADER: Final = "stan_leader_known"
 PEER_UP: Final = "stan_raft_peer_up"
+LEVEL: Final = "stan_feature_level"
+LEVEL_USED: Final = "stan_feature_level_used"
+LEVEL_AWAITED: Final = "stan_feature_level_awaited"
 
 STRAGGLER_S: Final = 1.0
 """Seconds to wait for the other nodes once one has responded, so that a hung node does not delay a listing."""
@@ -44,6 +47,7 @@ COLUMNS: Final = (
     Column("LAG", is_number=True, rank=1),
     Column("VERSION", rank=7),
     Column("COMMIT", rank=8),
+    Column("LEVEL", is_number=True, rank=7),
     Column("UPTIME", is_number=True, rank=6),
     Column("CHANS", is_number=True, rank=3),
     Column("CLIENTS", is_number=True, rank=2),
@@ -76,6 +80,10 @@ class NodeStatus:
     version: str | None = None
     commit: str | None = None
     """Short hash of the commit that the node was built from."""
+    feature_level: int | None = None
+    """The feature level that is in effect in the node's cluster."""
+    feature_level_used: int | None = None
+    """The feature level below which no node can be rolled back, or 0."""
     uptime: str | None = None
     channels: int | None = None
     clients: int | None = None
@@ -186,8 +194,9 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None]:
     try:
         serverz = monitor.get_json("/streaming/serverz")
         health, error = monitor.health()
-        samples = monitor.samples((TERM, COMMITTED, APPLIED, LOAD, BUILD, IS_MEMBER, HAS_LEADER))
+        samples = monitor.samples((TERM, COMMITTED, APPLIED, LOAD, BUILD, IS_MEMBER, HAS_LEADER, LEVEL, LEVEL_USED))
         peers = monitor.series(PEER_UP) if _role_name(serverz) == "leader" else []
+        awaited = monitor.series(LEVEL_AWAITED) if peers else []
     except MonitorError as failure:
         return NodeStatus(url=monitor.url, health="unreachable", error=_reason(failure, monitor)), 0, None
     values = {name: sample.value for name, sample in samples.items()}
@@ -195,11 +204,12 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None]:
     if health == "ready" and values.get(HAS_LEADER) == 0:
         health, error = "no leader", "no leader is known"
     applied = values.get(APPLIED)
+    warnings = (_peers_warning(peers), _level_warning(awaited, peers), _load_warning(serverz, values.get(LOAD, 0)))
     node = NodeStatus(
         url=monitor.url,
         health=health,
         error=error,
-        warning="; ".join(filter(None, (_peers_warning(peers), _load_warning(serverz, values.get(LOAD, 0))))),
+        warning="; ".join(filter(None, warnings)),
         cluster_id=serverz["cluster_id"],
         cluster_group=serverz.get("cluster_group", ""),
         node_id=serverz.get("node_id"),
@@ -207,6 +217,8 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None]:
         term=int(values[TERM]) if TERM in values else None,
         version=serverz["version"],
         commit=None if commit == UNKNOWN_COMMIT else commit,
+        feature_level=int(values[LEVEL]) if LEVEL in values else None,
+        feature_level_used=int(values[LEVEL_USED]) if LEVEL_USED in values else None,
         uptime=serverz["uptime"],
         channels=serverz["channels"],
         clients=serverz["clients"],
@@ -222,6 +234,13 @@ def _peers_warning(peers: Sequence[Sample]) -> str:
     """Return a warning about cluster members that the leader cannot reach, even those not listed in `--monitor`."""
     down = ", ".join(f'"{peer.labels["peer"]}"' for peer in peers if not peer.value)
     return f"the leader cannot reach {down}: see `stan-admin cluster peers`" if down else ""
+
+
+def _level_warning(awaited: Sequence[Sample], peers: Sequence[Sample]) -> str:
+    """Return a warning about the reachable nodes that hold back the feature level."""
+    down = {peer.labels["peer"] for peer in peers if not peer.value}
+    old = ", ".join(f'"{one.labels["peer"]}"' for one in awaited if one.labels["peer"] not in down)
+    return f"the next feature level is waiting for {old} to be upgraded: docs/operate/upgrade.md" if old else ""
 
 
 def _load_warning(serverz: Entry, load: float) -> str:
@@ -251,6 +270,7 @@ def _row(node: NodeStatus) -> tuple[str, ...]:
         "-" if node.lag is None else short(node.lag),
         node.version or "-",
         node.commit or "-",
+        str(node.feature_level or "-"),
         uptime(node.uptime or "-"),
         *numbers,
         "-" if node.load is None else f"{node.load:.0%}",

@@ -18,6 +18,7 @@ from server.cluster.connection import RaftConnection
 from server.cluster.members import JOIN_VERSION
 from server.errors import JoinError
 from server.nats.link import NoRespondersError
+from store.entries.operations import FEATURE_LEVEL
 
 logger = logging.getLogger(__name__)
 
@@ -144,7 +145,9 @@ class Bootstrap:
     async def _request_join(self) -> str | None:
         """Try to join for up to `JOIN_INTERVAL_S`. Return the ID of the leader that accepted this node, or None."""
         member = self._node.member
-        request = JoinRequest(version=JOIN_VERSION, node_id=member.node_id, incarnation=member.incarnation)
+        request = JoinRequest(
+            version=JOIN_VERSION, node_id=member.node_id, incarnation=member.incarnation, feature_level=FEATURE_LEVEL
+        )
         loop = self._loop
         until = loop.time() + JOIN_INTERVAL_S
         leader_id = None

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1cserver/cluster/cluster.proto\x12\x11streaming.cluster\"D\n\x0bJoinRequest\x12\x0f\n\x07version\x18\x01 \x01(\r\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\t\"0\n\x0cJoinResponse\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12\x11\n\tleader_id\x18\x02 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1cserver/cluster/cluster.proto\x12\x11streaming.cluster\"[\n\x0bJoinRequest\x12\x0f\n\x07version\x18\x01 \x01(\r\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x13\n\x0bincarnation\x18\x03 \x01(\t\x12\x15\n\rfeature_level\x18\x04 \x01(\r\"0\n\x0cJoinResponse\x12\r\n\x05\x65rror\x18\x01 \x01(\t\x12\x11\n\tleader_id\x18\x02 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,7 +32,7 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'server.cluster.cluster_pb2'
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_JOINREQUEST']._serialized_start=51
-  _globals['_JOINREQUEST']._serialized_end=119
-  _globals['_JOINRESPONSE']._serialized_start=121
-  _globals['_JOINRESPONSE']._serialized_end=169
+  _globals['_JOINREQUEST']._serialized_end=142
+  _globals['_JOINRESPONSE']._serialized_start=144
+  _globals['_JOINRESPONSE']._serialized_end=192
 # @@protoc_insertion_point(module_scope)

@@ -6,14 +6,16 @@ from typing import ClassVar as _ClassVar, Optional as _Optional
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class JoinRequest(_message.Message):
-    __slots__ = ("version", "node_id", "incarnation")
+    __slots__ = ("version", "node_id", "incarnation", "feature_level")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
     version: int
     node_id: str
     incarnation: str
-    def __init__(self, version: _Optional[int] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[str] = ...) -> None: ...
+    feature_level: int
+    def __init__(self, version: _Optional[int] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[str] = ..., feature_level: _Optional[int] = ...) -> None: ...
 
 class JoinResponse(_message.Message):
     __slots__ = ("error", "leader_id")

@@ -15,6 +15,7 @@ from raft.membership import Member, check_member, is_incarnation
 from raft.node import RaftNode
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.cluster.connection import RaftConnection
+from server.cluster.feature_level import FeatureLevel
 from server.cluster.node_ids import is_node_id
 from server.cluster.peers import peers_reply
 from server.config.units import quote
@@ -31,7 +32,9 @@ Change = Callable[[str, MembershipCallback], None]
 class MemberRequests:
     """The subscriptions and handlers for membership requests. They are open only while this node is the leader."""
 
-    def __init__(self, connection: RaftConnection, node: RaftNode, *, allows_changes: bool, transfer: Change) -> None:
+    def __init__(
+        self, connection: RaftConnection, node: RaftNode, level: FeatureLevel, *, allows_changes: bool, transfer: Change
+    ) -> None:
         """Create the handlers without subscribing yet.
 
         `allows_changes` enables operators' add, remove and transfer requests. `transfer` transfers leadership to the
@@ -39,6 +42,7 @@ class MemberRequests:
         """
         self._connection = connection
         self._node = node
+        self._level = level
         self._allows_changes = allows_changes
         self._transfer = transfer
         self._sids: list[int] = []
@@ -82,7 +86,10 @@ class MemberRequests:
             answer = JoinResponse(error=error or "", leader_id=self._node.member.node_id)
             self._connection.publish(reply, answer.SerializeToString())
 
-        self._node.admit(member, done)
+        if self._level.accepts(request.feature_level):
+            self._node.admit(member, done)
+        else:
+            done(f"the cluster has used feature level {self._level.used}, which this node's release lacks: upgrade it")
 
     def _peers(self, _payload: bytes, reply: bytes) -> None:
         if self._node.is_confirmed:  # otherwise there may be a newer leader

@@ -13,6 +13,7 @@ from server.clock import now_ns
 from server.cluster.bootstrap import Bootstrap
 from server.cluster.bootstrap_probe import BootstrapProbe
 from server.cluster.connection import RaftConnection
+from server.cluster.feature_level import FeatureLevel
 from server.cluster.limits import digest_of, limits_mismatch_warning
 from server.cluster.members import Change, MemberRequests
 from server.cluster.snapshots import Snapshots
@@ -21,6 +22,7 @@ from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.nats.connection import ConnectOptions, NatsConnection
 from server.storage.opening import Data
+from store.entries.operations import FEATURE_LEVEL
 
 logger = logging.getLogger(__name__)
 
@@ -62,6 +64,11 @@ class ClusterNode:
             **dialling,
         )
         self._probe = BootstrapProbe(self._connection, server_id, loop, on_fatal)
+        self.level = FeatureLevel(
+            applied=lambda: data.store.state.used_level,
+            announced=lambda: {} if self._node is None else self._node.feature_levels(),
+            is_cluster_group=bool(options.group),
+        )
         secret = options.secret.get_secret_value()
         self.network = Network(
             cluster_id=cluster_id,
@@ -70,6 +77,8 @@ class ClusterNode:
             new_session=self._new_session,
             flush=self._connection.flush,
             settings_digest=lambda: self._limits_digest,
+            feature_level=FEATURE_LEVEL,
+            accepts_level=self.level.accepts,
         )
 
     @property
@@ -103,7 +112,7 @@ class ClusterNode:
         """Begin to form or join the cluster with the newly started `node`. `transfer` handles leadership transfers."""
         self._node = node
         self._members = MemberRequests(
-            self._connection, node, allows_changes=self._options.allow_add_remove_node, transfer=transfer
+            self._connection, node, self.level, allows_changes=self._options.allow_add_remove_node, transfer=transfer
         )
         if self._options.bootstrap and not self._options.peers:
             self._probe.start()
@@ -122,6 +131,7 @@ class ClusterNode:
 
     def on_leadership_lost(self) -> None:
         """Stop handling membership requests, because this node has lost leadership."""
+        self.level.end_leadership()
         if self._members is not None:
             self._members.close()
 

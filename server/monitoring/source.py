@@ -13,6 +13,7 @@ from typing import Final, Protocol
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
 from server.broker.delivery.engine import DeliveryStatistics
+from server.cluster.feature_level import FeatureLevel
 from server.config.model import Options
 from server.extensions.jetstream.status import MirrorOrSource
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
@@ -114,6 +115,7 @@ class Internals:
     """Duration of the longest loop iteration in the last one to two minutes, in seconds."""
     loop_load: float
     """Fraction of the last minute in which the event loop was busy, from 0 to 1."""
+    level: FeatureLevel | None = None
     is_caught_up: bool = True
     """True once this node has had a leader, or been the leader, and has applied all entries committed by then.
 

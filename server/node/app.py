@@ -144,7 +144,7 @@ class Server:
         self._role = role = RaftRole(
             lambda: self._reloader.options, data, cluster, self._ft_group, router, self.shutdown, mirrors, exchange
         )
-        self._source.raft = role.raft
+        self._source.raft, self._source.level = role.raft, role.level
         self._stops.push_async_callback(role.stop)
         if cluster is not None and options.store == "SQL":
             step_down = partial(role.step_down.begin, "this node's database is not responding")

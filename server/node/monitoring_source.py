@@ -13,6 +13,7 @@ from raft.engine import Role
 from raft.node import RaftNode
 from server.broker.delivery.engine import DeliveryStatistics
 from server.clock import now_ns
+from server.cluster.feature_level import FeatureLevel
 from server.cluster.ft.group import FtGroup
 from server.config.model import Options
 from server.extensions.jetstream.mirrors import Mirrors
@@ -57,6 +58,7 @@ class NodeMonitoringSource:
     """The fault tolerance group (an active server and its standbys), or None if this server is not in one."""
     data: Data | None = None
     raft: RaftNode | None = None
+    level: FeatureLevel | None = None
     started_ns: int = 0
     _is_caught_up: bool = False
     _lag_ns: int = 0
@@ -118,6 +120,7 @@ class NodeMonitoringSource:
             last_loop_lag_ns=self._lag_ns,
             longest_iteration_s=self.selector.longest_s,
             loop_load=self._load.share,
+            level=self.level,
             is_caught_up=self._has_caught_up(),
             jetstream=() if leadership is None else _jetstream(leadership),
         )

@@ -14,6 +14,7 @@ from raft.node import NodeEvents, RaftNode
 from server.broker.ingest.commit_gate import CommitGate
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.clock import monotonic_ns, now_ns
+from server.cluster.feature_level import FeatureLevel
 from server.cluster.ft.group import FtGroup
 from server.cluster.node import ClusterNode
 from server.cluster.partitioning.exchange import Exchange
@@ -105,6 +106,7 @@ class RaftRole:
             trailing=trailing,
             timing=None if clustering is None else clustering.timing(),
         )
+        self.level = FeatureLevel(lambda: data.store.state.used_level) if cluster is None else cluster.level
         self._space = SpaceGuard(data, self.raft, router, loop, options())
         self._gate = CommitGate(self.raft.propose, data.store.durable_index, self.raft.fail)
         self.step_down = StepDown(self.raft, loop, end_leadership=self._end_leadership, on_fatal=shutdown.fail)
@@ -200,6 +202,7 @@ class RaftRole:
                     propose=self._gate.propose if store.is_commit_point else self.raft.propose,
                     limit_warnings=self._limit_warnings,
                     extensions=partial(build_extensions, mirrors=self._mirrors),
+                    claim_level=self.level.claim,
                     lobby=self._lobby,
                     missed=None if self._exchange is None else self._exchange.missed,
                     is_clustered=self._cluster is not None,

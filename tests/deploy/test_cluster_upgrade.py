@@ -14,13 +14,17 @@ import pytest
 
 from server.protocol.dead_letter import DeadLetter
 from server.version import COMMIT, COMMIT_VARIABLE
+from store.entries.operations import FEATURE_LEVEL
 from store.machine.state import FormerMember
 from store.store import Store
 from tests.conformance.cluster_steps import end_alike
 from tests.integration.test_client_failover import loaded
+from tests.integration.test_cluster_groups import group_of
+from tests.integration.test_moving_channels import move
 from tests.support.admin_process import in_process
 from tests.support.client_builds import PROGRAMS, python_client
-from tests.support.client_worker import ClientWorker, publish_all
+from tests.support.client_worker import ClientWorker, data_of, publish_all
+from tests.support.nats_process import NatsProcess
 from tests.support.pages import fetch
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
@@ -102,6 +106,12 @@ def roll(nodes: ThreeNodes, release: Release, client: ClientWorker) -> None:
     start(nodes, last, release)
 
 
+def levels(node: ClusterNode) -> tuple[int | None, int | None]:
+    """Return the feature level in effect and the one that was used, as `stan-admin status` shows them."""
+    (status,) = in_process("status", "--json", "--monitor", node.monitoring_url).document
+    return status["feature_level"], status["feature_level_used"]
+
+
 def known_to_both(store: Store) -> str:
     """The store digest without the state that nodes of the former release ignore."""
     for channel in store.state.channels_by_id.values():
@@ -117,13 +127,17 @@ def known_to_both(store: Store) -> str:
 
 
 def test_node_by_node(former: Release, tmp_path: Path) -> None:
-    """Upgrade and downgrade: no acked message is lost, order is preserved, and duplicates are flagged."""
+    """Upgrade and downgrade: no acked message is lost, order is preserved, and duplicates are flagged.
+
+    O690, O693: the new feature level comes into effect, which does not prevent the downgrade.
+    """
     nodes = ThreeNodes()
     for node in nodes.nodes.values():
         node.command, node.environment, node.monitoring_port = former.command, former.environment, free_port()
     with nodes:
         with loaded(PROGRAMS["python"](), nodes, "orders") as client:
             roll(nodes, OURS, client)
+            nodes.wait_until(lambda: levels(nodes.wait_leader()) == (FEATURE_LEVEL, 0), "the level is in effect")
             roll(nodes, former, client)
         asyncio.run(end_alike(nodes, tmp_path, digest=known_to_both))
         assert bad_lines(nodes.nodes.values(), allowed=ALLOWED) == []
@@ -154,6 +168,7 @@ def test_former_nodes_follow_what_operators_change(former: Release, tmp_path: Pa
         ours.options += ("-allow_data_requests",)
         start(nodes, ours, OURS)
         start(nodes, let_lead(nodes, ours, steady), former)
+        assert levels(ours) == (1, 0)
         asyncio.run(bury(nodes, DeadLetter("orders", 1, "d"), DeadLetter("new", 2, "d")))
         for change in (
             ("messages", "copy", "orders", "copies"),
@@ -169,3 +184,29 @@ def test_former_nodes_follow_what_operators_change(former: Release, tmp_path: Pa
             assert done.status == 0, done
         asyncio.run(end_alike(nodes, tmp_path, digest=known_to_both))
         assert bad_lines(nodes.nodes.values(), allowed=ALLOWED) == []
+
+
+@pytest.mark.parametrize("former", ["1a748bf"], indirect=True)
+def test_channel_moves_in_mixed_cluster_groups(former: Release, tmp_path: Path) -> None:
+    """O691, O695: a current node leads two of the former release, as the donor and as the recipient."""
+    with NatsProcess() as nats:
+        eu, us = group_of(nats, tmp_path, "eu", ("orders", "beside")), group_of(nats, tmp_path, "us", ("stock",))
+        nodes = [*eu.nodes.values(), *us.nodes.values()]
+        for node in nodes:
+            node.command, node.environment, node.monitoring_port = former.command, former.environment, free_port()
+        with eu, us, ClientWorker(python_client(), "app") as client:
+            client.connect(nats.url, "app", eu.cluster_id)
+            ours = eu.followers()[0]
+            start(eu, ours, OURS)
+            start(eu, let_lead(eu, ours, client), former)
+            assert levels(ours) == (2, 0)
+            assert "the next feature level is waiting" in in_process("status", "--monitor", ours.monitoring_url).out
+            client.subscribe("all", "orders", "first", durable="d")
+            publish_all(client, "orders", "eu")
+            for count, group in enumerate(("us", "eu"), 1):
+                client.wait_messages("all", count)
+                move(nats.url, "orders", to=group)
+                publish_all(client, "orders", group)
+            assert data_of(client.wait_messages("all", 3)) == ["eu", "us", "eu"]
+            assert all(node.is_running for node in nodes)
+            assert bad_lines(nodes, allowed=ALLOWED) == []

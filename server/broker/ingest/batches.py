@@ -94,6 +94,8 @@ class Batches:
     core: Core
     loop: asyncio.AbstractEventLoop
     wall_ns: Callable[[], int]
+    claim_level: Callable[[int], str]
+    """Returns "" if operations of the given feature level may be proposed from now on, and otherwise the refusal."""
     kick: Callable[[], None] = field(init=False)
     """Callback that proposes the next batch to Raft, unless an earlier log entry is still in flight. It is assigned
     later, because the component that proposes entries is constructed after this object."""
@@ -143,12 +145,16 @@ class Batches:
         `cost` is the time that it takes to apply, measured in ordinary requests.
 
         If the batch is not proposed within `wait_max_s`, the operation is dropped and `done` receives a Refusal. `done`
-        receives a Refusal immediately if the batches are stopped, or if the operation is a connect or subscribe and the
-        backlog is full.
+        receives a Refusal immediately if the batches are stopped, if the operation's feature level is not in effect, or
+        if the operation is a connect or subscribe and the backlog is full.
         """
         if self.is_stopped:
             if done is not None and not self.is_failed:
                 done(Refusal(responses.NOT_LEADER))
+            return
+        if refusal := self.claim_level(operation.level):
+            if done is not None:
+                done(Refusal(refusal))
             return
         if (
             done is not None

@@ -129,6 +129,10 @@ class Proposer:
         self._idle.set()
 
     def _propose(self, sealed: _Sealed) -> None:
+        # Every entry passes here, including the operations that `Batches.add` has not checked.
+        if refusal := self.batches.claim_level(max([one.level for one in sealed.operations])):
+            self._fail(InvariantError(f"an entry would have stopped a cluster member: {refusal}"))
+            return
         parts = self._encode(sealed)
         self._in_flight = True
         try:
@@ -256,7 +260,7 @@ class Proposer:
         self.on_applied(sealed.batch)
 
     def _fail(self, error: InvariantError) -> None:
-        """Stop the node without further replies, because an entry had a result that only a bug can explain."""
+        """Stop the node without further replies, because only a bug can explain an entry or its result."""
         self.batches.stop(is_failed=True)
         self._idle.set()
         self.on_fatal(error)

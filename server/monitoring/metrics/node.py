@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 
 from raft.node.statistics import NodeStatistics
 from server.broker.delivery.engine import DeliveryStatistics
+from server.cluster.feature_level import FeatureLevel
 from server.config.units import SECOND_NS
 from server.monitoring.endpoints.health import ready
 from server.monitoring.source import Health, Internals, StorageStatistics, Traffic
@@ -242,6 +243,20 @@ RAFT: Final[tuple[MetricReader[NodeStatistics], ...]] = (
 RAFT_ROLE: Final = Metric(
     MetricType.GAUGE, "stan_raft_role", "1 for this node's current role, and 0 for the other roles.", ("role",)
 )
+LEVEL: Final[tuple[MetricReader[FeatureLevel], ...]] = (
+    _gauge("stan_feature_level", "The feature level that is in effect in the cluster.", lambda level: level.in_effect),
+    _gauge(
+        "stan_feature_level_used",
+        "The highest feature level from 3 on that has been used, or 0. No node can roll back to a release below it.",
+        lambda level: level.used,
+    ),
+)
+LEVEL_AWAITED: Final = Metric(
+    MetricType.GAUGE,
+    "stan_feature_level_awaited",
+    "1 for each peer that must be upgraded or become reachable before this node's feature level comes into effect.",
+    _PEER,
+)
 PEER_UP: Final = Metric(MetricType.GAUGE, "stan_raft_peer_up", "1 if the peer is responding to this leader.", _PEER)
 PEER_LAG: Final = Metric(
     MetricType.GAUGE,
@@ -377,7 +392,7 @@ def node_metrics() -> Iterator[Metric]:
     """Return the definitions of all node-level metrics, with related ones next to each other."""
     yield from (NSS_INFO, NSS_ACTIVE, *_metrics(NSS_STORED), *_metrics(NSS_TRAFFIC))
     yield from (BUILD_INFO, GROUP_INFO, *_metrics(HEALTH), *_metrics(STORED), *_metrics(TRAFFIC), *_metrics(DELIVERY))
-    yield from (*_metrics(RAFT), RAFT_ROLE, PEER_UP, PEER_LAG, PEER_IN_FLIGHT)
+    yield from (*_metrics(RAFT), RAFT_ROLE, PEER_UP, PEER_LAG, PEER_IN_FLIGHT, *_metrics(LEVEL), LEVEL_AWAITED)
     yield from (*_metrics(STORAGE), JOURNAL_SYNCS, DISK_FREE)
     yield from (*_metrics(NODE), *_metrics(CHILD))
     yield from (PROCESS_START, *_metrics(PROCESS))

@@ -100,6 +100,9 @@ def _node(source: MonitoringSource, server: ServerSummary, internals: Internals,
         texts.append(format_metrics(definitions.DELIVERY, internals.delivery))
     if internals.raft is not None:
         texts.append(_raft(internals.raft))
+    if internals.level is not None:
+        texts.append(format_metrics(definitions.LEVEL, internals.level))
+        texts.append(_each(definitions.LEVEL_AWAITED, [(name, 1) for name in internals.level.awaited()]))
     if internals.storage is not None:
         texts.append(_storage(internals.storage))
     if internals.child is not None:

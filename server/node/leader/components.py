@@ -68,6 +68,8 @@ class NodeServices:
     """Called on every failed attempt to read a message from the store (B238)."""
     extensions: Callable[[BrokerPort, "Components"], Sequence[Extension]]
     """Builds the extensions for one leadership."""
+    claim_level: Callable[[int], str] = lambda _level: ""
+    """`FeatureLevel.claim`. The default suits a node without other cluster members."""
     refusal: str = ""
     """The error with which a new leader refuses publishes because storage is nearly full, or "" to accept them."""
     missed: MissedConnects | None = None
@@ -112,7 +114,7 @@ class Components:
         """
         self.refused = RefusedRequests(state.channels, monotonic_ns)
         self.unapplied = Unapplied(state, core.client_closed)
-        self.batches = Batches(core, loop, wall_ns)
+        self.batches = Batches(core, loop, wall_ns, ports.claim_level)
         heartbeats = Heartbeats(options.hb_interval_ns, options.hb_fail_count)
         port = Port(ports.connection, outbox, self.batches, lease)
         scheduler: Scheduler[Dispatcher] = Scheduler(port, loop, monotonic_ns)

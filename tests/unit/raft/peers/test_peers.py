@@ -20,10 +20,10 @@ class Side:
 
     max_bytes = WIRE_MAX_BYTES
 
-    def __init__(self, sides, me, names="ab", *, genesis=GENESIS):
+    def __init__(self, sides, me, names="ab", *, genesis=GENESIS, level=0):
         self.sides, self.me = sides, me
         self.told, self.changes, self.now = [], 0, 100.0
-        self.settings_digest = 0
+        self.settings_digest = self.level_min = 0
         sides[me.node_id] = self
         self.peers = Peers(
             me,
@@ -34,6 +34,8 @@ class Side:
                 new_session=lambda: next(SESSIONS),
                 flush=lambda: None,
                 settings_digest=lambda: self.settings_digest,
+                feature_level=level,
+                accepts_level=lambda announced: announced >= self.level_min,
             ),
             PeerPorts(
                 connected=lambda other: self.told.append(("connected", other.node_id)),
@@ -256,3 +258,32 @@ def test_deadline_is_that_of_the_links(sides):
     """Ticking at the deadline is enough, and it is never far."""
     first, _ = pair(sides)
     assert first.now < first.peers.next_deadline() <= first.now + SILENCE_S
+
+
+def test_feature_levels_are_those_announced_now(sides):
+    """O690: a joining node counts, a node of another cluster does not, and a member that is down has no level."""
+    first = Side(sides, member("a"), "abc")
+    Side(sides, member("b"), "abc", level=3)
+    Side(sides, member("d"), "a", level=4)
+    Side(sides, member("e"), "a", level=5, genesis=OTHER_GENESIS)
+    run(sides, 1)
+    assert first.peers.feature_levels() == {member("b"): 3, member("c"): 0, member("d"): 4}
+    del sides["b"]
+    run(sides, SILENCE_S + 1)
+    assert first.peers.feature_levels()[member("b")] == 0
+
+
+def test_node_below_the_used_level_is_ignored_until_it_is_upgraded(sides, caplog):
+    """O694: no message passes in either direction, so it gets no entries, snapshots or votes."""
+    first = Side(sides, member("a"), level=3)
+    first.level_min = 3
+    for level, is_accepted in ((3, True), (0, False), (3, True)):
+        second = Side(sides, member("b"), level=level)
+        run(sides, 1)
+        first.peers.send(member("b"), TermNotice(1))
+        second.peers.send(member("a"), TermNotice(2))
+        run(sides)
+        assert first.peers.is_up(member("b")) is is_accepted
+        assert (("a", TermNotice(1)) in second.take()) is is_accepted
+        assert (("b", TermNotice(2)) in first.take()) is is_accepted
+    assert caplog.text.count('ignoring node "b": it lacks a feature level') == 1

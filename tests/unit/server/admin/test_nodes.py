@@ -27,7 +27,7 @@ class Node(Monitor):
         self.document = PAGE | {"node_id": node_id, "role": role} | ({"cluster_group": group} if group else {})
         self.metrics = {"stan_raft_commit_index": committed, "stan_raft_applied_index": applied}
         self.labels, self.verdict = {}, ("ready", "")
-        self.peers = {}
+        self.peers, self.awaited = {}, {}
         if load is not None:
             self.metrics["stan_event_loop_busy_ratio"] = load
 
@@ -43,8 +43,8 @@ class Node(Monitor):
         return {name: Sample(value, self.labels) for name, value in self.metrics.items()}
 
     def series(self, name):
-        assert name == "stan_raft_peer_up"
-        return [Sample(value, {"peer": peer}) for peer, value in self.peers.items()]
+        values = {"stan_raft_peer_up": self.peers, "stan_feature_level_awaited": self.awaited}[name]
+        return [Sample(value, {"peer": peer}) for peer, value in values.items()]
 
 
 class Gone(Monitor):
@@ -107,6 +107,20 @@ def test_member_that_the_leader_cannot_reach():
     node.peers = {"b": 1, "zz": 0}
     assert lines(node)[2:] == ['a: the leader cannot reach "zz": see `stan-admin cluster peers`']
     assert read_nodes([node])[0].is_ready
+
+
+def test_feature_level():
+    """O695: the level is shown, with the nodes that must be upgraded. A node that is down has its own warning."""
+    node = Node("a")
+    node.metrics |= {"stan_feature_level": 2, "stan_feature_level_used": 0}
+    node.peers, node.awaited = {"b": 1, "c": 0}, {"b": 1, "c": 1}
+    head, row, warning = lines(node)
+    assert dict(zip(head.split(), row.split(), strict=True))["LEVEL"] == "2"
+    assert 'the next feature level is waiting for "b" to be upgraded' in warning
+    assert [(one.feature_level_used, one.is_ready) for one in read_nodes([node, Node("b")])] == [
+        (0, True),
+        (None, True),
+    ]
 
 
 def test_who_knows_all_channels():

@@ -41,7 +41,7 @@ class Peer:
             dir=str(home / node_id / "data"),
             cluster=cluster.model_copy(update={"node_id": node_id, "log_path": str(home / node_id / "log")}),
         )
-        self._data: Data | None = None
+        self.data: Data | None = None
         self._cluster: ClusterNode | None = None
         self._raft: RaftNode | None = None
 
@@ -61,7 +61,7 @@ class Peer:
         loop = asyncio.get_running_loop()
         options = self._options.cluster
         assert options is not None
-        self._data = data = open_data(self._options, loop=loop, on_durable=self._durable, on_fatal=self._failed)
+        self.data = data = open_data(self._options, loop=loop, on_durable=self._durable, on_fatal=self._failed)
         self._cluster = cluster = ClusterNode(
             options,
             cluster_id=self._options.cluster_id,
@@ -96,11 +96,11 @@ class Peer:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         assert self._cluster is not None
-        assert self._data is not None
+        assert self.data is not None
         await self._cluster.stop()
         await self.raft.close()
         await self._cluster.close()
-        self._data.close()
+        self.data.close()
         if self.fatal.done():
             self.fatal.exception()
 

@@ -93,6 +93,20 @@ async def test_joining_with_the_id_of_a_running_node(leader: Peer, raw: RawNats,
     assert JoinResponse.FromString(answer.data).error == 'another running node has the id "a"'
 
 
+@pytest.mark.asyncio
+async def test_joining_after_a_level_was_used(leader: Peer, raw: RawNats, cluster_id: str) -> None:
+    """O694: only a node that has the level is accepted."""
+    assert leader.data is not None
+    leader.data.store.state.use_level(3)
+    for level, error in (
+        (0, "the cluster has used feature level 3, which this node's release lacks: upgrade it"),
+        (3, ""),
+    ):
+        request = JoinRequest(version=1, node_id="new", incarnation=INCARNATION, feature_level=level)
+        answer = await raw.request(f"_STAN.raft.{cluster_id}.join", request.SerializeToString())
+        assert JoinResponse.FromString(answer.data).error == error
+
+
 FOREIGN = (
     b"",
     b'{"ID":"x"}',

@@ -17,6 +17,7 @@ from store.entries.operations import (
     GroupProgress,
     LeaderLimits,
     Limits,
+    OfferChannel,
     Progress,
     Subscribe,
 )
@@ -523,3 +524,29 @@ def test_others_come_between_operations_that_wait_for_each_other(leader):
     assert [kinds(operations) for operations in leader.log.applied] == [[Expire], [Append], [Expire], [Expire]]
     assert leader.channel("foo").first_seq == 3
     assert [type(one) for one in results] == [Refusal]  # behind which nothing follows
+
+
+# ---- feature levels
+
+
+def test_operation_above_the_feature_level_is_refused(leader):
+    """O692: the operation is not logged, and other work continues."""
+    batches, results = leader.leadership.components.batches, []
+    batches.claim_level = lambda level: "waiting" if level > 1 else ""
+    batches.add(OfferChannel(1, "us"), results.append)
+    leader.client().publish("foo", 1)
+    assert results == [Refusal("waiting")]
+    logged = {kind for operations in leader.log.applied for kind in kinds(operations)}
+    assert Append in logged
+    assert OfferChannel not in logged
+
+
+def test_no_entry_above_the_feature_level_is_proposed(leader):
+    """O692: an operation that cannot be refused stops the leader instead of the other members."""
+    components = leader.leadership.components
+    components.batches.claim_level = lambda level: "waiting" if level > 1 else ""
+    leader.log.applied.clear()
+    components.channels.receive("foo", 1, "us", lambda _result: None)
+    leader.loop.move(1)
+    assert leader.log.applied == []
+    assert [str(error) for error in leader.fatal] == ["an entry would have stopped a cluster member: waiting"]

@@ -7,8 +7,10 @@ from types import SimpleNamespace
 import pytest
 
 from raft.engine import Role
+from raft.membership import Member
 from raft.node.statistics import NodeStatistics, PeerStatistics
 from server.broker.delivery.engine import DeliveryStatistics
+from server.cluster.feature_level import FeatureLevel
 from server.extensions.jetstream.status import CopyStatus
 from server.monitoring.endpoints.serverz import RUNTIME
 from server.monitoring.metrics.exposition import CONTENT_TYPE
@@ -72,6 +74,7 @@ INTERNALS = Internals(
     last_loop_lag_ns=1_500_000,
     longest_iteration_s=0.012,
     loop_load=0.83,
+    level=FeatureLevel(lambda: 0, lambda: {Member("b", ""): 0}),
     jetstream=(
         SimpleNamespace(copy_status=lambda: CopyStatus("a", "A", "to", 7, 2, "")),
         SimpleNamespace(copy_status=lambda: CopyStatus("b", "B", "from", 7, None, "it is away")),

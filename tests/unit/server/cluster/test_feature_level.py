@@ -1,0 +1,53 @@
+"""Covers server/cluster/feature_level.py."""
+
+import pytest
+
+from raft.membership import Member
+from server.cluster.feature_level import FeatureLevel
+from store.entries.operations import FEATURE_LEVEL
+
+
+def level_of(announced: dict[str, int], *, applied: int = 0, is_cluster_group: bool = False) -> FeatureLevel:
+    """Return a view that follows later changes to `announced`."""
+    return FeatureLevel(
+        lambda: applied, lambda: {Member(name, ""): level for name, level in announced.items()}, is_cluster_group
+    )
+
+
+@pytest.mark.parametrize(
+    ("announced", "applied", "is_cluster_group", "in_effect", "awaited"),
+    [
+        ({}, 0, False, FEATURE_LEVEL, []),
+        ({"b": 99, "c": 99}, 0, False, FEATURE_LEVEL, []),
+        ({"b": 3, "c": 4}, 0, False, 3, []),
+        ({"b": 3, "c": 0}, 0, False, 1, ["c"]),
+        ({"c": 0, "b": 0}, 0, True, 2, ["b", "c"]),
+        ({"b": 3, "c": 0}, 3, False, 3, []),
+    ],
+)
+def test_level_in_effect(announced, applied, is_cluster_group, in_effect, awaited):
+    """O690, O691, O694: the lowest level of all nodes applies, unless a higher one has been used."""
+    level = level_of(announced, applied=applied, is_cluster_group=is_cluster_group)
+    assert (level.in_effect, level.awaited(3)) == (in_effect, awaited)
+    assert level.claim(in_effect) == ""
+
+
+def test_level_is_withdrawn_until_it_is_used():
+    """O692, O693: a node may go down or be rolled back after the level came into effect."""
+    announced = {"b": 3, "c": 3}
+    level = level_of(announced, is_cluster_group=True)
+    assert (level.in_effect, level.claim(2)) == (3, "")
+    announced["c"] = 0
+    assert level.claim(3) == 'feature level 3 is not in effect: waiting for "c" to be upgraded and reachable'
+    assert (level.in_effect, level.used, level.accepts(0)) == (2, 0, True)
+
+
+def test_claim_counts_as_use_until_the_leadership_ends():
+    """O694: an older node must not receive an operation that is queued or proposed, but not applied yet."""
+    announced = {"b": 3}
+    level = level_of(announced)
+    assert level.claim(3) == ""
+    announced["b"] = 0
+    assert (level.claim(3), level.accepts(0), level.accepts(3)) == ("", False, True)
+    level.end_leadership()
+    assert (level.in_effect, level.accepts(0)) == (1, True)
