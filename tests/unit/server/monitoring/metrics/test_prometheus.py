@@ -323,6 +323,8 @@ def test_figures_without_labels(source):
         "stan_delivery_pending_messages": 21,
         "stan_delivery_stalled_subscriptions": 1,
         "stan_delivery_silent_subscriptions": 2,
+        "stan_feature_level": 1,
+        "stan_feature_level_used": 0,
         "stan_raft_term": 7,
         "stan_raft_held": 0,
         "stan_raft_members": 3,
