@@ -35,9 +35,6 @@ class StateMachine(Protocol):
     def apply(self, entries: Iterable[CommittedEntry]) -> Sequence[object]:
         """Apply consecutive entries that start at `last_applied` + 1, and return one result for each.
 
-        Each entry must be applied before the next is taken from the iterator, which ends when its time slice is used
-        up.
-
         A refused operation is reported as a result. Any exception stops the node, and no later entry is applied.
         """
 

@@ -36,6 +36,7 @@ from raft.messages import (
     VoteRequest,
     VoteResponse,
 )
+from raft.state_machine import StateMachine
 
 from .election import Ballot, Stickiness, is_up_to_date
 from .lease import confirmed_until
@@ -55,8 +56,10 @@ class CorePorts:
     """Sends a message to a member. The message must wait until the journal has fsynced the state that it reports."""
     is_up: Callable[[Member], bool]
     """Returns whether the link to a member works in both directions."""
-    apply: Callable[[list[LogEntry]], int]
-    """Applies at least the first of the given committed entries, and returns the last applied index. May propose."""
+    encoded_from: Callable[[int, int], object]
+    """Returns the object that this process encoded into the entry with the given index and term, or None."""
+    applied: Callable[[list[LogEntry]], None]
+    """Called with the entries that a tick has applied. It may propose."""
     may_apply: Callable[[], bool]
     """Returns whether the state machine can apply the next entry.
 
@@ -78,17 +81,14 @@ class RaftCore:
         *,
         me: Member,
         log: Log,
+        store: StateMachine,
         ports: CorePorts,
         applied: Configuration | None,
-        applied_index: int,
         clock: Clock,
         random: RandomSource,
         timing: Timing,
     ) -> None:
-        """`applied` is the cluster membership stored in the state machine as of log entry `applied_index`.
-
-        It is None if the state machine has none, or if it is outdated.
-        """
+        """`applied` is the cluster membership that `store` holds, or None if it has none or an outdated one."""
         self.me = me
         self.claim_space: Callable[[int], bool] = lambda _size: True
         """Returns whether there is disk space for log entries of this many bytes.
@@ -111,20 +111,21 @@ class RaftCore:
         self.consensus = Consensus(
             me=me,
             log=log,
+            store=store,
             ports=EnginePorts(
                 send=ports.send,
                 send_appends=self._send_appends,
                 may_apply=ports.may_apply,
-                apply=ports.apply,
+                encoded_from=ports.encoded_from,
+                applied=self._applied,
                 role_changed=self._role_changed,
             ),
-            applied_index=applied_index,
             clock=clock,
             random=random,
             timing=timing,
         )
         for command, index, _ in log:
-            if index > applied_index and command[:1] == CONFIGURATION:
+            if index > self.consensus.applied_index and command[:1] == CONFIGURATION:
                 self._configurations.added(index, decode_configuration(command[1:]))
         self.consensus.set_configuration(self.configuration)
 
@@ -224,11 +225,8 @@ class RaftCore:
         The log must contain only entry 1, with which every log starts. The new entry has term 0, so that any later
         leader can build on it. It is committed like any other entry.
         """
-        last = self._log[-1].index
-        assert last == 1
-        self._log.add(CONFIGURATION + configuration.encode(), last + 1, 0)
-        self._configurations.added(last + 1, configuration)
-        self._configuration_changed()
+        assert self._log[-1].index == 1
+        self._log_configuration(configuration, 0)
 
     def flush(self) -> None:
         """Send newly proposed entries to the followers."""
@@ -276,11 +274,16 @@ class RaftCore:
         The current configuration must be committed, and the new one must differ from it by one member.
         """
         assert self.is_configuration_committed
-        logged = self.consensus.propose((configuration.encode(),), CONFIGURATION)
-        if logged is not None:
-            self._configurations.added(logged[0], configuration)
-            self._configuration_changed()
-        return logged
+        if not self.consensus.is_leader:
+            return None
+        return self._log_configuration(configuration, self.consensus.term), self.consensus.term
+
+    def _log_configuration(self, configuration: Configuration, term: int) -> int:
+        index = self._log[-1].index + 1
+        self._log.add(CONFIGURATION + configuration.encode(), index, term)
+        self._configurations.added(index, configuration)
+        self._configuration_changed()
+        return index
 
     def excluded(self, term: int) -> None:
         """Record that the leader of `term` counts this node as neither a member nor a learner.
@@ -303,6 +306,8 @@ class RaftCore:
         self._set_sender_members()
 
     def _configuration_changed(self) -> None:
+        if self.consensus.role is Role.CANDIDATE:  # the votes counted so far may be those of former members
+            self.consensus.term_seen(self.me, self.consensus.term + 1)
         self.consensus.set_configuration(self.configuration)
         self._set_sender_members()
         self._ports.configuration_changed()
@@ -428,8 +433,7 @@ class RaftCore:
         if progress is None:
             return
         if self.configuration is not None and member in self.configuration.members:
-            self.consensus.heard(member)
-            self.consensus.set_match(member, progress.match_index)
+            self.consensus.acknowledged(member, progress.match_index)
         sender.send_to(member)
 
     def _snapshot_offer(self, member: Member, message: SnapshotOffer) -> None:
@@ -470,10 +474,6 @@ class RaftCore:
                 leader, AppendResponse(self.consensus.term, index + 1, 0, is_success=True, is_rejection=False)
             )
 
-    def applied(self, index: int) -> None:
-        """Record that all entries up to `index` are applied."""
-        self._configurations.applied(index)
-
     def _vote_request(self, member: Member, message: VoteRequest) -> None:
         consensus = self.consensus
         if message.term < consensus.term:
@@ -489,10 +489,8 @@ class RaftCore:
             return
         if self._votes.term != consensus.term:
             self._votes.open(consensus.term, self.me)
-        configuration = self.configuration
-        if configuration is not None and self._votes.count(member, message.term, configuration):
-            votes = self._votes.voters.intersection(configuration.members)
-            consensus.vote_response(member, message, earlier=len(votes) - 1)
+        if self._votes.count(member, message.term, self.configuration):
+            consensus.vote_response(member, message)
 
     def _pre_vote_request(self, member: Member, message: PreVoteRequest) -> None:
         consensus = self.consensus
@@ -516,6 +514,10 @@ class RaftCore:
                 consensus.elect()
 
     # ---- callbacks of the engine
+
+    def _applied(self, entries: list[LogEntry]) -> None:
+        self._configurations.applied(entries[-1].index)
+        self._ports.applied(entries)
 
     def _send_appends(self) -> None:
         term = self.consensus.term

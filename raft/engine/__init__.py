@@ -1,16 +1,18 @@
-"""Wraps PySyncObj's elections, commit rule and append handling in `Consensus`. No other package imports PySyncObj."""
+"""The PySyncObj state machine (`machine`), behind the interface `Consensus`. No other package imports PySyncObj."""
 
 from .commands import CONFIGURATION, NO_OP, REGULAR
-from .consensus import Consensus
-from .ports import EnginePorts, RandomSource, Role, Timing
+from .consensus import SUCCESS, Consensus
+from .ports import EnginePorts, RandomSource, ResultCallback, Role, Timing
 
 __all__ = [
     "CONFIGURATION",
     "NO_OP",
     "REGULAR",
+    "SUCCESS",
     "Consensus",
     "EnginePorts",
     "RandomSource",
+    "ResultCallback",
     "Role",
     "Timing",
 ]

@@ -1,30 +1,38 @@
-"""Replacements for PySyncObj's node, transport, poller and snapshot serializer."""
+"""This project's implementations of PySyncObj's node, transport and poller."""
 
 from collections.abc import Callable
+from typing import Final
 from zlib import crc32
 
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from raft.errors import InvariantError
 from raft.membership import Member
 
 from .ports import StockMessage
 
 
 class PeerNode(Node):  # type: ignore[misc]  # pysyncobj has no types
-    """A cluster member as a PySyncObj node. Its hash is deterministic, so sets have the same order in every process."""
+    """A peer as PySyncObj sees it. Its hash is deterministic, so sets have the same order in every process."""
 
-    def __init__(self, member: Member) -> None:
-        super().__init__(member.key)
+    def __init__(self, key: str, member: Member | None = None) -> None:
+        super().__init__(key)
         self.member = member
-        self._hash = crc32(member.key.encode())
+        """The cluster member, or None for the two local peers below."""
+        self._hash = crc32(key.encode())
 
     def __hash__(self) -> int:
         return self._hash
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, PeerNode) and bool(self._id == other._id)
+
+
+OWN_JOURNAL: Final = PeerNode("own journal")
+"""The peer that represents this node in quorums. It acknowledges only what is fsynced (`raft.engine.kernel`)."""
+
+COUNTERWEIGHT: Final = PeerNode("counterweight")
+"""A peer that never responds, which cancels PySyncObj's unconditional count of the local node."""
 
 
 class PortTransport(Transport):  # type: ignore[misc]  # pysyncobj has no types
@@ -38,8 +46,16 @@ class PortTransport(Transport):  # type: ignore[misc]  # pysyncobj has no types
 
     def send(self, node: PeerNode, message: StockMessage) -> bool:
         """Pass the message to the callback. The result is always True, and does not guarantee delivery."""
-        self._send(node.member, message)
+        if node.member is not None:
+            self._send(node.member, message)
         return True
+
+    def receive(self, node: PeerNode, message: StockMessage) -> None:
+        self._onMessageReceived(node, message)
+
+    def allow_election(self, *, is_allowed: bool) -> None:
+        """Report a connection, or none. PySyncObj starts an election only while it is connected to a peer."""
+        (self._onNodeConnected if is_allowed else self._onNodeDisconnected)(OWN_JOURNAL)
 
     def destroy(self) -> None:
         """Do nothing, because this transport holds no resources."""
@@ -50,10 +66,3 @@ class NullPoller:
 
     def poll(self, timeout_s: float) -> None:
         """Return immediately."""
-
-
-class RefusingSerializer:
-    """Replaces PySyncObj's pickle-based snapshot serializer, and raises InvariantError on any use."""
-
-    def __getattr__(self, name: str) -> object:
-        raise InvariantError(f"PySyncObj used its own snapshot serializer ({name}), which is disabled")

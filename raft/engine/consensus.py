@@ -1,13 +1,15 @@
-"""The typed interface to PySyncObj, which decides which node is the leader and which entries are committed.
+"""The typed interface to PySyncObj, which elects the leader, decides which entries are committed, and applies them.
 
-The engine holds the role, the term and the commit index, while the log belongs to the journal. All calls must be made
-on one thread. This node counts towards the quorum for an entry only after its journal has fsynced that entry.
+PySyncObj holds the role, the term and the commit index, while the log belongs to the journal. All calls must be made on
+one thread. An election starts only through `elect`, so that a pre-vote can run first (`raft.consensus.election`).
 """
 
-from collections.abc import Iterable
-from typing import Final
+import logging
+import math
+from collections.abc import Sequence
+from typing import Final, cast
 
-from pysyncobj import syncobj
+from pysyncobj import FAIL_REASON, syncobj
 
 from raft.errors import InvariantError
 from raft.journal.log import Log
@@ -19,12 +21,16 @@ from raft.messages import (
     VoteRequest,
     VoteResponse,
 )
+from raft.state_machine import StateMachine
 
-from .adapters import PeerNode, PortTransport
-from .commands import REGULAR
+from . import codec
+from .adapters import OWN_JOURNAL, PeerNode, PortTransport
 from .kernel import Kernel
-from .ports import Clock, EnginePorts, RandomSource, Role, StockMessage, Timing
+from .ports import Clock, EnginePorts, RandomSource, ResultCallback, Role, StockMessage, Timing
 from .self_check import check
+
+SUCCESS: Final[int] = FAIL_REASON.SUCCESS
+"""The second argument of a proposal's callback if the proposal was committed and applied."""
 
 NO_TERM: Final = -1
 """A fake last log term, lower than any real one, for making PySyncObj adopt a new term without voting.
@@ -45,14 +51,16 @@ class Consensus:
         *,
         me: Member,
         log: Log,
+        store: StateMachine,
         ports: EnginePorts,
-        applied_index: int,
         clock: Clock,
         random: RandomSource,
         timing: Timing,
     ) -> None:
         check(syncobj)
         self._me = me
+        self._log = log
+        self._timing = timing
         self._clock = clock
         self._random = random
         self._ports = ports
@@ -62,92 +70,99 @@ class Consensus:
         self._transport = PortTransport(self._send)
         self._install_hooks()
         syncobj.createJournal = _given_journal
-        syncobj.PIPE_NOTIFIER_ENABLED = False
+        syncobj.pickle = codec
         # PySyncObj logs a critical error when an append repeats applied entries, although nothing is truncated.
-        syncobj.logger.disabled = True
+        logging.getLogger(syncobj.__name__).disabled = True
         self._kernel = Kernel(
-            me=PeerNode(me), others=[], transport=self._transport, log=log, ports=ports, timing=timing
+            me=self._node(me), transport=self._transport, log=log, store=store, ports=ports, clock=clock, timing=timing
         )
-        self._kernel.start_after(applied_index)
+        self._kernel.continue_after(store.last_applied()[0])
 
     @property
     def role(self) -> Role:
-        """This node's current Raft role."""
-        return self._kernel.role()
+        return self._kernel.role
 
     @property
     def is_leader(self) -> bool:
         """Whether this node has the leader role. It may serve only after it has applied the entry at `noop_index`."""
-        return self._kernel.is_leader()
+        return self._kernel.role is Role.LEADER
 
     @property
     def term(self) -> int:
-        """The current Raft term."""
-        return self._kernel.term()
+        term: int = self._kernel.raftCurrentTerm
+        return term
 
     @property
     def leader(self) -> Member | None:
         """The leader of the current term, if known."""
-        return self._kernel.leader()
+        leader = self._kernel._getLeader()  # noqa: SLF001  part of PySyncObj's documented interface
+        return None if leader is None else cast("PeerNode", leader).member
 
     @property
     def last_index(self) -> int:
         """The index of the last entry in the log, whether or not it is durable."""
-        return self._kernel.last_index()
+        return self._log[-1].index
 
     @property
     def commit_index(self) -> int:
         """The highest index known to be committed."""
-        return self._kernel.commit_index()
+        index: int = self._kernel.raftCommitIndex
+        return index
 
     @property
     def applied_index(self) -> int:
-        """The index of the last applied entry."""
-        return self._kernel.applied_index()
+        """The index of the last applied entry. It advances after the callback of that entry's proposal."""
+        index: int = self._kernel.raftLastApplied
+        return index
 
     @property
     def noop_index(self) -> int | None:
         """The index of this leader's no-op. Once it is applied, all entries committed in earlier terms are too."""
-        return self._kernel.noop_index()
+        return self._kernel.noop_index
 
     @property
     def has_committed_unapplied(self) -> bool:
         """Whether the next tick has entries to apply."""
-        return self._kernel.commit_index() > self._kernel.applied_index() and self._ports.may_apply()
+        return self._kernel.raftCommitIndex > self._kernel.raftLastApplied and self._ports.may_apply()
 
     @property
     def can_advance(self) -> bool:
         """Whether the next tick has entries to commit or to apply."""
-        return self._kernel.can_commit() or self.has_committed_unapplied
+        return self._kernel.is_tick_useful() or self.has_committed_unapplied
 
     @property
     def is_taking_over(self) -> bool:
         """Whether the leader has asked this node to take over leadership."""
         return self._kernel.is_taking_over()
 
-    def propose(self, parts: Iterable[bytes | memoryview], kind: bytes = REGULAR) -> tuple[int, int] | None:
-        """Append an entry that consists of `parts`. Return its index and term, or None if this node is not the leader.
+    def propose(self, parts: Sequence[bytes | memoryview], callback: ResultCallback | None = None) -> None:
+        """Append an entry that consists of `parts` to the leader's log, through the replicated method.
 
-        The entry is not sent to the followers yet. This method may be called while another entry is being applied.
+        The entry is not sent to the followers yet. This method may be called from the callback of another proposal.
         """
-        return self._kernel.propose(b"".join((kind, *parts)))
+        self._install_hooks()
+        self._kernel.propose(parts, callback)
 
     def tick(self) -> None:
-        """Commit, apply and send whatever is due, but start no election. Exceptions from `apply` propagate."""
+        """Commit, apply and send whatever is due, but start no election. Exceptions from the store propagate."""
         self._install_hooks()
         self._kernel.run_tick()
 
     def elect(self) -> None:
-        """Start an election now."""
-        self._install_hooks()
+        """Start an election now: after a won pre-vote, in a leadership transfer, or as the only member."""
         self._is_forced = self._kernel.is_taking_over()  # PySyncObj clears the flag before it requests votes
-        self._kernel.elect()
+        self._kernel.set_election_deadline(-math.inf)
+        self._transport.allow_election(is_allowed=True)
+        self.tick()
+        self._transport.allow_election(is_allowed=False)
         self._is_forced = False
+        # The own vote may count before its fsync, because the vote requests and every commit wait for that fsync.
+        self._transport.receive(OWN_JOURNAL, {"type": "response_vote", "term": self.term})
 
     def postpone_election(self) -> None:
-        """Restart the election timeout."""
-        self._install_hooks()
-        self._kernel.postpone_election()
+        """Restart the election timeout with a new random duration."""
+        shortest, longest = self._timing.election_min_s, self._timing.election_max_s
+        self._kernel.set_election_deadline(self._clock() + shortest + (longest - shortest) * self._random.random())
 
     @property
     def election_deadline_s(self) -> float:
@@ -192,12 +207,8 @@ class Consensus:
             },
         )
 
-    def vote_response(self, voter: Member, message: VoteResponse, *, earlier: int) -> None:
-        """Count a vote for this candidate. The caller must filter out repeated votes from `voter` in this term.
-
-        `earlier` is the number of votes already counted.
-        """
-        self._kernel.set_votes(earlier)
+    def vote_response(self, voter: Member, message: VoteResponse) -> None:
+        """Count a vote for this candidate. The caller must filter out repeated votes, and those of non-members."""
         self._receive(voter, {"type": "response_vote", "term": message.term})
 
     def timeout_now(self, leader: Member, message: TimeoutNow) -> None:
@@ -212,33 +223,27 @@ class Consensus:
 
     def set_configuration(self, configuration: Configuration | None) -> None:
         """Set the members that count towards quorums from now on."""
-        self._install_hooks()
         members = () if configuration is None else configuration.members
-        others = [self._node(member) for member in members if member != self._me]
-        self._kernel.set_members(others, is_member=self._me in members)
+        self._kernel.set_voters(OWN_JOURNAL if member == self._me else self._node(member) for member in members)
 
-    def set_match(self, member: Member, index: int) -> None:
-        """Record that a voting member has acknowledged, in this term, that all entries up to `index` are durable."""
-        self._kernel.set_match(self._node(member), index)
-
-    def heard(self, member: Member) -> None:
-        """Record that a voting member has responded in this term."""
-        self._install_hooks()
-        self._kernel.heard(self._node(member))
+    def acknowledged(self, member: Member, index: int) -> None:
+        """Record that a voting member has responded in this term, and that its log is durable up to `index`."""
+        self._kernel.acknowledged(self._node(member), index, self._clock())
 
     def raise_commit(self, index: int) -> None:
         """Raise the commit index to at least `index`, which must not be beyond the end of the log."""
+        assert index <= self.last_index
         self._kernel.raise_commit(index)
 
     def installed(self, index: int) -> None:
         """Record that the state machine was replaced by a snapshot that ends at `index`."""
-        self._kernel.installed(index)
+        self._kernel.continue_after(index)
 
     # Calls to and from PySyncObj.
 
     def _receive(self, member: Member, message: StockMessage) -> None:
         self._install_hooks()
-        self._transport._onMessageReceived(self._node(member), message)  # noqa: SLF001  no public equivalent
+        self._transport.receive(self._node(member), message)
 
     def _send(self, member: Member, message: StockMessage) -> None:
         match message:
@@ -258,7 +263,7 @@ class Consensus:
     def _node(self, member: Member) -> PeerNode:
         node = self._nodes.get(member)
         if node is None:
-            node = self._nodes[member] = PeerNode(member)
+            node = self._nodes[member] = PeerNode(member.key, member)
         return node
 
     def _install_hooks(self) -> None:

@@ -12,6 +12,9 @@ from raft.messages import Message
 StockMessage: TypeAlias = dict[str, object]
 """A PySyncObj message. Its `type` is request_vote, response_vote, append_entries, next_node_idx or timeout_now."""
 
+ResultCallback: TypeAlias = Callable[[object, int], None]
+"""PySyncObj's callback for a proposal. It receives the store's result, and `SUCCESS` or the reason for a failure."""
+
 Clock: TypeAlias = Callable[[], float]
 """A function that returns the monotonic time in seconds."""
 
@@ -73,11 +76,11 @@ class EnginePorts:
     may_apply: Callable[[], bool]
     """Returns whether the state machine can accept the next entry. False while it is full or needs a snapshot."""
 
-    apply: Callable[[list[LogEntry]], int]
-    """Applies at least the first of the given committed entries, in order, and returns the last applied index.
+    encoded_from: Callable[[int, int], object]
+    """Returns the object that this process encoded into the entry with the given index and term, or None."""
 
-    The remaining entries are passed again in a later call. The callback may propose. An exception aborts the tick.
-    """
+    applied: Callable[[list[LogEntry]], None]
+    """Called with the entries that a tick has applied, after the callbacks of their proposals. It may propose."""
 
     role_changed: Callable[[Role, Role], None]
     """Called with the old and the new role, before the engine acts in the new role."""

@@ -12,43 +12,21 @@ from raft.errors import SelfCheckError
 
 ALLOWED_VERSION: Final = "0.3.17"
 
-MODULE_NAMES: Final = ("SyncObj", "createJournal", "monotonicTime", "random", "PIPE_NOTIFIER_ENABLED", "VERSION")
-"""The globals of `pysyncobj.syncobj` that the engine replaces or uses."""
+REPLACED_GLOBALS: Final = ("createJournal", "monotonicTime", "pickle", "random")
+"""The globals of `pysyncobj.syncobj` that the engine replaces."""
 
-OVERRIDDEN_METHODS: Final = (
-    "_SyncObj__applyLogEntries",
-    "_SyncObj__connectedToAnyone",
-    "_SyncObj__getCurrentLogIndex",
-    "_SyncObj__onBecomeLeader",
-    "_SyncObj__sendAppendEntries",
-    "_SyncObj__tryLogCompaction",
-    "_applyCommand",
-    "_checkCommandsToApply",
-)
-"""The private PySyncObj methods that this project's subclass, `Kernel`, overrides.
+PRIVATE_METHODS: Final = ("_SyncObj__getEntries", "_SyncObj__sendAppendEntries", "_checkCommandsToApply")
+"""The private methods that `Kernel` overrides or calls. An override of a renamed method would be ignored silently."""
 
-If the library renamed one, the override would be ignored and the library's own code would run unnoticed.
-"""
-
-CALLED_METHODS: Final = ("_SyncObj__generateRaftTimeout", "_SyncObj__getEntries", "_SyncObj__setState", "doTick")
-"""The PySyncObj methods that the engine calls, or relies on the library to call."""
-
-ASSIGNED_ATTRIBUTES: Final = (
+PRIVATE_ATTRIBUTES: Final = (
     "_SyncObj__lastResponseTime",
     "_SyncObj__newAppendEntriesTime",
-    "_SyncObj__noopIDx",
     "_SyncObj__otherNodes",
     "_SyncObj__raftCommitIndex",
-    "_SyncObj__raftCurrentTerm",
     "_SyncObj__raftElectionDeadline",
     "_SyncObj__raftLastApplied",
-    "_SyncObj__raftLeader",
-    "_SyncObj__raftLog",
     "_SyncObj__raftMatchIndex",
-    "_SyncObj__raftState",
-    "_SyncObj__serializer",
     "_SyncObj__transferInProgress",
-    "_SyncObj__votesCount",
     "_poller",
 )
 """The attributes that must appear in `SyncObj.__init__`, because the engine reads or replaces them."""
@@ -59,11 +37,9 @@ def check(module: ModuleType) -> None:
     version = getattr(module, "VERSION", None)
     if version != ALLOWED_VERSION:
         raise SelfCheckError(f"pysyncobj {version} is installed; allowed: exactly {ALLOWED_VERSION}")
-    missing = _absent(MODULE_NAMES, vars(module))
-    if "SyncObj" not in missing:
-        methods = vars(module.SyncObj)
-        missing += _absent(OVERRIDDEN_METHODS + CALLED_METHODS, methods)
-        missing += _absent(ASSIGNED_ATTRIBUTES, methods["__init__"].__code__.co_names)
+    missing = _absent(REPLACED_GLOBALS, vars(module))
+    missing += _absent(PRIVATE_METHODS, vars(module.SyncObj))
+    missing += _absent(PRIVATE_ATTRIBUTES, module.SyncObj.__init__.__code__.co_names)
     if missing:
         raise SelfCheckError(
             f"pysyncobj {version} lacks {', '.join(missing)}; allowed: an unmodified pysyncobj {ALLOWED_VERSION}"

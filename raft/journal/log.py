@@ -9,7 +9,6 @@ Rules:
   Log Matching), and the detached entries are restored unless an added entry conflicts with them.
 - Records accumulate until `take` returns them as a write group. Only one write group is in flight at a time, and `done`
   reports that it is on stable storage.
-- PySyncObj installs a snapshot by calling `clear` and then `add` twice. These three calls are recorded as one reset.
 
 Invariants: indexes are consecutive. `durable_index` never exceeds the last index, so a truncation can lower it.
 """
@@ -50,7 +49,7 @@ ENTRY_OVERHEAD_BYTES: Final = 138
 """Memory in bytes that an entry uses besides its command: the tuple, two integers and the bytes header (measured)."""
 
 KEPT_ENTRIES_MIN: Final = 2
-"""Minimum number of entries that a trim leaves, because PySyncObj reads the last two entries."""
+"""Minimum number of entries that a trim leaves, which equals the number of placeholders after a reset."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -94,8 +93,6 @@ class Log:
         self._truncated_index: int | None = None  # lowest index truncated by the current append
         self._detached: list[LogEntry] = []  # the tail that the current append has detached
         self._restored_count = 0  # number of entries at the start of `_detached` that are back in the log
-        # Index and term of the entries added since `clear`; None unless a reset is in progress.
-        self._reset_entries: list[tuple[int, int]] | None = None
 
         self._pending: list[bytes] = []
         self._lsn = self._synced = 0
@@ -130,9 +127,6 @@ class Log:
         validate entries from other nodes first.
         """
         entries = self._entries
-        if self._reset_entries is not None:
-            self._add_to_reset(index, term)
-            return
         if self._detached and self._restore_if_same(index, term):
             return
         if entries:
@@ -152,11 +146,6 @@ class Log:
         self._pending.append(command)
         self._lsn += 1
 
-    def clear(self) -> None:
-        """Start resetting the log to a snapshot. The next two calls must `add` the snapshot's last two entries."""
-        assert not self._detached
-        self._reset_entries = []
-
     def deleteEntriesFrom(self, position: int) -> None:  # noqa: N802
         """Delete the entries from `position` onwards.
 
@@ -174,11 +163,6 @@ class Log:
             self._detached, self._restored_count = tail, 0
         elif tail:
             self._truncated(tail)
-
-    def deleteEntriesTo(self, position: int) -> None:  # noqa: N802
-        """Trim the entries before `position`."""
-        if self._entries:
-            self.trim(self._entries[0].index + position)
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803
         """Record the current term, and the candidate that this node voted for in it."""
@@ -212,9 +196,6 @@ class Log:
 
     def onOneSecondTimer(self) -> None:  # noqa: N802
         """Do nothing: records are written as soon as they are produced, so no periodic flush is needed."""
-
-    def _destroy(self) -> None:
-        """Do nothing: the journal writer owns and closes the files."""
 
     # AppendEntries messages from the leader.
 
@@ -284,19 +265,6 @@ class Log:
         self._is_reset, self._is_trimmed = True, False
         self._emit(encode_reset(index, term, prev_term))
 
-    def _add_to_reset(self, index: int, term: int) -> None:
-        assert self._reset_entries is not None
-        self._reset_entries.append((index, term))
-        if len(self._reset_entries) == KEPT_ENTRIES_MIN:
-            (previous_index, previous_term), _ = self._reset_entries
-            self._reset_entries = None
-            if previous_index + 1 != index:
-                raise InvariantError(
-                    f"cannot reset the log to a snapshot: its last entries, {previous_index} and {index},"
-                    " are not consecutive"
-                )
-            self.reset(index, term, previous_term)
-
     def trim(self, index: int) -> None:
         """Discard the entries below `index`, but keep at least the last two.
 
@@ -362,7 +330,6 @@ class Log:
         """
         assert self._taken is None
         assert not self._is_appending
-        assert self._reset_entries is None
         if not self._pending:
             return None
         self.record_trim()

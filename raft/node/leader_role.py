@@ -80,12 +80,11 @@ class LeaderRole:
         if not self.is_serving or self.is_stopped:
             leader = self._consensus.leader
             raise NotLeaderError(None if self.is_stopped or leader is None else leader.node_id)
-        logged = self._consensus.propose(parts)
-        assert logged is not None
-        self._proposals.add(*logged, done, encoded_from)
+        index = self._consensus.last_index + 1
+        self._consensus.propose(parts, self._proposals.add(index, self._consensus.term, done, encoded_from))
         self._core.flush()
         self._driver.write()
-        return logged[0]
+        return index
 
     def response_received(self) -> None:
         """After an append response, renew the lease and continue any leadership transfer or membership change."""

@@ -27,7 +27,6 @@ from raft.snapshot.exchange import SnapshotExchange, SnapshotPorts
 from raft.space import SpaceLevel
 from raft.state_machine import PreparedSnapshot, StateMachine
 
-from .applier import Applier
 from .driver import Driver
 from .events import NodeEvents
 from .leader_role import LeaderRole
@@ -78,8 +77,7 @@ class RaftNode:
         self._trailing_bounds = TrailingBounds(0, 0) if network is None else trailing or TrailingBounds()
         # If not 0, the store lacks entries up to this index that the log lacks too, so it needs a snapshot.
         self._missing_up_to = align_journal(log, *state_machine.last_applied(), can_fetch=snapshots is not None)
-        self._applier = Applier(state_machine, self._loop.time, self._proposals.encoded_from)
-        self._trailing = TrailingEntries(log, self._applier.index)
+        self._trailing = TrailingEntries(log, self.last_applied)
         self._peers: Peers | None = None
         if network is not None:
             ports = PeerPorts(
@@ -101,18 +99,19 @@ class RaftNode:
         self._core = RaftCore(
             me=member,
             log=log,
+            store=state_machine,
             ports=CorePorts(
                 send=self._messenger.send,
                 is_up=self._messenger.is_up,
-                apply=self._apply,
-                may_apply=lambda: not self._missing_up_to and not state_machine.is_full(),
+                encoded_from=self._proposals.encoded_from,
+                applied=self._applied,
+                may_apply=lambda: not (self._missing_up_to or state_machine.is_full() or self._driver.is_closed),
                 role_changed=self._role_changed,
                 snapshot_needed=self._snapshot_needed,
                 configuration_changed=self._configuration_changed,
             ),
             # A store that needs a snapshot may hold an outdated configuration.
             applied=None if self._missing_up_to else decode_optional_configuration(state_machine.configuration()),
-            applied_index=self._applier.index,
             clock=self._loop.time,
             random=Random(SystemRandom().getrandbits(64)) if random is None else random,  # noqa: S311  only for jitter
             timing=self._timing,
@@ -178,7 +177,7 @@ class RaftNode:
     @property
     def last_applied(self) -> int:
         """The index of the last entry that was applied to the state machine."""
-        return self._applier.index
+        return self._state_machine.last_applied()[0]
 
     @property
     def is_serving(self) -> bool:
@@ -230,7 +229,7 @@ class RaftNode:
             last_index=self._consensus.last_index,
             durable_index=self._log.durable_index,
             commit_index=self._consensus.commit_index,
-            last_applied=self._applier.index,
+            last_applied=self.last_applied,
             waiting_proposals=len(self._proposals),
             journal_bytes_in_memory=self._log.bytes_in_memory,
             ticks=self._driver.ticks,
@@ -380,17 +379,12 @@ class RaftNode:
 
     # ---- callbacks of the core
 
-    def _apply(self, entries: list[LogEntry]) -> int:
-        results = self._applier.apply(entries)
-        entries = entries[: len(results)]
-        index = self._applier.index
+    def _applied(self, entries: list[LogEntry]) -> None:
+        index = entries[-1].index
         self._trailing.applied(index, len(entries), sum(len(command) for command, _, _ in entries))
-        self._core.applied(index)
-        self._proposals.settle(entries, results)
         if any(command[:1] == CONFIGURATION for command, _, _ in entries):
             self._leader_role.advance_admission()
         self._leader_role.begin_if_ready(index)
-        return index
 
     def _role_changed(self, old: Role, new: Role) -> None:
         engine_logger.info("role changed from=%s to=%s term=%d", old.name, new.name, self._consensus.term)
@@ -413,7 +407,7 @@ class RaftNode:
 
         The snapshot is discarded if this node has already applied its last entry.
         """
-        if self._driver.is_closed or prepared.index <= self._applier.index:
+        if self._driver.is_closed or prepared.index <= self.last_applied:
             prepared.discard()
             return
         index, term = prepared.index, prepared.term
@@ -421,7 +415,6 @@ class RaftNode:
         try:
             assert self._exchange is not None
             self._exchange.ports.install(prepared)
-            self._applier.restored(index, term)
             self._missing_up_to = 0
             self._core.installed(index, term, decode_optional_configuration(self._state_machine.configuration()))
             self._trailing = TrailingEntries(self._log, index)

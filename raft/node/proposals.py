@@ -1,14 +1,16 @@
 """Tracks proposed entries, and reports the outcome of each to its callback exactly once. Pure.
 
-Proposals are kept in log order, so their outcomes are reported in log order too.
+PySyncObj reports the result of an applied entry, but nothing when the leadership ends first. In that case the waiting
+proposals complete as `Unknown`, and any later report about them is ignored. Outcomes are reported in log order.
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeAlias
 
-from raft.journal.log import LogEntry
+from raft.engine import SUCCESS, ResultCallback
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,37 +35,28 @@ class Proposals:
     """The log entries that this node has proposed as leader and whose callbacks are still waiting for an outcome."""
 
     def __init__(self) -> None:
-        self._waiting: deque[tuple[int, int, Done]] = deque()
-        self._encoded_from: dict[tuple[int, int], object] = {}
+        self._waiting: deque[tuple[tuple[int, int], Done, object]] = deque()
+        """The index and term of each entry, which identify it (Raft paper, section 5.3), and the arguments of `add`."""
 
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def add(self, index: int, term: int, done: Done, encoded_from: object = None) -> None:
-        """Register `done` for the outcome of the entry at `index`, which must be higher than every waiting index."""
-        assert not self._waiting or self._waiting[-1][0] < index
-        self._waiting.append((index, term, done))
-        self._encoded_from[index, term] = encoded_from
+    def add(self, index: int, term: int, done: Done, encoded_from: object = None) -> ResultCallback:
+        """Register `done` for the outcome of the next entry, and return the callback to pass to PySyncObj."""
+        assert not self._waiting or self._waiting[-1][0] < (index, term)
+        self._waiting.append(((index, term), done, encoded_from))
+        return partial(self._settle, (index, term))
 
     def encoded_from(self, index: int, term: int) -> object:
-        """Return the original object behind a log entry that this node proposed, so that it need not be decoded again.
-
-        Return None if the entry is not one of this node's waiting proposals. The index and the term together identify
-        an entry uniquely (Raft paper, section 5.3).
-        """
-        return self._encoded_from.get((index, term))
-
-    def settle(self, entries: Sequence[LogEntry], results: Sequence[object]) -> None:
-        """Report the `results` of applied `entries` to their callbacks, in log order. A callback may call `add`."""
+        """Return the original object behind the next entry to apply, or None if this node is not waiting for it."""
         waiting = self._waiting
-        for (_, index, term), result in zip(entries, results, strict=True):
-            if waiting and waiting[0][0] == index:
-                _, proposed_term, done = waiting.popleft()
-                del self._encoded_from[index, proposed_term]
-                done(Applied(result) if term == proposed_term else _UNKNOWN)
+        return waiting[0][2] if waiting and waiting[0][0] == (index, term) else None
+
+    def _settle(self, entry: tuple[int, int], result: object, reason: int) -> None:
+        if self._waiting and self._waiting[0][0] == entry:
+            self._waiting.popleft()[1](Applied(result) if reason == SUCCESS else _UNKNOWN)
 
     def abandon(self) -> None:
         """Complete every waiting proposal as `Unknown`, because leadership has ended."""
-        self._encoded_from.clear()
         while self._waiting:
-            self._waiting.popleft()[2](_UNKNOWN)
+            self._waiting.popleft()[1](_UNKNOWN)

@@ -11,6 +11,7 @@ from typing import Final
 from raft.consensus.core import RaftCore
 from raft.consensus.election import Ballot, Stickiness
 from raft.consensus.sender import LogSender, MemberProgress
+from raft.engine.adapters import OWN_JOURNAL, PeerNode
 from raft.engine.kernel import Kernel
 from raft.journal.log import BASE_COMMAND, Log
 from raft.membership import Configuration, Configurations, Member
@@ -52,14 +53,8 @@ def _truncate_literally(log: Log, position: int) -> None:
         log._truncated_index = told  # or the core would notice
 
 
-def _count_undurable(kernel: Kernel) -> int:
-    has = sorted(
-        [
-            *(kernel.match_index(node) for node in kernel._SyncObj__otherNodes),
-            *[kernel.last_index()] * kernel._is_member,
-        ]
-    )
-    return has[(len(has) - 1) // 2] if has else 0
+def _count_undurable(kernel: Kernel, node: PeerNode, index: int, now_s: float) -> None:
+    _acknowledged(kernel, node, kernel._log[-1].index if node is OWN_JOURNAL and index else index, now_s)
 
 
 def _ignore_term_of_answers(core: RaftCore, member: Member, message: AppendResponse) -> None:
@@ -143,8 +138,8 @@ def _drop_notices(core: RaftCore, member: Member, message: Message) -> None:
 
 
 def _apply_nothing_again(kernel: Kernel, applied_index: int) -> None:
-    last = kernel.last_index() if applied_index else applied_index
-    _start_after(kernel, last)
+    last = kernel._log[-1].index if applied_index else applied_index
+    _continue_after(kernel, last)
 
 
 def _refuse_no_data(session: LinkSession, header: Header, _own_session: int) -> DropReason | None:
@@ -176,7 +171,8 @@ _installed = RaftCore.installed
 _snapshot_offer = RaftCore._snapshot_offer
 _send_to = LogSender._send_to
 _receive = RaftCore.receive
-_start_after = Kernel.start_after
+_continue_after = Kernel.continue_after
+_acknowledged = Kernel.acknowledged
 _recovered = JournalImage.recovered
 
 
@@ -194,7 +190,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "undurable_leader": Defect(
         "a leader counts itself before its disk has the entry",
-        lambda: [(Kernel, "_quorum_index", _count_undurable)],
+        lambda: [(Kernel, "acknowledged", _count_undurable)],
         rules=("commit not durable",),
     ),
     "term_of_answers": Defect(
@@ -207,7 +203,6 @@ DEFECTS: Final[dict[str, Defect]] = {
         "a vote counts as often as it comes, on links that repeat",
         lambda: [
             (Ballot, "count", _count_every_vote),
-            (Kernel, "set_votes", lambda kernel, count: None),
             *_NO_SESSIONS,
         ],
         "repeated_votes",
@@ -311,7 +306,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "no_replay": Defect(
         "a store behind its journal is taken as up to date",
-        lambda: [(Kernel, "start_after", _apply_nothing_again)],
+        lambda: [(Kernel, "continue_after", _apply_nothing_again)],
         rules=("node failed", "apply once, in order"),
     ),
     "no_term_notice": Defect(

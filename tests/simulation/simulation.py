@@ -12,7 +12,7 @@ from itertools import count
 from random import Random
 from typing import Final, TypeVar
 
-from raft.engine.kernel import APPLY_ENTRIES_MAX
+from raft.engine.apply_feed import APPLY_ENTRIES_MAX
 from raft.journal.trailing import TrailingBounds
 from raft.membership import Member
 from raft.snapshot.exchange import UNUSABLE_RETRY_S

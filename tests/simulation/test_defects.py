@@ -10,15 +10,15 @@ from tests.simulation.violation import ViolationError
 SEEDS = (9, *range(40))
 """Enough for what random faults find at all. The first one finds all of it; `test_seeds.py` has it, too."""
 
-SCENARIO_SEED = 1
-"""Any will do but where a scenario says otherwise."""
+SCENARIO_SEEDS = range(2, 8)
+"""A scenario fixes the faults but not the random election timeouts, which decide whether some defects do harm."""
 
 
-def violation(scenario: str) -> ViolationError | None:
+def violation(scenario: str, seed: int = SCENARIO_SEEDS[0]) -> ViolationError | None:
     """What a scenario breaks."""
     with quiet_logs():
         try:
-            SCENARIOS[scenario](SCENARIO_SEED + 1)
+            SCENARIOS[scenario](seed)
         except ViolationError as found:
             return found
     return None
@@ -35,7 +35,7 @@ def test_scenario_finds_the_defect(name: str) -> None:
     """With the defect planted, its scenario violates one of the invariants that the defect names."""
     defect = DEFECTS[name]
     with planted(DEFECTS[name]):
-        found = violation(defect.scenario)
+        found = next(filter(None, (violation(defect.scenario, seed) for seed in SCENARIO_SEEDS)), None)
     assert found is not None
     assert found.rule in defect.rules
 

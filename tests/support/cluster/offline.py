@@ -13,12 +13,13 @@ from pathlib import Path
 
 import raft.errors
 import store.errors
+from raft.engine import CONFIGURATION
 from raft.journal.files import SEGMENT_SUFFIX
 from raft.journal.frame import journal_seed
 from raft.journal.identity import IDENTITY_FILE, read_identity
 from raft.journal.log import BASE_COMMAND, LogEntry
 from raft.journal.recovery import JournalRecovery
-from raft.node.applier import Applier
+from raft.state_machine import CommittedEntry
 from store.encryption.ciphers import Cipher
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import stored_keyring
@@ -102,11 +103,11 @@ def _damage_noted(name: str, node: StoppedNode, damage: list[str]) -> Iterator[N
 def _advance(one: Store, node: StoppedNode, index: int) -> None:
     """Apply the journal entries that the store lacks, up to `index`."""
     applied_index, _ = one.last_applied()
-    missing = [
-        entry for entry in read_entries(node.log_directory, node.operator_key()) if applied_index < entry[1] <= index
-    ]
-    if missing:
-        Applier(one, lambda: 0.0).apply(missing)  # time stands still: all of them
+    one.apply(
+        CommittedEntry(at, term, memoryview(command)[1:], command[:1] == CONFIGURATION)
+        for command, at, term in read_entries(node.log_directory, node.operator_key())
+        if applied_index < at <= index
+    )
 
 
 def read_entries(log_directory: Path, operator_key: OperatorKey | None = None) -> list[LogEntry]:

@@ -1,4 +1,4 @@
-"""Real cores with real logs, outboxes and appliers, connected by a message queue and driven by a manual clock.
+"""Real cores with real logs and outboxes, connected by a message queue and driven by a manual clock.
 
 The test drives every step: messages wait in `queue` until it delivers them, and a peer with a slow disk fsyncs only on
 request.
@@ -12,7 +12,6 @@ from raft.engine import CONFIGURATION, NO_OP, REGULAR, Role, Timing
 from raft.journal.log import Log, LogEntry
 from raft.membership import Configuration, Member, decode_configuration
 from raft.messages import AppendEntries, AppendResponse
-from raft.node.applier import Applier
 from raft.peers.outbox import SyncedOutbox
 
 GENESIS = b"one cluster only"
@@ -98,24 +97,24 @@ class Peer:
         self.is_disk_slow = False
         self.may_apply = True
         self.roles, self.needed, self.changes = [], [], 0
-        self.applier = Applier(store, lambda: cluster.now)
         self.outbox = SyncedOutbox(
             send=lambda to, message: cluster.queue.append((me, to, message)), synced=lambda: log.synced
         )
         self.core = RaftCore(
             me=me,
             log=log,
+            store=store,
             ports=CorePorts(
                 send=lambda to, message: self.outbox.put(to, message, log.lsn),
                 is_up=lambda to: cluster.is_up(me, to),
-                apply=self._apply,
+                encoded_from=lambda index, term: None,
+                applied=lambda entries: None,
                 may_apply=lambda: self.may_apply,
                 role_changed=lambda old, new: self.roles.append((old, new)),
                 snapshot_needed=lambda leader, index: self.needed.append((leader, index)),
                 configuration_changed=self._changed,
             ),
             applied=decode_configuration(store.config) if store.config else None,
-            applied_index=store.at[0],
             clock=lambda: cluster.now,
             random=random.Random(seed),
             timing=cluster.timing,
@@ -124,11 +123,6 @@ class Peer:
 
     def _changed(self):
         self.changes += 1
-
-    def _apply(self, committed):
-        self.applier.apply(committed)
-        self.core.applied(self.applier.index)
-        return self.applier.index
 
     @property
     def is_leader(self):
@@ -146,7 +140,7 @@ class Peer:
 
     def propose(self, *texts):
         for text in texts:
-            assert self.consensus.propose([text.encode()]) is not None
+            self.consensus.propose([text.encode()])
         self.core.flush()
         self.work()
 

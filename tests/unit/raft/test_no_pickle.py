@@ -7,7 +7,7 @@ import os
 import pickle
 
 import pytest
-from pysyncobj import syncobj
+from pysyncobj import pickle as library_pickle
 
 from raft.errors import WireError
 from raft.journal.log import LogEntry
@@ -36,8 +36,8 @@ def trap(monkeypatch):
 
     monkeypatch.setattr(pickle, "loads", refuse)
     monkeypatch.setattr(pickle, "load", refuse)
-    monkeypatch.setattr(syncobj.pickle, "loads", refuse)
-    monkeypatch.setattr(syncobj.pickle, "load", refuse, raising=False)
+    monkeypatch.setattr(library_pickle, "loads", refuse)
+    monkeypatch.setattr(library_pickle, "load", refuse)
     return tried
 
 

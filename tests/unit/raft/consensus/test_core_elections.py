@@ -391,7 +391,7 @@ class TestLease:
         cores.now += 5
         for name in names[1:]:
             cores["a"].core.sender.find(member(name)).heard_s = cores.now
-            a.consensus.heard(member(name))
+            a.consensus.acknowledged(member(name), 0)
         sent_at = cores.now
         a.core.tick()
         cores.queue.clear()

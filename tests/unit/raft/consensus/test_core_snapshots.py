@@ -4,7 +4,7 @@ import pytest
 
 from raft.engine import NO_OP, Role
 from raft.journal.log import BASE_COMMAND
-from raft.messages import SnapshotOffer, TermNotice
+from raft.messages import SnapshotOffer, TermNotice, VoteResponse
 from tests.unit.raft.cores import (
     Cores,
     Store,
@@ -105,9 +105,17 @@ class TestInstalled:
 
     def installed(self, c, index, term, names="abc"):
         c.store.at, c.store.config = (index, term), configuration(names).encode()
-        c.applier.restored(index, term)
         c.core.installed(index, term, configuration(names))
         c.work()
+
+    def test_a_candidate_gives_up_when_the_members_change(self):
+        """The votes that it has collected may be those of nodes that the snapshot's configuration has removed."""
+        c = Cores("abcde")["c"]
+        c.consensus.elect()
+        c.core.receive(member("e"), VoteResponse(1))
+        self.installed(c, 20, 1, names="abc")
+        c.core.receive(member("a"), VoteResponse(1))
+        assert (c.consensus.role, c.consensus.term) == (Role.FOLLOWER, 2)
 
     def test_log_behind_the_snapshot_is_kept(self):
         """If the log has the snapshot's last entry, the later entries are kept and remain to be applied."""
@@ -204,7 +212,6 @@ class TestWholeWay:
         assert a.core.sender.find(member("c")).match_index <= 3
         c.store.at, c.store.applied = a.store.at, list(a.store.applied)
         c.store.config = a.store.config
-        c.applier.restored(*a.store.at)
         c.core.installed(*a.store.at, configuration("abc"))
         c.work()
         a.propose("next")

@@ -1,105 +1,18 @@
-"""Covers raft/engine/consensus.py, kernel.py and adapters.py: PySyncObj with its unsafe parts replaced."""
+"""Covers raft/engine/consensus.py and kernel.py: elections, commits and appends, as PySyncObj decides them."""
 
-import random
-from dataclasses import dataclass, field
+import select
+from unittest import mock
 
 import pytest
 
-from raft.engine import CONFIGURATION, NO_OP, REGULAR, Consensus, EnginePorts, Role, Timing
-from raft.engine.kernel import APPLY_BYTES_MAX, APPLY_ENTRIES_MAX
-from raft.errors import InvariantError
-from raft.journal.log import BASE_COMMAND, Log
-from raft.membership import Configuration
+from raft.engine import NO_OP, REGULAR, Role, Timing
+from raft.journal.log import Log
 from raft.messages import AppendEntries, AppendResponse, TimeoutNow, VoteRequest, VoteResponse
-from tests.unit.raft.cores import GENESIS, append, member
+from tests.unit.raft.cores import append, member
+from tests.unit.raft.engine.engines import Engine, leader_of
 
 
-@dataclass
-class Engine:
-    """One member with its ports recorded and a clock of its own."""
-
-    name: str = "a"
-    others: str = ""
-    log: Log = field(default_factory=Log)
-    applied_index: int = 0
-    seed: int = 1
-    is_member: bool = True
-
-    def __post_init__(self):
-        self.now = 0.0
-        self.applied, self.sent, self.roles, self.appends_due, self.may_apply = [], [], [], 0, True
-        self.on_apply = lambda entries: None
-        ports = EnginePorts(
-            send=lambda to, message: self.sent.append((to.node_id, message)),
-            send_appends=self.send_appends,
-            may_apply=lambda: self.may_apply,
-            apply=self.apply,
-            role_changed=lambda old, new: self.roles.append((old, new)),
-        )
-        self.consensus = Consensus(
-            me=member(self.name),
-            log=self.log,
-            ports=ports,
-            applied_index=self.applied_index,
-            clock=lambda: self.now,
-            random=random.Random(self.seed),
-            timing=Timing(),
-        )
-        self.configure(self.others + self.name * self.is_member)
-
-    def configure(self, names):
-        self.consensus.set_configuration(Configuration.of(GENESIS, map(member, names)))
-
-    def send_appends(self):
-        self.appends_due += 1
-
-    def apply(self, entries):
-        self.on_apply(entries)
-        self.applied.append(entries)
-        return entries[-1][1]
-
-    @property
-    def vote(self):
-        return self.log.getCurrentTerm(), self.log.getVotedForNodeId()
-
-    def sync(self):
-        group = self.log.take()
-        if group is not None:
-            self.log.done(group)
-
-    def elect_alone(self):
-        self.consensus.elect()
-        self.sync()
-        self.consensus.tick()
-        self.applied.clear()
-        return self
-
-    def matches(self, name, index):
-        """A member has answered that it has everything up to `index`."""
-        self.consensus.heard(member(name))
-        self.consensus.set_match(member(name), index)
-
-    def take_sent(self):
-        sent, self.sent = self.sent, []
-        return sent
-
-
-def leader_of(names, log=None):
-    """A member elected by a majority of the others, its no-op not yet synced."""
-    engine = Engine(others=names.replace("a", ""), log=Log() if log is None else log)
-    engine.consensus.elect()
-    for number, name in enumerate(engine.others, 1):
-        engine.consensus.vote_response(member(name), VoteResponse(engine.consensus.term), earlier=number)
-    assert engine.consensus.is_leader
-    return engine
-
-
-def leader_of_three():
-    """The usual cluster."""
-    return leader_of("abc")
-
-
-def test_cluster_of_one_is_elected_in_the_first_tick():
+def test_cluster_of_one_elects_itself():
     """One vote of one is a majority; the term and the vote for itself are in the journal (Raft 5.2)."""
     engine = Engine()
     engine.consensus.elect()
@@ -124,11 +37,11 @@ def test_leader_counts_itself_only_for_durable_entries():
     """A lone leader commits up to its durable index, not to the end of its log."""
     engine = Engine().elect_alone()
     for number in range(2):
-        assert engine.consensus.propose([b"x", b"%d" % number]) == (3 + number, 1)
+        engine.consensus.propose([b"x", b"%d" % number])
     engine.consensus.tick()
     assert (engine.consensus.commit_index, engine.applied) == (2, [])
     group = engine.log.take()
-    assert engine.consensus.propose([b"later"]) == (5, 1)
+    engine.consensus.propose([b"later"])
     engine.log.done(group)
     engine.consensus.tick()
     assert engine.consensus.commit_index == 4
@@ -137,7 +50,7 @@ def test_leader_counts_itself_only_for_durable_entries():
 
 def test_two_followers_commit_without_the_leaders_disk():
     """A majority without the leader commits what the leader's own disk still lacks: two of three disks have it."""
-    engine = leader_of_three()
+    engine = leader_of()
     engine.matches("b", 2)
     engine.consensus.tick()
     assert engine.consensus.commit_index == 1
@@ -148,7 +61,7 @@ def test_two_followers_commit_without_the_leaders_disk():
 
 def test_leader_of_three_needs_a_follower():
     """The leader's own durable copy is one of three and commits nothing."""
-    engine = leader_of_three()
+    engine = leader_of()
     engine.sync()
     engine.consensus.tick()
     assert engine.consensus.commit_index == 1
@@ -181,9 +94,11 @@ def test_commit_needs_a_majority_of_the_configuration(others, is_member, needed_
         committed_with = None
         for count, name in enumerate(others, start=1):
             engine.matches(name, 2)
+            is_tick_useful = engine.consensus.can_advance
             engine.consensus.tick()
             if engine.consensus.commit_index == 2 and committed_with is None:
                 committed_with = count
+            assert count == 1 or is_tick_useful == (committed_with == count)  # the first tick also applies entry 1
         assert committed_with == needed
 
 
@@ -201,7 +116,7 @@ def test_a_match_below_does_not_commit_what_is_above():
 
 def test_new_member_counts_from_nothing_and_a_returned_one_again():
     """Acknowledgements from before a node's removal do not count when it is added again."""
-    engine = leader_of_three()
+    engine = leader_of()
     engine.consensus.propose([b"x"])
     engine.sync()
     engine.matches("b", 3)
@@ -212,6 +127,35 @@ def test_new_member_counts_from_nothing_and_a_returned_one_again():
     engine.matches("b", 3)
     engine.consensus.tick()
     assert engine.consensus.commit_index == 3
+
+
+def test_entries_that_a_member_lost_no_longer_count():
+    """PySyncObj's own handler of responses never lowers a member's match index."""
+    engine = leader_of()
+    engine.consensus.propose([b"x"])
+    engine.matches("b", 3)
+    engine.matches("b", 2)
+    engine.sync()
+    engine.consensus.tick()
+    assert engine.consensus.commit_index == 2
+
+
+@pytest.mark.parametrize(("others", "needed"), [("b", 1), ("bc", 1), ("bcd", 2), ("bcde", 2)])
+def test_an_election_needs_a_quorum(others, needed):
+    engine = Engine(others=others)
+    engine.consensus.elect()
+    assert sorted(name for name, _ in engine.take_sent()) == list(others)
+    for name in others[:needed]:
+        assert engine.consensus.role is Role.CANDIDATE
+        engine.consensus.vote_response(member(name), VoteResponse(1))
+    assert engine.consensus.role is Role.LEADER
+
+
+def test_a_tick_polls_no_socket():
+    """PySyncObj's poller costs a system call per tick, which fails on Windows if there is no socket."""
+    with mock.patch.object(select, "select", return_value=([], [], [])) as polled:
+        Engine().elect_alone()
+    assert not polled.called
 
 
 def test_earlier_terms_commit_only_with_an_entry_of_the_own_term():
@@ -247,62 +191,8 @@ def test_entries_up_to_the_applied_index_are_not_applied_again():
     assert engine.applied == [[(REGULAR + b"y", 4, 1), (NO_OP, 5, 2)]]
 
 
-def test_propose_inside_apply_is_logged_and_applied_later():
-    """An entry proposed while another is applied gets the next index and waits for its own sync."""
-    engine = Engine().elect_alone()
-    engine.consensus.propose([b"first"])
-    engine.sync()
-    proposed = []
-    engine.on_apply = lambda entries: proposed.append(engine.consensus.propose([b"second"]))
-    engine.consensus.tick()
-    assert proposed == [(4, 1)]
-    assert not engine.consensus.has_committed_unapplied
-    engine.sync()
-    engine.on_apply = lambda entries: None
-    engine.consensus.tick()
-    assert engine.applied[-1] == [(REGULAR + b"second", 4, 1)]
-
-
-def test_log_ends_at_its_real_end_while_applying():
-    """The durable bound holds only while committing: PySyncObj's code that numbers entries must not see it."""
-    engine = Engine().elect_alone()
-    engine.consensus.propose([b"synced"])
-    engine.sync()
-    engine.consensus.propose([b"not synced"])
-    seen = []
-    engine.on_apply = lambda entries: seen.append(engine.consensus._kernel._SyncObj__getCurrentLogIndex())
-    engine.consensus.tick()
-    assert (seen, engine.applied) == ([4], [[(REGULAR + b"synced", 3, 1)]])
-
-
-def test_only_a_leader_proposes():
-    """A follower's proposal is refused and nothing enters its log; nothing is forwarded."""
-    engine = Engine(others="bc")
-    assert engine.consensus.propose([b"x"]) is None
-    assert engine.consensus.last_index == 1
-    assert engine.sent == []
-
-
-def test_apply_error_leaves_the_tick_and_skips_nothing():
-    """What apply raises comes out of the tick, and the entry is offered again: skipping is never possible."""
-    engine = Engine().elect_alone()
-    engine.consensus.propose([b"x"])
-    engine.sync()
-
-    def broken(entries):
-        raise OSError("disk is gone")
-
-    engine.on_apply = broken
-    with pytest.raises(OSError, match="disk is gone"):
-        engine.consensus.tick()
-    assert engine.consensus.has_committed_unapplied
-    engine.on_apply = lambda entries: None
-    engine.consensus.tick()
-    assert engine.applied == [[(REGULAR + b"x", 3, 1)]]
-
-
-def test_a_commit_looks_at_few_entries():
-    """A leader that begins with a long log commits it at once, without going through it."""
+def test_entries_of_earlier_terms_are_not_rescanned():
+    """While a follower catches up with a long log from an earlier term, the leader's ticks do not walk that log."""
 
     class Counted(Log):
         looks = 0
@@ -311,61 +201,15 @@ def test_a_commit_looks_at_few_entries():
             self.looks += 1
             return super().__getitem__(position)
 
-    engine = Engine(log=Counted([(REGULAR, index, 1) for index in range(1, 10_001)], term=1))
+    engine = leader_of("abc", Counted([(REGULAR, index, 1) for index in range(1, 10_001)], term=1))
     engine.may_apply = False
-    engine.elect_alone()
-    assert engine.consensus.commit_index == 10_001
+    engine.sync()
+    engine.matches("b", 10_000)
+    engine.consensus.tick()
     assert engine.log.looks < 40
-
-
-def test_one_tick_applies_a_bounded_number_of_entries():
-    """A long replay is split over ticks, in order and complete."""
-    engine = Engine().elect_alone()
-    count = APPLY_ENTRIES_MAX + 100
-    for _ in range(count):
-        engine.consensus.propose([b"x"])
-    engine.sync()
+    engine.matches("b", 10_001)
     engine.consensus.tick()
-    assert len(engine.applied[0]) == APPLY_ENTRIES_MAX
-    assert engine.consensus.has_committed_unapplied
-    engine.consensus.tick()
-    assert [index for entries in engine.applied for _, index, _ in entries] == list(range(3, 3 + count))
-    assert not engine.consensus.has_committed_unapplied
-
-
-def test_one_tick_applies_a_bounded_number_of_bytes():
-    """Large entries end an apply early; a single one above the bound still passes."""
-    engine = Engine().elect_alone()
-    big = bytes(APPLY_BYTES_MAX)
-    for _ in range(100):
-        engine.consensus.propose([big])
-    engine.sync()
-    engine.consensus.tick()
-    assert len(engine.applied) == 1
-    assert 1 <= len(engine.applied[0]) < 100
-
-
-def test_committed_entry_missing_from_the_log_is_an_error():
-    """Stock PySyncObj applies nothing for ever when the log begins behind the next entry to apply."""
-    engine = Engine(log=Log([(NO_OP, 5, 1), (NO_OP, 6, 1)], term=1), applied_index=2)
-    engine.consensus.elect()
-    engine.sync()
-    with pytest.raises(InvariantError, match="committed entry 3 is not in the log, which begins at 5"):
-        engine.consensus.tick()
-
-
-def test_nothing_is_applied_while_the_state_is_missing():
-    """Commits continue, but the entries wait until the state machine can apply them."""
-    engine = Engine().elect_alone()
-    engine.may_apply = False
-    engine.consensus.propose([b"x"])
-    engine.sync()
-    engine.consensus.tick()
-    assert (engine.consensus.commit_index, engine.applied, engine.consensus.has_committed_unapplied) == (3, [], False)
-    engine.may_apply = True
-    assert engine.consensus.has_committed_unapplied
-    engine.consensus.tick()
-    assert engine.applied == [[(REGULAR + b"x", 3, 1)]]
+    assert engine.consensus.commit_index == 10_001
 
 
 def test_three_members_elect_one_leader_on_a_virtual_clock():
@@ -375,12 +219,12 @@ def test_three_members_elect_one_leader_on_a_virtual_clock():
     first.now = first.consensus.election_deadline_s + 0.001
     first.consensus.elect()
     assert first.consensus.role is Role.CANDIDATE
-    for number, (name, request) in enumerate(first.take_sent(), 1):
+    for name, request in first.take_sent():
         assert request == VoteRequest(1, 1, 0, is_forced=False)
         engines[name].consensus.vote_request(member(first.name), request)
         assert engines[name].vote == (1, member(first.name).key)
         assert engines[name].take_sent() == [(first.name, VoteResponse(1))]
-        first.consensus.vote_response(member(name), VoteResponse(1), earlier=number)
+        first.consensus.vote_response(member(name), VoteResponse(1))
     assert [engine.consensus.role for engine in engines.values() if engine is not first] == [Role.FOLLOWER] * 2
     assert first.consensus.role is Role.LEADER
     assert first.appends_due > 0
@@ -410,24 +254,24 @@ def test_random_source_and_clock_are_each_members_own():
 
 def test_stock_sender_never_runs():
     """A new leader and a due heartbeat call the port for appends. The engine sends none itself."""
-    engine = leader_of_three()
+    engine = leader_of()
     engine.take_sent()
     due = engine.appends_due
     engine.now = engine.consensus.next_heartbeat_s + 0.001
     engine.consensus.tick()
-    assert engine.appends_due == due + 1
+    assert engine.appends_due == due + 1 > 1
     assert engine.sent == []
 
 
 def test_heartbeat_follows_one_period_after_the_last():
     """The next heartbeat of a leader is due one period after it sent."""
-    engine = leader_of_three()
+    engine = leader_of()
     assert engine.consensus.next_heartbeat_s == pytest.approx(engine.now + Timing().heartbeat_s)
 
 
 def test_leader_that_hears_no_majority_steps_down():
     """After `quorum_silence_s` without a majority the leader becomes follower and says so."""
-    engine = leader_of_three()
+    engine = leader_of()
     engine.sync()
     engine.now += Timing().quorum_silence_s - 0.01
     engine.consensus.tick()
@@ -441,17 +285,17 @@ def test_leader_that_hears_no_majority_steps_down():
 
 def test_leader_that_hears_one_of_two_stays():
     """One answer within the time is a majority of three, together with the leader."""
-    engine = leader_of_three()
+    engine = leader_of()
     for _ in range(10):
         engine.now += Timing().quorum_silence_s / 2
-        engine.consensus.heard(member("c"))
+        engine.matches("c", 0)
         engine.consensus.tick()
     assert engine.consensus.role is Role.LEADER
 
 
 def test_append_of_a_newer_leader_is_stored_applied_and_answered():
     """A deposed leader accepts the new leader's entries and applies the committed ones."""
-    engine = leader_of_three()
+    engine = leader_of()
     engine.take_sent()
     engine.log.begin_append()
     new = [(NO_OP, 2, 2), (REGULAR + b"x", 3, 2)]
@@ -487,7 +331,7 @@ def test_heartbeat_without_position_commits_and_answers_nothing():
 
 def test_later_term_is_taken_without_a_vote():
     """A term notice deposes the leader and leaves the vote of the new term unused."""
-    engine = leader_of_three()
+    engine = leader_of()
     engine.take_sent()
     engine.consensus.term_seen(member("b"), 7)
     assert (engine.consensus.role, engine.vote, engine.consensus.leader) == (Role.FOLLOWER, (7, None), None)
@@ -537,46 +381,12 @@ def test_installed_snapshot_moves_commit_and_apply_forward():
     assert engine.consensus.commit_index == 20
 
 
-def test_placeholder_is_handed_out_by_no_apply():
-    """An apply that needs the content of a placeholder fails instead of treating it as a no-op."""
-    log = Log([(BASE_COMMAND, 4, 1), (BASE_COMMAND, 5, 1)], term=1)
-    engine = Engine(log=log, applied_index=2)
-    engine.consensus.raise_commit(5)
-    with pytest.raises(InvariantError, match="committed entry 3 is not in the log"):
-        engine.consensus.tick()
-
-
-@pytest.mark.parametrize(
-    "message",
-    [
-        {"type": "apply_command", "command": REGULAR},
-        {"type": "apply_command", "command": REGULAR, "request_id": 1},
-        {"type": "append_entries", "term": 1, "commit_index": 0, "serialized": (b"", True, True)},
-    ],
-)
-def test_forwarding_and_stock_snapshots_are_refused(message):
-    """PySyncObj's code paths that forward or unpickle raise an error before anything is queued or cleared."""
-    engine = Engine(others="bc")
-    with pytest.raises(InvariantError, match=r"command queue|its own snapshot serializer"):
-        engine.consensus._receive(member("b"), message)
-    assert len(engine.log) == 1
-
-
 def test_no_message_of_ours_becomes_a_pickled_piece():
     """An append of any size carries whole entries. PySyncObj's pickled fragments are never created or read."""
     engine = Engine(others="bc")
     big = (REGULAR + bytes(131071), 2, 1)
     engine.consensus.append(member("b"), AppendEntries(1, 0, 1, 0, 1, [big]))
     assert engine.log[:] == [(NO_OP, 1, 0), big]
-
-
-def test_configuration_entry_is_not_taken_for_a_stock_membership_change():
-    """Configuration entries have their own type, which the engine passes on like any command."""
-    engine = Engine().elect_alone()
-    engine.consensus.propose([b"members"], CONFIGURATION)
-    engine.sync()
-    engine.consensus.tick()
-    assert engine.applied == [[(CONFIGURATION + b"members", 3, 1)]]
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ def test_other_version_is_refused(version):
         self_check.check(module)
 
 
-@pytest.mark.parametrize("name", [name for name in self_check.MODULE_NAMES if name != "VERSION"])
+@pytest.mark.parametrize("name", self_check.REPLACED_GLOBALS)
 def test_missing_global_is_named(name):
     """A module global that the engine replaces must exist, or the replacement would change nothing."""
     module = copy_of_pysyncobj()
@@ -44,7 +44,7 @@ def test_missing_global_is_named(name):
         self_check.check(module)
 
 
-@pytest.mark.parametrize("name", self_check.OVERRIDDEN_METHODS + self_check.CALLED_METHODS)
+@pytest.mark.parametrize("name", self_check.PRIVATE_METHODS)
 def test_missing_method_is_named(name):
     """A method that the engine overrides or calls must exist, or the stock behaviour would run."""
     module = copy_of_pysyncobj()
@@ -53,7 +53,7 @@ def test_missing_method_is_named(name):
         self_check.check(module)
 
 
-@pytest.mark.parametrize("name", self_check.ASSIGNED_ATTRIBUTES)
+@pytest.mark.parametrize("name", self_check.PRIVATE_ATTRIBUTES)
 def test_attribute_no_longer_set_is_named(name):
     """An attribute that the engine reads or replaces must be set by the constructor."""
     module = copy_of_pysyncobj()

@@ -290,24 +290,6 @@ class TestReset:
             ResetRecord(40, 5, 4)
         ]
 
-    def test_clear_and_two_adds_are_one_reset(self):
-        """As PySyncObj installs a snapshot: the contents it adds are replaced by placeholders."""
-        log = log_with(1, 9, 1)
-        log.clear()
-        log.add(b"\0content", 39, 4)
-        log.add(b"\0content", 40, 5)
-        assert log[:] == [(BASE_COMMAND, 39, 4), (BASE_COMMAND, 40, 5)]
-        assert sync(log) == [ResetRecord(40, 5, 4)]
-        log.add(b"next", 41, 5)
-        assert sync(log) == [EntryRecord(41, 5, b"next")]
-
-    def test_half_a_reset_cannot_be_taken(self):
-        """Between clear and the second add there is no log to write."""
-        log = log_with(1, 9, 1)
-        log.clear()
-        with pytest.raises(AssertionError):
-            log.take()
-
     def test_placeholder_survives_an_append_of_the_same_entry(self):
         """An append that repeats the base leaves the placeholder: its content is in the store."""
         log = log_with(1, 3, 1)
@@ -352,12 +334,6 @@ class TestTrim:
         assert sync(log) == [EntryRecord(10, 1, b"x"), TrimRecord(5)]
         log.add(b"y", 11, 1)
         assert sync(log) == [EntryRecord(11, 1, b"y")]
-
-    def test_deletion_to_a_position_is_a_trim(self):
-        """PySyncObj's name for it."""
-        log = log_with(5, 9, 1)
-        log.deleteEntriesTo(2)
-        assert log[0][1] == 7
 
     def test_reset_makes_a_trim_obsolete(self):
         """A trim not written yet is not written after the reset."""

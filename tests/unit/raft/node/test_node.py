@@ -6,11 +6,11 @@ import random
 import pytest
 
 from raft.engine import NO_OP, REGULAR, Role
+from raft.engine.apply_feed import APPLY_SLICE_S
 from raft.errors import NotLeaderError, RecoveryError
 from raft.journal.writer import MemoryWriter
 from raft.membership import Configuration
 from raft.node import NodeEvents, RaftNode
-from raft.node.applier import APPLY_SLICE_S
 from raft.node.proposals import Applied, Unknown
 from tests.support.moved_loop import NS, MovedLoop
 from tests.unit.raft.cores import GENESIS, Store, config_entry, entries, founded, member

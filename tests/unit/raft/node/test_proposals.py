@@ -1,51 +1,27 @@
 """Covers raft/node/proposals.py."""
 
-from raft.engine import NO_OP, REGULAR
+from pysyncobj import FAIL_REASON
+
 from raft.node.proposals import Applied, Proposals, Unknown
 
 
-def entry(index, term=1):
-    """A log entry without content."""
-    return (REGULAR, index, term)
-
-
-def test_outcomes_are_told_in_log_order_with_their_results():
-    """Each waiting proposal hears its own entry's result; entries that nobody waits for are passed over."""
+def test_each_proposal_gets_its_own_result_and_object():
     proposals, heard = Proposals(), []
-    proposals.add(3, 1, lambda outcome: heard.append((3, outcome)))
-    proposals.add(5, 1, lambda outcome: heard.append((5, outcome)))
-    proposals.settle([(NO_OP, 2, 1), entry(3), entry(4)], ["noop", "three", "four"])
-    assert heard == [(3, Applied("three"))]
-    proposals.settle([entry(5)], ["five"])
-    assert heard[1:] == [(5, Applied("five"))]
-    assert len(proposals) == 0
+    third, fifth = proposals.add(3, 1, heard.append, "batch"), proposals.add(5, 1, heard.append)
+    assert [proposals.encoded_from(*entry) for entry in ((2, 1), (3, 2), (3, 1))] == [None, None, "batch"]
+    third("three", FAIL_REASON.SUCCESS)
+    fifth(None, FAIL_REASON.DISCARDED)
+    assert (heard, len(proposals)) == ([Applied("three"), Unknown()], 0)
 
 
-def test_slot_taken_by_another_term_is_unknown():
-    """The entry at the proposal's index is another leader's: the outcome of the proposed one is not known."""
+def test_abandoned_proposals_complete_as_unknown_once():
+    """PySyncObj may still report them later, even at the index of a proposal of this node's next leadership."""
     proposals, heard = Proposals(), []
-    proposals.add(3, 1, heard.append)
-    proposals.settle([entry(3, term=2)], ["other"])
-    assert heard == [Unknown()]
-
-
-def test_abandoned_proposals_hear_unknown_once():
-    """After the end of leadership every waiting proposal hears `Unknown`, in order, and never anything else."""
-    proposals, heard = Proposals(), []
-    for index in (3, 4):
-        proposals.add(index, 1, lambda outcome, index=index: heard.append((index, outcome)))
+    late = [proposals.add(index, 1, lambda outcome, index=index: heard.append((index, outcome))) for index in (3, 9)]
     proposals.abandon()
     proposals.abandon()
-    proposals.settle([entry(3), entry(4)], ["three", "four"])
-    assert heard == [(3, Unknown()), (4, Unknown())]
-
-
-def test_proposal_added_while_settling_waits_for_its_own_entry():
-    """Adding from inside an outcome is legal and does not disturb the rest of the batch."""
-    proposals, heard = Proposals(), []
-    proposals.add(3, 1, lambda outcome: proposals.add(5, 1, heard.append))
-    proposals.add(4, 1, heard.append)
-    proposals.settle([entry(3), entry(4)], ["three", "four"])
-    assert heard == [Applied("four")]
-    proposals.settle([entry(5)], ["five"])
-    assert heard == [Applied("four"), Applied("five")]
+    late[0]("three", FAIL_REASON.SUCCESS)
+    current = proposals.add(9, 2, heard.append)
+    late[1](None, FAIL_REASON.DISCARDED)
+    current("nine", FAIL_REASON.SUCCESS)
+    assert heard == [(3, Unknown()), (9, Unknown()), Applied("nine")]

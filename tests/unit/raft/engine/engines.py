@@ -1,0 +1,84 @@
+"""One PySyncObj engine with a recording store, recorded ports and a manual clock."""
+
+import random
+from dataclasses import dataclass, field
+
+from raft.engine import Consensus, EnginePorts, Timing
+from raft.journal.log import Log
+from raft.membership import Configuration
+from raft.messages import VoteResponse
+from tests.unit.raft.cores import GENESIS, Store, member
+
+
+@dataclass
+class Engine:
+    name: str = "a"
+    others: str = ""
+    log: Log = field(default_factory=Log)
+    applied_index: int = 0
+    seed: int = 1
+
+    def __post_init__(self):
+        self.now = 0.0
+        self.store = Store(self.applied_index)
+        self.applied = []
+        """The entries that each tick has applied."""
+        self.sent, self.roles, self.appends_due, self.may_apply = [], [], 0, True
+        ports = EnginePorts(
+            send=lambda to, message: self.sent.append((to.node_id, message)),
+            send_appends=self.send_appends,
+            may_apply=lambda: self.may_apply,
+            encoded_from=lambda index, term: None,
+            applied=self.applied.append,
+            role_changed=lambda old, new: self.roles.append((old, new)),
+        )
+        self.consensus = Consensus(
+            me=member(self.name),
+            log=self.log,
+            store=self.store,
+            ports=ports,
+            clock=lambda: self.now,
+            random=random.Random(self.seed),
+            timing=Timing(),
+        )
+        self.configure(self.others + self.name)
+
+    def configure(self, names):
+        self.consensus.set_configuration(Configuration.of(GENESIS, map(member, names)))
+
+    def send_appends(self):
+        self.appends_due += 1
+
+    @property
+    def vote(self):
+        return self.log.getCurrentTerm(), self.log.getVotedForNodeId()
+
+    def sync(self):
+        group = self.log.take()
+        if group is not None:
+            self.log.done(group)
+
+    def elect_alone(self):
+        self.consensus.elect()
+        self.sync()
+        self.consensus.tick()
+        self.applied.clear()
+        return self
+
+    def matches(self, name, index):
+        """A member responds that it has everything up to `index`."""
+        self.consensus.acknowledged(member(name), index)
+
+    def take_sent(self):
+        sent, self.sent = self.sent, []
+        return sent
+
+
+def leader_of(names="abc", log=None):
+    """Return member "a" after the others have elected it. Its no-op is not yet fsynced."""
+    engine = Engine(others=names.replace("a", ""), log=Log() if log is None else log)
+    engine.consensus.elect()
+    for name in engine.others:
+        engine.consensus.vote_response(member(name), VoteResponse(engine.consensus.term))
+    assert engine.consensus.is_leader
+    return engine

@@ -1,0 +1,119 @@
+"""Shows why the engine uses each private name of PySyncObj: without it, the test that is listed for it fails."""
+
+import pickle
+import random
+import time
+
+import pytest
+from pysyncobj import SyncObj, journal, poller, syncobj
+
+from raft.engine import consensus, kernel, self_check
+from raft.engine.kernel import Kernel
+from tests.unit.raft.engine import test_consensus as raft_rules
+from tests.unit.raft.engine import test_machine as machine
+
+
+def stock_global(name, value):
+    """Keep the library's own `value` of a global, whatever the engine assigns."""
+
+    class Module:
+        __name__ = syncobj.__name__
+
+        def __setattr__(self, key, replacement):
+            setattr(syncobj, key, value if key == name else replacement)
+
+    return [(consensus, "syncobj", Module()), (consensus, "check", lambda module: None)]
+
+
+def stock_method(name):
+    return [(Kernel, name, getattr(SyncObj, name))]
+
+
+def without(name, result=None):
+    return [(Kernel, name, lambda *_: result)]
+
+
+def only_sets(attribute):
+    """Let `Kernel.acknowledged` set only one of its two attributes."""
+
+    def acknowledged(self, node, index, now_s):
+        self._SyncObj__raftMatchIndex.setdefault(node, 0)
+        self._SyncObj__lastResponseTime.setdefault(node, now_s)
+        getattr(self, attribute)[node] = index if attribute.endswith("Index") else now_s
+
+    return [(Kernel, "acknowledged", acknowledged)]
+
+
+def only_sends(self):
+    self._ports.send_appends()
+
+
+def only_commits(self, index):
+    self.raise_commit(index)
+
+
+NEEDS = {
+    "createJournal": (
+        stock_global("createJournal", lambda _: journal.MemoryJournal()),
+        raft_rules.test_restart_remembers_the_vote,
+    ),
+    "monotonicTime": (
+        stock_global("monotonicTime", time.monotonic),
+        raft_rules.test_random_source_and_clock_are_each_members_own,
+    ),
+    "random": (stock_global("random", random), raft_rules.test_random_source_and_clock_are_each_members_own),
+    "pickle": (stock_global("pickle", pickle), machine.test_the_library_applies_a_proposal_and_reports_its_result),
+    "_SyncObj__getEntries": (
+        stock_method("_SyncObj__getEntries"),
+        machine.test_no_ops_and_configurations_reach_the_store,
+    ),
+    "_SyncObj__sendAppendEntries": (
+        stock_method("_SyncObj__sendAppendEntries"),
+        raft_rules.test_stock_sender_never_runs,
+    ),
+    "_checkCommandsToApply": (
+        [(Kernel, "propose", lambda self, parts, callback: self._machine.apply(parts, callback=callback))],
+        machine.test_the_library_applies_a_proposal_and_reports_its_result,
+    ),
+    "_SyncObj__lastResponseTime": (
+        only_sets("_SyncObj__raftMatchIndex"),
+        raft_rules.test_leader_that_hears_one_of_two_stays,
+    ),
+    "_SyncObj__raftMatchIndex": (
+        only_sets("_SyncObj__lastResponseTime"),
+        raft_rules.test_entries_that_a_member_lost_no_longer_count,
+    ),
+    "_SyncObj__newAppendEntriesTime": (
+        [(Kernel, "_SyncObj__sendAppendEntries", only_sends)],
+        raft_rules.test_heartbeat_follows_one_period_after_the_last,
+    ),
+    "_SyncObj__otherNodes": (without("set_voters"), raft_rules.test_leader_of_three_needs_a_follower),
+    "_SyncObj__raftCommitIndex": (
+        without("raise_commit"),
+        raft_rules.test_installed_snapshot_moves_commit_and_apply_forward,
+    ),
+    "_SyncObj__raftLastApplied": (
+        [(Kernel, "continue_after", only_commits)],
+        raft_rules.test_entries_up_to_the_applied_index_are_not_applied_again,
+    ),
+    "_SyncObj__raftElectionDeadline": (without("set_election_deadline"), raft_rules.test_cluster_of_one_elects_itself),
+    "_SyncObj__transferInProgress": (
+        without("is_taking_over", result=False),
+        raft_rules.test_request_to_take_over_begins_a_forced_election,
+    ),
+    "_poller": ([(kernel, "NullPoller", poller.SelectPoller)], raft_rules.test_a_tick_polls_no_socket),
+}
+
+
+def test_every_private_name_is_listed():
+    assert set(NEEDS) == {*self_check.REPLACED_GLOBALS, *self_check.PRIVATE_METHODS, *self_check.PRIVATE_ATTRIBUTES}
+
+
+@pytest.mark.parametrize("name", NEEDS)
+def test_private_name_is_needed(name, monkeypatch):
+    replacements, test = NEEDS[name]
+    test()
+    for replacement in replacements:
+        monkeypatch.setattr(*replacement)
+    with pytest.raises(AssertionError):
+        test()
