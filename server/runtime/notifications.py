@@ -20,7 +20,7 @@ class Notifications:
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, *, ports_file_dir: str, is_healthy: Callable[[], bool]) -> None:
-        self._notifier = systemd.Notifier.from_environment(os.environ)
+        self._notifier = systemd.Notifier.from_environment(os.environ, loop)
         self._watchdog = systemd.SystemdWatchdog(self._notifier, loop, is_healthy)
         self._ports_file = PortsFile(ports_file_dir, os.getpid()) if ports_file_dir else None
         self._is_ready = False

@@ -1,7 +1,8 @@
 """Sends state changes and watchdog pings to systemd or a compatible service manager, one datagram per event.
 
 Source: sd_notify(3), sd_watchdog_enabled(3). Nothing is sent unless `NOTIFY_SOCKET` is set. No call blocks or raises,
-because an unresponsive service manager must not affect the server.
+because an unresponsive service manager must not affect the server. If the manager's queue is full, a ping is dropped,
+but a state change is sent again later: without `READY=1`, systemd would kill the server at its start timeout.
 """
 
 import asyncio
@@ -10,6 +11,7 @@ import os
 import re
 import socket
 import sys
+from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final, Self
@@ -28,16 +30,21 @@ WATCHDOG_PID_VARIABLE: Final = "WATCHDOG_PID"
 VARIABLES: Final = (SOCKET_VARIABLE, WATCHDOG_VARIABLE, WATCHDOG_PID_VARIABLE)
 """The systemd environment variables. They apply to this process only, so child processes must not inherit them."""
 
+RESEND_S: Final = 0.1
+"""The interval in seconds between attempts to send a state change while the manager's queue is full."""
+
 
 class Notifier:
     """The sd_notify socket to the service manager. Create it with `from_environment`, and `close` it at exit."""
 
-    __slots__ = ("_address", "_socket", "watchdog_interval_s")
+    __slots__ = ("_address", "_loop", "_socket", "_unsent", "watchdog_interval_s")
 
     watchdog_interval_s: float | None
     """The interval between watchdog pings in seconds, which is half of the timeout. None if the watchdog is off."""
 
-    def __init__(self, address: str, *, watchdog_interval_s: float | None = None) -> None:
+    def __init__(self, address: str, loop: asyncio.AbstractEventLoop, *, watchdog_interval_s: float | None) -> None:
+        self._loop = loop
+        self._unsent: deque[str] = deque()
         self._address = b"\0" + os.fsencode(address[1:]) if address.startswith("@") else os.fsencode(address)
         self._socket: socket.socket | None = None
         self.watchdog_interval_s = None
@@ -53,22 +60,24 @@ class Notifier:
         self.watchdog_interval_s = watchdog_interval_s
 
     @classmethod
-    def from_environment(cls, environ: Mapping[str, str], *, pid: int | None = None) -> Self:
+    def from_environment(
+        cls, environ: Mapping[str, str], loop: asyncio.AbstractEventLoop, *, pid: int | None = None
+    ) -> Self:
         """Create a notifier from the systemd variables in `environ`. `pid` defaults to this process's PID."""
         interval_s = _watchdog_interval_s(environ, os.getpid() if pid is None else pid)
-        return cls(environ.get(SOCKET_VARIABLE, ""), watchdog_interval_s=interval_s)
+        return cls(environ.get(SOCKET_VARIABLE, ""), loop, watchdog_interval_s=interval_s)
 
     def ready(self) -> None:
         """Report that startup or a reload is complete."""
-        self._send("READY=1")
+        self._report("READY=1")
 
     def reloading(self) -> None:
         """Report that a reload has started. `ready` reports its completion."""
-        self._send("RELOADING=1", f"MONOTONIC_USEC={monotonic_ns() // 1000}")
+        self._report(f"RELOADING=1\nMONOTONIC_USEC={monotonic_ns() // 1000}")
 
     def stopping(self) -> None:
         """Report that the shutdown has started."""
-        self._send("STOPPING=1")
+        self._report("STOPPING=1")
 
     def watchdog(self) -> None:
         """Send a watchdog ping."""
@@ -80,13 +89,28 @@ class Notifier:
             self._socket.close()
             self._socket = None
 
-    def _send(self, *assignments: str) -> None:
-        if self._socket is None:
-            return
-        try:
-            self._socket.sendto("\n".join(assignments).encode(errors="replace"), self._address)
-        except OSError as error:
-            logger.debug("sd_notify %s failed: %s", assignments[0], error.strerror or error)
+    def _report(self, state: str) -> None:
+        self._unsent.append(state)
+        if len(self._unsent) == 1:
+            self._send_unsent()
+
+    def _send_unsent(self) -> None:
+        while self._unsent:
+            if not self._send(self._unsent[0]):
+                self._loop.call_later(RESEND_S, self._send_unsent)
+                return
+            self._unsent.popleft()
+
+    def _send(self, text: str) -> bool:
+        """Send a datagram. Return False if the manager's queue is full, so that another attempt may succeed."""
+        if self._socket is not None:
+            try:
+                self._socket.sendto(text.encode(), self._address)
+            except BlockingIOError:
+                return False
+            except OSError as error:
+                logger.debug("sd_notify %s failed: %s", text.partition("\n")[0], error.strerror or error)
+        return True
 
 
 @dataclass(slots=True)

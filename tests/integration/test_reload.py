@@ -5,6 +5,8 @@ import os
 import re
 import signal
 import socket
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -302,38 +304,35 @@ async def test_a_successor_with_another_age_than_the_dead_leader(tmp_path: Path)
             assert line.endswith(' "foo" has max_age=2h0m0s instead of 1h0m0s')
 
 
-def test_the_service_manager_is_told(tmp_path: Path) -> None:
-    """The server notifies the service manager of its state.
-
-    It sends READY when it serves clients, RELOADING for a reload, STOPPING at the start of shutdown, and watchdog
-    notifications throughout.
-    """
-    address = tmp_path / "notify"
-    told: list[str] = []
+@pytest.fixture
+def manager(tmp_path: Path) -> Iterator[socket.socket]:
+    """The notification socket of a service manager."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as receiver:
-        receiver.bind(str(address))
-        receiver.settimeout(20)
+        receiver.bind(str(tmp_path / "notify"))
+        receiver.settimeout(60)
+        yield receiver
 
-        def until(word: str) -> None:
-            while not told or not told[-1].startswith(word):
-                told.append(receiver.recv(4096).decode())
 
-        environment = {**os.environ, "NOTIFY_SOCKET": str(address), "WATCHDOG_USEC": "200000"}
-        server = ServerProcess(store="MEMORY", environment=environment)
-        with server:
-            until("READY=1")
-            until("WATCHDOG=1")
-            os.kill(server.pid, signal.SIGHUP)
-            until("RELOADING=1")
-            until("READY=1")
-            server.stop()
-            until("STOPPING=1")
-    assert [one.split("\n")[0] for one in told if not one.startswith("WATCHDOG")] == [
-        "READY=1",
-        "RELOADING=1",
-        "READY=1",
-        "STOPPING=1",
-    ]
+def test_the_service_manager_is_told(manager: socket.socket) -> None:
+    """The server sends READY when it serves clients, RELOADING for a reload, and STOPPING at the start of shutdown."""
+    with ServerProcess(store="MEMORY", environment={**os.environ, "NOTIFY_SOCKET": manager.getsockname()}) as server:
+        assert manager.recv(100) == b"READY=1"
+        os.kill(server.pid, signal.SIGHUP)
+        assert manager.recv(100).startswith(b"RELOADING=1\n")
+        assert manager.recv(100) == b"READY=1"
+        server.stop()
+        assert manager.recv(100) == b"STOPPING=1"
+
+
+def test_ready_reaches_a_service_manager_that_reads_late(manager: socket.socket) -> None:
+    """The manager's queue is full for the whole startup. READY still arrives, and so do watchdog pings after it."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as other, suppress(BlockingIOError):
+        while True:
+            other.sendto(b"STATUS=another service", socket.MSG_DONTWAIT, manager.getsockname())
+    environment = {**os.environ, "NOTIFY_SOCKET": manager.getsockname(), "WATCHDOG_USEC": "200000"}
+    with ServerProcess(store="MEMORY", environment=environment):
+        assert b"READY=1" in (manager.recv(100) for _ in range(1000))
+        assert manager.recv(100) == b"WATCHDOG=1"
 
 
 @pytest.mark.asyncio

@@ -20,7 +20,7 @@ PID = 4711
 OUT_OF_DESCRIPTORS = """
 import os, resource
 from server.runtime.systemd import Notifier
-notifier = Notifier.from_environment(os.environ)
+notifier = Notifier.from_environment(os.environ, None)
 resource.setrlimit(resource.RLIMIT_NOFILE, (64, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 try:
     while True:
@@ -64,7 +64,7 @@ def manager(tmp_path: Path) -> Iterator[Manager]:
 @pytest.fixture
 def notifier(manager: Manager) -> Iterator[Notifier]:
     """Notifies `manager`, which expects a watchdog notification every 3 seconds."""
-    notifier = Notifier.from_environment({"NOTIFY_SOCKET": manager.address, "WATCHDOG_USEC": "3000000"})
+    notifier = Notifier.from_environment({"NOTIFY_SOCKET": manager.address, "WATCHDOG_USEC": "3000000"}, None)
     yield notifier
     notifier.close()
 
@@ -93,7 +93,7 @@ def test_reload_is_told_with_its_time(manager: Manager, notifier: Notifier) -> N
 def test_abstract_name() -> None:
     """A name that starts with @ is an abstract socket, outside the file system."""
     manager = Manager(f"@streaming-test-{secrets.token_hex(8)}")
-    notifier = Notifier.from_environment({"NOTIFY_SOCKET": manager.address})
+    notifier = Notifier.from_environment({"NOTIFY_SOCKET": manager.address}, None)
     notifier.ready()
     assert manager.told() == ["READY=1"]
     notifier.close()
@@ -114,7 +114,7 @@ def test_abstract_name() -> None:
 )
 def test_nobody_listens(environ: dict[str, str]) -> None:
     """Without a usable address nothing happens, and nothing fails."""
-    notifier = Notifier.from_environment(environ)
+    notifier = Notifier.from_environment(environ, None)
     notifier.ready()
     notifier.reloading()
     notifier.watchdog()
@@ -124,13 +124,19 @@ def test_nobody_listens(environ: dict[str, str]) -> None:
     notifier.watchdog()
 
 
-def test_full_queue_does_not_block(manager: Manager, notifier: Notifier) -> None:
-    """A service manager that does not read loses what does not fit."""
+def test_full_queue_drops_pings_but_no_state_change(manager: Manager) -> None:
+    """The server does not block, and the state changes arrive in order once the service manager reads again."""
+    loop = MovedLoop()
+    notifier = Notifier.from_environment({"NOTIFY_SOCKET": manager.address}, loop)
     for _ in range(100_000):
         notifier.watchdog()
-    assert 0 < len(manager.told()) < 100_000
     notifier.ready()
-    assert manager.told() == ["READY=1"]
+    loop.move(1.0)
+    assert set(manager.told()) == {"WATCHDOG=1"}
+    notifier.stopping()
+    loop.move(1.0)
+    assert manager.told() == ["READY=1", "STOPPING=1"]
+    notifier.close()
 
 
 def test_listener_that_comes_back(tmp_path: Path, manager: Manager, notifier: Notifier) -> None:
@@ -175,21 +181,21 @@ def test_works_without_free_descriptors(manager: Manager) -> None:
 )
 def test_interval_of_signs_of_life(variables: dict[str, str], interval_s: float | None, manager: Manager) -> None:
     """Half of what the service manager waits, if it waits for this process: sd_watchdog_enabled(3)."""
-    notifier = Notifier.from_environment({"NOTIFY_SOCKET": manager.address, **variables}, pid=PID)
+    notifier = Notifier.from_environment({"NOTIFY_SOCKET": manager.address, **variables}, None, pid=PID)
     assert notifier.watchdog_interval_s == interval_s
     notifier.close()
 
 
 def test_no_signs_of_life_to_nobody() -> None:
     """Without a socket, no watchdog notifications are sent."""
-    notifier = Notifier.from_environment({"WATCHDOG_USEC": "30000000"})
+    notifier = Notifier.from_environment({"WATCHDOG_USEC": "30000000"}, None)
     assert notifier.watchdog_interval_s is None
 
 
 def test_own_pid_counts_unless_given(manager: Manager) -> None:
     """WATCHDOG_PID is compared with the process id of this process."""
     environ = {"NOTIFY_SOCKET": manager.address, "WATCHDOG_USEC": "3000000", "WATCHDOG_PID": str(os.getpid())}
-    notifier = Notifier.from_environment(environ)
+    notifier = Notifier.from_environment(environ, None)
     assert notifier.watchdog_interval_s == 1.5
     notifier.close()
 
@@ -261,7 +267,7 @@ def test_watchdog_outlives_a_look_that_fails(manager: Manager, notifier: Notifie
 def test_watchdog_without_interval_does_nothing() -> None:
     """Without an interval, no watchdog notifications are expected."""
     loop = MovedLoop()
-    watchdog = SystemdWatchdog(Notifier.from_environment({}), loop, lambda: True)
+    watchdog = SystemdWatchdog(Notifier.from_environment({}, None), loop, lambda: True)
     watchdog.start()
     assert loop.timers() == []
     watchdog.stop()
