@@ -24,6 +24,7 @@ from .machine import ReplicatedStore
 from .ports import Clock, EnginePorts, ResultCallback, Role, Timing
 
 _ROLES: Final = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
+_ALONE: Final = {OWN_JOURNAL, COUNTERWEIGHT}
 
 
 class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
@@ -109,8 +110,10 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         committed = self.raftCommitIndex
         if self.role is not Role.LEADER or committed == self._log[-1].index:
             return False
-        self.acknowledged(OWN_JOURNAL, self._log.durable_index, math.inf)
         matches, nodes = self._SyncObj__raftMatchIndex, self._SyncObj__otherNodes
+        if nodes == _ALONE:
+            return committed < self._log.durable_index
+        self.acknowledged(OWN_JOURNAL, self._log.durable_index, math.inf)
         return 2 * len([node for node in nodes if matches[node] > committed]) >= len(nodes)
 
     def election_deadline_s(self) -> float:
