@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from server.broker.ingest.batches import Batches, Done
 from server.broker.ingest.core import Core
+from server.broker.outgoing_requests import Requests
 from server.broker.requests.channels import Channels
 from server.broker.requests.partition import Partition
 from server.broker.requests.publish import PublishGate
@@ -17,7 +18,6 @@ from server.config.channel_limits import EffectiveLimits
 from server.config.model import Options
 from server.nats.message import Message
 from server.nats.outbox import Outbox
-from server.nats.requests import Requests
 from server.protocol.stan_pb2 import PubMsg
 from store.entries.operations import Operation
 from store.machine.state import Result

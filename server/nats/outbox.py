@@ -1,7 +1,6 @@
 """Collects the NATS messages that one event loop iteration sends, and passes them to the connection in one write."""
 
-import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
 _LENGTHS: Final[list[bytes]] = [b"%d\r\n" % i for i in range(4096)]
@@ -10,16 +9,16 @@ _LENGTHS: Final[list[bytes]] = [b"%d\r\n" % i for i in range(4096)]
 class Outbox:
     """The outgoing frames (encoded NATS protocol messages) of the current event loop iteration.
 
-    The code that finishes an iteration's work calls `flush`. If it does not, a callback flushes in the next iteration.
-    Frames that are flushed while NATS is disconnected are dropped by the connection (B236).
+    The shell writes them at the end of the iteration, after a lease check. Frames that are flushed while NATS is
+    disconnected are dropped by the connection (B236).
     """
 
-    __slots__ = ("_loop", "_scheduled", "_write", "parts")
+    __slots__ = ("_flush_soon", "flush", "parts")
 
-    def __init__(self, write: Callable[[Sequence[bytes]], object], loop: asyncio.AbstractEventLoop) -> None:
-        self._write = write
-        self._loop = loop
-        self._scheduled = False
+    def __init__(self, flush: Callable[[], None], flush_soon: Callable[[], None]) -> None:
+        self.flush = flush
+        """Writes the collected frames now, unless the lease has lapsed."""
+        self._flush_soon = flush_soon
         self.parts: list[bytes] = []
 
     def send(self, subject: str | bytes, payload: bytes, reply: bytes = b"") -> None:
@@ -31,27 +30,12 @@ class Outbox:
             b"PUB %b %b %d\r\n" % (target, reply, len(payload)) if reply else b"PUB %b %d\r\n" % (target, len(payload))
         )
         self.parts += (head, payload, b"\r\n")
-        self.wake()
-
-    def wake(self) -> None:
-        """Schedule the queued frames to be written to the NATS connection in this loop iteration or the next."""
-        if not self._scheduled:
-            self._scheduled = True
-            self._loop.call_soon(self._scheduled_flush)
+        self._flush_soon()
 
     def take(self) -> list[bytes]:
         """Remove and return the collected frames without writing them."""
         parts, self.parts = self.parts, []
         return parts
-
-    def flush(self) -> None:
-        """Send the collected frames in one write."""
-        if self.parts:
-            self._write(self.take())
-
-    def _scheduled_flush(self) -> None:
-        self._scheduled = False
-        self.flush()
 
 
 def delivery_frames(head: bytes, messages: list[bytes], out: list[bytes]) -> None:

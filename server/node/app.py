@@ -86,7 +86,6 @@ class Server:
             nats.dialling(),
             cluster_id=options.cluster_id,
             server_id=self._server_id,
-            loop=self._loop,
             on_fatal=self._fail_all,
         )
         nats.connections.append(router.connection)

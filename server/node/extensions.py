@@ -20,7 +20,7 @@ def build_extensions(port: BrokerPort, parts: Components, mirrors: Mirrors | Non
         moving = MoveContext(
             options.cluster_id, options.cluster_group, port.store, ports.core, parts.channels, parts.batches,
             parts.engine, parts.partition, parts.subscriptions, parts.clients, parts.departures, parts.prober,
-            parts.requests, ports.outbox, ports.loop, ports.monotonic_ns, parts.finish_iteration, parts.listener,
+            parts.requests, parts.shell.outbox, ports.loop, ports.monotonic_ns, parts.finish_iteration, parts.listener,
             ports.connection.barrier, parts.applied.note_messages,
         )  # fmt: skip
         moves = Moves(moving)
@@ -31,5 +31,5 @@ def build_extensions(port: BrokerPort, parts: Components, mirrors: Mirrors | Non
             parts.departures, parts.clients, parts.sweeper, parts.gate, ports.wall_ns, ports.monotonic_ns, mirrors,
             moves, options.logtime_utc,
         )  # fmt: skip
-        data_api = DataRequests(port, options.cluster_id, ports.outbox, all_verbs(context), context)
+        data_api = DataRequests(port, options.cluster_id, parts.shell.outbox, all_verbs(context), context)
     return [one for one in (mirrors, moves, data_api) if one is not None]

@@ -197,7 +197,6 @@ class RaftRole:
                     core=self._router.core,
                     store=store,
                     connection=self._router.connection,
-                    outbox=self._router.outbox,
                     loop=self._loop,
                     propose=self._gate.propose if store.is_commit_point else self.raft.propose,
                     limit_warnings=self._limit_warnings,

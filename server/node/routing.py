@@ -1,6 +1,5 @@
 """Passes client traffic to the broker while this node is the leader, and reports NATS reconnects and writability."""
 
-import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import replace
@@ -10,7 +9,6 @@ from server.broker.ingest.core import Core
 from server.clock import now_ns
 from server.monitoring.source import Traffic
 from server.nats.connection import DEFAULT_MAX_PAYLOAD, ConnectOptions, NatsConnection
-from server.nats.outbox import Outbox
 from server.node.leader.leadership import Leadership
 
 logger = logging.getLogger(__name__)
@@ -25,7 +23,6 @@ class ClientRouter:
         *,
         cluster_id: str,
         server_id: str,
-        loop: asyncio.AbstractEventLoop,
         on_fatal: Callable[[BaseException], None],
     ) -> None:
         """Create the NATS connection for client traffic, without connecting.
@@ -53,7 +50,6 @@ class ClientRouter:
             reply_probe_subject=f"_INBOX.{server_id}",
             **dialling,
         )
-        self.outbox = Outbox(self.connection.write, loop)
 
     def end_leadership(self) -> None:
         """Stop serving clients as the leader, if this node was, and add that term's traffic counters to the totals."""
@@ -73,7 +69,7 @@ class ClientRouter:
 
     def is_confirmed_leader(self) -> bool:
         """Return whether this node is the leader and holds its lease. A leader without one may have stale state."""
-        return self.leadership is not None and self.leadership.lease.confirm()
+        return self.leadership is not None and self.leadership.shell.confirm()
 
     @property
     def silent_subscriptions(self) -> int:

@@ -154,7 +154,6 @@ class Core:
         self.leader.loop.run()
         for data in kept:
             self.leader.store.apply([LogEntry(len(self.journal) + 1, self.leader.log.term, memoryview(data))])
-        self.leader.outbox.parts.clear()
 
     def rebuild(self, behind: int) -> None:
         """Load a store that lags the journal by `behind` entries, and replay the rest, as a new process does."""

@@ -21,8 +21,7 @@ from server.broker.delivery.engine import DeliveryStatistics
 from server.broker.ingest.callbacks import admit_nothing, handle_nothing
 from server.broker.ingest.core import Core
 from server.config.model import Options, StoreLimits
-from server.errors import NatsUnavailableError
-from server.nats.outbox import Outbox
+from server.errors import InvariantError, NatsUnavailableError
 from server.node.extensions import build_extensions
 from server.node.leader.leadership import Leadership, NodeServices
 from server.protocol import stan_pb2 as pb
@@ -345,7 +344,6 @@ class Leader:
             on_fatal=self.fatal.append,
         )
         self.core = _idle_core(MAX_PAYLOAD)
-        self.outbox = Outbox(self.nats.write, self.loop)
         self.log = FakeLog(self.loop, self.store, self.events, self._deliver)
         self.frames_read: list[Frame] = []
         self.leadership: Leadership
@@ -367,12 +365,11 @@ class Leader:
                 core=self.core,
                 store=self.store,
                 connection=self.nats,  # type: ignore[arg-type]
-                outbox=self.outbox,
                 loop=self.loop,
                 propose=self.log.propose,
                 wall_ns=self.wall_ns,
                 monotonic_ns=self.monotonic_ns,
-                on_fatal=self.fatal.append,
+                on_fatal=self._fail,
                 on_unreadable=lambda _: self.unreadable.append(self.loop.now_ns),
                 extensions=build_extensions,
                 refusal=self.refusal,
@@ -419,15 +416,15 @@ class Leader:
         self.core = _idle_core(self.nats.max_payload)
         self.begin()
 
-    def other_node(self) -> tuple[Core, FakeNats, Outbox]:
+    def other_node(self) -> tuple[Core, FakeNats]:
         """Create the private state of another cluster node. Its store and log are the same as this node's."""
         nats = FakeNats(self.events)
-        return _idle_core(MAX_PAYLOAD), nats, Outbox(nats.write, self.loop)
+        return _idle_core(MAX_PAYLOAD), nats
 
-    def swap(self, other: tuple[Core, FakeNats, Outbox]) -> tuple[Core, FakeNats, Outbox]:
+    def swap(self, other: tuple[Core, FakeNats]) -> tuple[Core, FakeNats]:
         """Make `other` the leader, and return the private state of the previous leader."""
-        mine = (self.core, self.nats, self.outbox)
-        self.core, self.nats, self.outbox = other
+        mine = (self.core, self.nats)
+        self.core, self.nats = other
         return mine
 
     def stop(self) -> None:
@@ -441,7 +438,12 @@ class Leader:
         self.loop.run()
 
     def _deliver(self) -> None:
-        self.leadership.components.delivery.scheduler.run()
+        self.leadership.shell.run(self.leadership.components.delivery.scheduler.run)
+
+    def _fail(self, error: BaseException) -> None:
+        self.fatal.append(error)
+        if not isinstance(error, InvariantError):  # some tests provoke these
+            self.loop.errors.append({"exception": error})
 
     def _confirm(self) -> bool:
         self.confirm_count += 1
@@ -577,7 +579,7 @@ def assert_ended(leader: Leader) -> None:
     assert not any((core._publish_sids, core._ack_sids, core.ack_subjects, core._lines, core._dependents))
     assert (core.batch.channels, core.batch.acks, core.batch.size) == ([], [], 0)
     assert (core._replies, core._touched, core._is_traced) == ([], [], False)
-    assert leader.outbox.parts == []
+    assert leader.leadership.shell.outbox.parts == []
 
 
 @contextmanager

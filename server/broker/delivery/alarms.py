@@ -1,10 +1,10 @@
-"""Runs the timeouts of all subscriptions and queue groups, such as for redelivery, on one event loop timer (B263)."""
+"""Runs the timeouts of all subscriptions and queue groups, such as for redelivery, on one timer (B263)."""
 
-import asyncio
 from collections.abc import Callable, Iterator
 from typing import Final
 
 from server.broker.delivery.pruned_heap import PrunedHeap
+from server.broker.shell import Cancellable, Shell
 from server.runtime.time_slices import run_slice
 
 NEVER_NS: Final = 2**63 - 1
@@ -47,16 +47,15 @@ Entry = tuple[int, int, Alarm]
 
 
 class Alarms:
-    """A heap of alarms, ordered by deadline and driven by one event loop timer."""
+    """A heap of alarms, ordered by deadline and driven by one timer."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, monotonic_ns: Callable[[], int]) -> None:
-        self._loop = loop
-        self._monotonic_ns = monotonic_ns
+    def __init__(self, shell: Shell) -> None:
+        self._shell = shell
         self._heap: PrunedHeap[Entry] = PrunedHeap(lambda entry: entry[2].due_ns == entry[0])
         self._number = 0
         self._active_count = 0
         """The number of alarms that are set."""
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: Cancellable | None = None
         self._timer_ns = NEVER_NS
 
     def add(self, alarm: Alarm, due_ns: int) -> None:
@@ -91,19 +90,20 @@ class Alarms:
         entry = self._heap.peek()
         self._timer_ns = NEVER_NS if entry is None else entry[0]
         if entry is not None:
-            delay_s = max(self._timer_ns - self._monotonic_ns(), 0) / 1e9
-            self._timer = self._loop.call_later(delay_s, self._ring)
+            delay_s = max(self._timer_ns - self._shell.monotonic_ns(), 0) / 1e9
+            self._timer = self._shell.call_later(delay_s, self._ring)
 
     def _ring(self) -> None:
         self._timer = None
         self._timer_ns = 0  # keeps callbacks from arming the timer, which is armed once below
         try:
-            run_slice(self._ring_due(self._monotonic_ns()), self._monotonic_ns)
-        finally:  # an error in one dispatcher must not stop the alarms of the others
-            if self._active_count:
-                self._arm()
-            else:
-                self.stop()
+            run_slice(self._ring_due(self._shell.monotonic_ns()), self._shell.monotonic_ns)
+        except Exception as error:  # noqa: BLE001  one dispatcher must not stop the alarms of the others
+            self._shell.report(error)
+        if self._active_count:
+            self._arm()
+        else:
+            self.stop()
 
     def _ring_due(self, now_ns: int) -> Iterator[None]:
         while (entry := self._heap.peek()) is not None and entry[0] <= now_ns:

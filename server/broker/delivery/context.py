@@ -5,11 +5,12 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
-from server.broker.delivery.port import Port
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.scheduler import Scheduler
+from server.broker.ingest.batches import Batches
 from server.broker.ingest.trace import Trace
 from server.config.channel_limits import EffectiveLimits
+from server.nats.outbox import Outbox
 from store.errors import CorruptionError
 from store.machine.state import Channel
 from store.store import Store
@@ -24,7 +25,8 @@ class Context:
     """The components and counters that all message dispatchers share while this node is the leader."""
 
     store: Store
-    port: Port
+    outbox: Outbox
+    batches: Batches
     scheduler: Scheduler[Any]
     probes: Probes
     monotonic_ns: Callable[[], int]
@@ -58,10 +60,10 @@ class Context:
     def sent(self, size: int) -> None:
         """Count `size` bytes of deliveries added to the NATS output buffer, and flush it once FLUSH_BYTES accumulate.
 
-        A smaller amount is flushed by the delivery scheduler before it yields to the event loop.
+        A smaller amount is flushed at the end of the loop iteration.
         """
         self.sent_bytes += size
         self.unflushed_bytes += size
         if self.unflushed_bytes >= FLUSH_BYTES:
             self.unflushed_bytes = 0
-            self.port.outbox.flush()
+            self.outbox.flush()

@@ -108,7 +108,7 @@ class DeadLettering:
         """
         if moved:
             self._moving.update(moved)
-            self.dispatcher.context.port.batches.add(
+            self.dispatcher.context.batches.add(
                 self.dispatcher.acknowledgement(moved), partial(self._on_applied, moved)
             )
 

@@ -348,7 +348,7 @@ class Dispatcher(ABC):
     def _wait_for_log(self) -> None:
         """Request immediate replication of the deliveries and acks so far, which this dispatcher must wait for."""
         self.context.scheduler.note_change(self)
-        self.context.port.batches.want_progress(at_once=True)
+        self.context.batches.want_progress(at_once=True)
 
     def progress_applied(self) -> None:
         """Resume delivery if it was waiting for the Raft log to record deliveries, acks or dead letters."""

@@ -63,6 +63,9 @@ class Engine:
     Their deliveries and acks are always replicated in the next log entry, so that they precede the removal.
     """
 
+    def __post_init__(self) -> None:
+        self.context.scheduler.shell.at_end(self.stop_all)
+
     # ---- subscription life cycle
 
     def start(self, record: Subscription, channel: LiveChannel, *, is_resumed: bool) -> None:
@@ -177,7 +180,7 @@ class Engine:
                 if next(steps, True):
                     break
                 self._losing_members[dispatcher.key] = dispatcher
-                self.context.port.batches.want_progress(at_once=True)
+                self.context.batches.want_progress(at_once=True)
                 yield dispatcher.acknowledgement([])
 
     def stop(self, subscription_id: int) -> AnyProgress | None:
@@ -197,7 +200,7 @@ class Engine:
         if type(dispatcher) is QueueGroupDispatcher:  # `isinstance` is slow with an ABC, and closes come in bulk
             dispatcher.remove(record.slot)
             self._losing_members[dispatcher.key] = dispatcher
-            self.context.port.batches.want_progress(at_once=True)
+            self.context.batches.want_progress(at_once=True)
             self.context.scheduler.wake(dispatcher)  # only failing members may have capacity now (B306)
             return None
         progress = dispatcher.progress() if record.durable_name else None  # only a durable's progress outlives it
@@ -332,7 +335,7 @@ class Engine:
         del self._reporting[-max_count:]
         self._losing_members.clear()
         if self._reporting:
-            self.context.port.batches.want_progress(at_once=True)
+            self.context.batches.want_progress(at_once=True)
         operations = [dispatcher.progress() for dispatcher in reversed(taken) if self._is_current(dispatcher)]
         return [operation for operation in operations if operation is not None]
 

@@ -122,7 +122,7 @@ class PlainDispatcher(Dispatcher):
         """Queue messages for their first delivery to the subscriber's inbox, and schedule their ack deadline."""
         context, window = self.context, self.window
         last = first + len(messages) - 1
-        delivery_frames(self.subscriber.frame_head, messages, context.port.outbox.parts)
+        delivery_frames(self.subscriber.frame_head, messages, context.outbox.parts)
         window.sent_to(last + 1)
         self.schedule.forget_below(window.floor)
         self.schedule.prune(window.is_any_pending)
@@ -173,7 +173,7 @@ class PlainDispatcher(Dispatcher):
         pending, due_ns = [seq for seq, _, _ in due], due[0][2]
         done, seqs, frames = self.redelivery_frames(pending, now_ns)
         if frames:
-            delivery_frames(self.subscriber.frame_head, frames, context.port.outbox.parts)
+            delivery_frames(self.subscriber.frame_head, frames, context.outbox.parts)
             context.probes.note_sent(self.subscriber, self.next_seq, now_ns)
             if context.trace is not None:
                 context.trace.delivered(self.record, self.channel.name, seqs, is_redelivery=True)

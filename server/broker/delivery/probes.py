@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from server.broker.delivery.alarms import Alarm, Alarms
-from server.broker.delivery.port import Port
 from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Subscriber
-from server.broker.ingest.core import REQUEST_WORK
+from server.broker.ingest.core import REQUEST_WORK, Core
+from server.broker.shell import Shell
 from server.runtime.time_slices import clear_in_steps, run_slice
 from store.machine.state import Client, Subscription
 
@@ -68,9 +68,9 @@ class Dispatchers(Protocol):
 class Probes:
     """Tracks whether online subscribers are reachable, by sending liveness probes (extra heartbeats) to clients."""
 
-    port: Port
+    shell: Shell
+    core: Core
     alarms: Alarms
-    monotonic_ns: Callable[[], int]
     inbox_prefix: str
     timeout_ns: int
     is_failing: Callable[[str], bool]
@@ -108,7 +108,7 @@ class Probes:
                 self._contact_count, client.client_id, client.heartbeat_inbox, self.is_failing(client.client_id)
             )
         ack_wait_ns = record.ack_wait_s * 1_000_000_000
-        subscriber = Subscriber(record, contact, ack_wait_ns, self.monotonic_ns(), outages=contact.outages)
+        subscriber = Subscriber(record, contact, ack_wait_ns, self.shell.monotonic_ns(), outages=contact.outages)
         self.subscribers[record.subscription_id] = contact.subscribers[record.subscription_id] = subscriber
         if not contact.is_reachable:
             self._notify({record.subscription_id: subscriber})
@@ -170,7 +170,7 @@ class Probes:
         contact = subscriber.contact
         contact.waiting[subscriber.record.subscription_id] = subscriber
         if not contact.first_unanswered and not self._is_stopped:
-            contact.first_unanswered, contact.probed_ns = contact.probes + 1, self.monotonic_ns()
+            contact.first_unanswered, contact.probed_ns = contact.probes + 1, self.shell.monotonic_ns()
             self._send(contact)
 
     def reserve(self, subscriber: Subscriber, now_ns: int) -> bool:
@@ -211,13 +211,13 @@ class Probes:
 
         Ignore other tokens.
         """
-        self.port.batches.core.charge(ANSWER_COST - REQUEST_WORK)
+        self.core.charge(ANSWER_COST - REQUEST_WORK)
         first, _, second = token[1:].partition(b"-")
         if not first.isdigit() or len(token) > 64:
             return
         if token.startswith(RECEIPT):
             if is_no_responders and (subscriber := self.subscribers.get(int(first))) is not None:
-                subscriber.bounced_ns = self.monotonic_ns()
+                subscriber.bounced_ns = self.shell.monotonic_ns()
                 subscriber.unbounced -= 1
                 self.request_probe(subscriber)
         elif token.startswith(PROBE) and second.isdigit() and int(first) in self._unanswered:
@@ -233,7 +233,7 @@ class Probes:
 
     def _answered(self, contact: Contact, *, has_skipped: bool) -> None:
         has_changed = has_skipped or not contact.is_reachable
-        contact.last_seen_ns = self.monotonic_ns()
+        contact.last_seen_ns = self.shell.monotonic_ns()
         if has_skipped:
             contact.returned_ns = contact.last_seen_ns
             contact.outages += not contact.is_absent
@@ -263,12 +263,12 @@ class Probes:
         if self._is_stopped:
             return
         if not self._notices and subscribers:
-            self.port.batches.loop.call_soon(self._deliver_notices)
+            self.shell.call_soon(self._deliver_notices)
         self._notices += subscribers.values()
 
     def _deliver_notices(self) -> None:
-        if not run_slice(self._notice_steps(), self.monotonic_ns) and self._notices:
-            self.port.batches.loop.call_soon(self._deliver_notices)
+        if not run_slice(self._notice_steps(), self.shell.monotonic_ns) and self._notices:
+            self.shell.call_soon(self._deliver_notices)
 
     def _notice_steps(self) -> Iterator[None]:
         while self._notices and not self._is_stopped:
@@ -285,16 +285,16 @@ class Probes:
     # ---- timer
 
     def _tick(self) -> None:
-        if not run_slice(self._tick_steps(), self.monotonic_ns):
-            self._alarm.set(self.monotonic_ns() + 1)
+        if not run_slice(self._tick_steps(), self.shell.monotonic_ns):
+            self._alarm.set(self.shell.monotonic_ns() + 1)
         if self._quiet:
             self._alarm.set(self._quiet[0][0] + QUIET_NS)
         if self._unanswered:
             _, again_ns = next(iter(self._unanswered.values()))
-            self._alarm.set(max(again_ns, self.monotonic_ns() + TICK_NS))
+            self._alarm.set(max(again_ns, self.shell.monotonic_ns() + TICK_NS))
 
     def _tick_steps(self) -> Iterator[None]:
-        now_ns = self.monotonic_ns()
+        now_ns = self.shell.monotonic_ns()
         quiet_ns = now_ns - QUIET_NS
         while self._quiet and self._quiet[0][0] <= quiet_ns:
             subscribers = self._quiet[0][1]
@@ -312,16 +312,18 @@ class Probes:
             if again_ns > now_ns:
                 return
             self._send(contact)
-            if contact.is_reachable and now_ns >= contact.probed_ns + self.timeout_ns:
+            if contact.is_reachable and now_ns >= max(contact.probed_ns, self.shell.resumed_ns) + self.timeout_ns:
                 contact.is_silent = True
                 self._notify(contact.subscribers)
             yield
 
     def _send(self, contact: Contact) -> None:
-        port, now_ns = self.port, self.monotonic_ns()
-        if port.lease.confirm() and port.connection.is_connected:
+        now_ns = self.shell.monotonic_ns()
+        if self.shell.is_connected():
             contact.probes += 1
-            port.outbox.send(contact.heartbeat_inbox, b"", self._reply(PROBE, contact.number) + b"-%d" % contact.probes)
+            self.shell.outbox.send(
+                contact.heartbeat_inbox, b"", self._reply(PROBE, contact.number) + b"-%d" % contact.probes
+            )
         else:
             contact.probed_ns = now_ns  # the client cannot answer meanwhile
         self._unanswered[contact.number] = (contact, now_ns + QUIET_NS)

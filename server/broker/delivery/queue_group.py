@@ -384,7 +384,7 @@ class QueueGroupDispatcher(Dispatcher):
         context = self.context
         schedule, holders = self._schedule, self.window.holders
         chosen = self._choice.distribute(len(messages))
-        delivery_frames_to([one.subscriber.frame_head for one in chosen], messages, context.port.outbox.parts)
+        delivery_frames_to([one.subscriber.frame_head for one in chosen], messages, context.outbox.parts)
         seqs, slots = range(first, first + len(messages)), array("H", [one.slot for one in chosen])
         holders.append(slots)
         now_ns = context.monotonic_ns()
@@ -505,7 +505,7 @@ class QueueGroupDispatcher(Dispatcher):
                 if seq <= window.reported_last:
                     window.moved.add(seq)
                     self.unreported += 1
-        delivery_frames_to([one.subscriber.frame_head for one in chosen], frames, self.context.port.outbox.parts)
+        delivery_frames_to([one.subscriber.frame_head for one in chosen], frames, self.context.outbox.parts)
         self.context.scheduler.note_change(self)
         self._trace(chosen, seqs, is_redelivery=True)
         self.note_redelivered(frames)

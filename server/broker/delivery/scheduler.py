@@ -5,15 +5,14 @@ queues. Every queue gets one time slice per loop iteration, so a redelivery stor
 subscribers that keep up.
 """
 
-import asyncio
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final, Generic, Protocol, TypeVar
 
 from server.broker.delivery.alarms import Alarms
-from server.broker.delivery.port import Port
+from server.broker.shell import Shell
 from server.runtime.time_slices import run_slice
 
 BACKLOG_MIN_NS: Final = 1_000_000
@@ -47,9 +46,7 @@ S = TypeVar("S", bound=Schedulable)
 class Scheduler(Generic[S]):
     """Queues the leader's work of delivering messages to subscribers, and runs it in short slices on the event loop."""
 
-    port: Port
-    loop: asyncio.AbstractEventLoop
-    monotonic_ns: Callable[[], int]
+    shell: Shell
     alarms: Alarms = field(init=False)
     changed: dict[int, S] = field(default_factory=dict)
     """The dispatchers with deliveries or acks not yet recorded in the Raft log, by subscription or queue group ID."""
@@ -75,7 +72,7 @@ class Scheduler(Generic[S]):
     """
 
     def __post_init__(self) -> None:
-        self.alarms = Alarms(self.loop, self.monotonic_ns)
+        self.alarms = Alarms(self.shell)
 
     # ---- queueing work
 
@@ -120,7 +117,11 @@ class Scheduler(Generic[S]):
 
     def can_send(self) -> bool:
         """Return whether messages may be sent to subscribers now. If not, deliveries stay queued until `resume`."""
-        return self._is_started and not self.is_stopped and self.port.is_open()
+        return self._is_started and not self.is_stopped and self.shell.is_writable()
+
+    def pause(self) -> None:
+        """Queue all deliveries until `resume`, which sends the due redeliveries ahead of new messages."""
+        self._is_started = False
 
     def resume(self) -> None:
         """Start delivering messages to subscribers, or resume after the NATS connection has become writable again."""
@@ -136,23 +137,18 @@ class Scheduler(Generic[S]):
         self._backlog.clear()
 
     def run(self) -> None:
-        """Run one time slice of each queue of delivery work, then write the resulting messages to NATS."""
-        port = self.port
-        port.lease.confirm()
+        """Run one time slice of each queue of delivery work."""
         try:
             if self._jobs:
-                run_slice(chain.from_iterable(self._unfinished_jobs()), self.monotonic_ns)
+                run_slice(chain.from_iterable(self._unfinished_jobs()), self.shell.monotonic_ns)
             if self._acked:
-                run_slice(self._acked_steps(), self.monotonic_ns)
+                run_slice(self._acked_steps(), self.shell.monotonic_ns)
             if self._backlog:
-                run_slice(self._backlog_steps(), self.monotonic_ns)
-        finally:  # an error in one dispatcher must not stop the others
-            if port.outbox.parts and port.lease.confirm():
-                port.outbox.flush()
-            if self.changed and not self.is_stopped:
-                port.batches.want_progress()
-            if self._jobs or ((self._acked or self._backlog) and self.can_send()):
-                self._run_soon()
+                run_slice(self._backlog_steps(), self.shell.monotonic_ns)
+        except Exception as error:  # noqa: BLE001  one dispatcher must not stop the others, and the watchdog wakes it again
+            self.shell.report(error)
+        if self._jobs or ((self._acked or self._backlog) and self.can_send()):
+            self._run_soon()
 
     def _unfinished_jobs(self) -> Iterator[Iterator[None]]:
         while self._jobs:
@@ -165,17 +161,17 @@ class Scheduler(Generic[S]):
             yield
 
     def _backlog_steps(self) -> Iterator[None]:
-        now_ns = self.monotonic_ns()
+        now_ns = self.shell.monotonic_ns()
         end_ns = now_ns + max(now_ns - self._backlog_paused_ns, BACKLOG_MIN_NS)
         while self._backlog and self.can_send() and now_ns < end_ns:
             self._backlog.popitem(last=False)[1].serve()
-            self._backlog_paused_ns = now_ns = self.monotonic_ns()
+            self._backlog_paused_ns = now_ns = self.shell.monotonic_ns()
             yield
 
     def _run_soon(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            self.loop.call_soon(self._run_scheduled)
+            self.shell.call_soon(self._run_scheduled)
 
     def _run_scheduled(self) -> None:
         self._is_scheduled = False

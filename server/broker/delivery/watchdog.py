@@ -5,7 +5,6 @@ this server. The watchdog logs an error, counts it and wakes the dispatcher. Eac
 dispatchers, so its cost does not grow with the number of subscriptions.
 """
 
-import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -13,6 +12,7 @@ from typing import Final
 
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.engine import Engine
+from server.broker.shell import Shell
 
 logger = logging.getLogger(__name__)
 
@@ -34,7 +34,7 @@ class Watchdog:
     """Periodically checks for subscriptions whose delivery is stuck, wakes them, and collects delivery statistics."""
 
     engine: Engine
-    loop: asyncio.AbstractEventLoop
+    shell: Shell
     is_behind: Callable[[], bool]
     """Returns whether delivery is still catching up with newly applied Raft entries.
 
@@ -48,7 +48,6 @@ class Watchdog:
     """The number of subscriptions at their MaxInflight limit, as last counted over all subscriptions."""
     waiting: int = 0
     """The number of dispatchers (per-subscription senders) that seemed stuck when all were last examined."""
-    _timer: asyncio.TimerHandle | None = None
     _keys: list[int] = field(default_factory=list)
     """The IDs of the dispatchers (per-subscription senders) not yet examined in the current pass over all of them."""
     _suspects: dict[int, tuple[int, int]] = field(default_factory=dict)
@@ -65,13 +64,7 @@ class Watchdog:
 
     def start(self) -> None:
         """Schedule the next periodic check."""
-        self._timer = self.loop.call_later(INTERVAL_S, self._check)
-
-    def stop(self) -> None:
-        """Stop the periodic checks."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self.shell.set_timeout(INTERVAL_S, self._check)
 
     def _check(self) -> None:
         """Check the next batch of dispatchers (per-subscription senders) for being stuck.
@@ -79,10 +72,9 @@ class Watchdog:
         One that was also stuck in the previous check, and has sent nothing since, is logged as an error and woken.
         """
         self.start()
-        holds_lease = self.engine.context.port.lease.confirm()
         dispatchers = self.engine.dispatchers
         suspects, self._suspects = self._suspects, {}
-        is_behind = self.is_behind() or not holds_lease
+        is_behind = self.is_behind()
         if not self._keys:
             self._keys = list(dispatchers)
         seen, self._keys = self._keys[:CHECK_MAX], self._keys[CHECK_MAX:]

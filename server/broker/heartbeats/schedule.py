@@ -46,11 +46,6 @@ class Heartbeats:
         """Remove a client from the schedule."""
         self.sessions.pop(client_id, None)
 
-    def clear(self) -> None:
-        """Remove all clients from the schedule."""
-        self.sessions.clear()
-        self._heap.clear()
-
     def take_due(self, now_ns: int) -> Iterator[ClientHeartbeats]:
         """Yield the clients that are due for a heartbeat, and record that each is now expected to reply.
 

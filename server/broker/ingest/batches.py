@@ -16,6 +16,7 @@ from typing import Final
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
 from server.broker.ingest.core import REQUEST_WORK, Core
 from server.broker.ingest.live_channel import LiveChannel
+from server.broker.shell import Cancellable, Shell
 from server.protocol import responses
 from store.entries.message import timestamp_ns
 from store.entries.operations import CloseClient, ConnectClient, CreateChannel, Operation, ReceiveChannel, Subscribe
@@ -67,7 +68,7 @@ class PendingOperation:
     operation: Operation
     done: Done | None
     deadline: float
-    """Event loop time after which the operation is dropped instead of proposed."""
+    """The monotonic time in seconds after which the operation is dropped instead of proposed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,12 +94,9 @@ class Batches:
 
     core: Core
     loop: asyncio.AbstractEventLoop
-    wall_ns: Callable[[], int]
+    shell: Shell
     claim_level: Callable[[int], str]
     """Returns "" if operations of the given feature level may be proposed from now on, and otherwise the refusal."""
-    kick: Callable[[], None] = field(init=False)
-    """Callback that proposes the next batch to Raft, unless an earlier log entry is still in flight. It is assigned
-    later, because the component that proposes entries is constructed after this object."""
     _creations: list[Creation] = field(default_factory=list)
     _operations: list[PendingOperation] = field(default_factory=list)
     _cost: int = 0
@@ -108,8 +106,7 @@ class Batches:
     """Estimated size in bytes of the operations collected so far for the next log entry."""
     _full: deque[EntryBatch] = field(default_factory=deque)
     _progress_wanted: bool = False
-    _progress_timer: asyncio.TimerHandle | None = None
-    _kick_scheduled: bool = False
+    _progress_timer: Cancellable | None = None
     _confirmed_acks: int = 0
     """Number of leading items in the next log entry's PubAck buffer whose publishes arrived while the leader's lease
     was valid. No other leader can have received these publishes, so they get a reply even if leadership is lost."""
@@ -126,16 +123,16 @@ class Batches:
         """
         if not self.is_stopped:
             head, body = channel.fields(reply, data)
-            self.core.batch.advance_clock(self.wall_ns())
+            self.core.batch.advance_clock(self.shell.wall_ns())
             self.core.batch.publish(channel, head, body, len(head) + len(body))
-            self.kick_soon()
+            self.shell.finish_soon()
 
     def append(self, channel: LiveChannel, messages: list[bytes]) -> None:
         """Like `publish`, but for encoded messages that already have timestamps and the channel's next sequences."""
         if not self.is_stopped:
             self.core.batch.advance_clock(timestamp_ns(messages[-1]))
             self.core.batch.append(channel, messages, sum(map(len, messages)))
-            self.kick_soon()
+            self.shell.finish_soon()
 
     def add(
         self, operation: Operation, done: Done | None = None, *, wait_max_s: float = math.inf, cost: int = 1
@@ -166,8 +163,8 @@ class Batches:
         self._cost += cost
         self._bytes += _bytes_of(operation)
         self.core.charge((cost - 1) * REQUEST_WORK)
-        self._operations.append(PendingOperation(operation, done, self.loop.time() + wait_max_s))
-        self.kick_soon()
+        self._operations.append(PendingOperation(operation, done, self.shell.monotonic_ns() / 1e9 + wait_max_s))
+        self.shell.finish_soon()
 
     def add_sequentially(self, operations: Iterator[Operation], done: Done) -> None:
         """Add each operation only after the previous one is applied, so that other work can run in between.
@@ -199,7 +196,7 @@ class Batches:
             return
         self._cost += 1
         self._creations.append(operation)
-        self.kick_soon()
+        self.shell.finish_soon()
 
     def want_progress(self, *, at_once: bool = False) -> None:
         """Schedule the replication of subscriptions' delivery positions and acks to the Raft log.
@@ -208,9 +205,9 @@ class Batches:
         """
         if at_once:
             self._progress_wanted = True
-            self.kick_soon()
-        elif self._progress_timer is None and not self.is_stopped:
-            self._progress_timer = self.loop.call_later(PROGRESS_INTERVAL_S, self._progress_due)
+            self.shell.finish_soon()
+        elif self._progress_timer is None:
+            self._progress_timer = self.shell.call_later(PROGRESS_INTERVAL_S, self._progress_due)
 
     # ---- backlog
 
@@ -280,23 +277,20 @@ class Batches:
         """
         self._confirmed_acks = len(self.core.batch.acks)
 
-    def stop(self, *, is_suspended: bool = False, is_failed: bool = False) -> list[EntryBatch]:
+    def stop(self, *, is_failed: bool = False) -> list[EntryBatch]:
         """Stop accepting operations when leadership ends, and remove and return all batches not yet proposed.
 
-        Operations that are added later are refused, or ignored if `is_failed`. If `is_suspended`, the PubAcks of
+        Operations that are added later are refused, or ignored if `is_failed`. During a suspension, the PubAcks of
         publishes that arrived after the lease lapsed are dropped, because another leader may have received and accepted
         the same publishes (B401).
         """
         confirmed = self._confirmed_acks
         batches = [*self._full, self._close()]
-        if is_suspended:
+        if self.shell.is_suspended:
             del batches[-1].acks[confirmed:]
         self._full.clear()
         self.is_stopped = True
         self.is_failed = is_failed
-        if self._progress_timer is not None:
-            self._progress_timer.cancel()
-            self._progress_timer = None
         return batches
 
     def _close(self) -> EntryBatch:
@@ -314,17 +308,6 @@ class Batches:
     def _progress_due(self) -> None:
         self._progress_timer = None
         self._progress_wanted = True
-        self.kick()
-
-    def kick_soon(self) -> None:
-        """Arrange for a waiting batch to be proposed in the next event loop iteration."""
-        if not self._kick_scheduled:
-            self._kick_scheduled = True
-            self.loop.call_soon(self._kick_now)
-
-    def _kick_now(self) -> None:
-        self._kick_scheduled = False
-        self.kick()
 
 
 def _bytes_of(operation: Operation) -> int:

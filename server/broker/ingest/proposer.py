@@ -8,7 +8,6 @@ the other operations in order of arrival. Publishes and acks therefore take effe
 (B126).
 """
 
-import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -20,6 +19,7 @@ from raft.node.proposals import Applied, Outcome
 from server.broker.ingest.batches import BATCH_MAX_BYTES, Batches, Creation, Done, EntryBatch, PendingOperation
 from server.broker.ingest.blocks import split_blocks
 from server.broker.ingest.live_channel import LiveChannel
+from server.broker.shell import Shell
 from server.errors import InvariantError
 from server.protocol import responses
 from store.entries import block as blocks
@@ -73,8 +73,9 @@ class _Sealed:
 class Proposer:
     """Turns the batches of one leadership into log entries, one entry at a time."""
 
+    shell: Shell
     batches: Batches
-    propose: Callable[[Sequence[bytes], Callable[[Outcome], None], object], int]
+    propose: Callable[[Sequence[bytes], Callable[[Outcome], None], object], None]
     """Proposes an entry. The arguments are its encoded parts, the outcome callback, and its operations, which the store
     receives so that it need not decode them."""
     must_wait: Callable[[], bool]
@@ -83,7 +84,6 @@ class Proposer:
     take_progress: Callable[[int], list[Progress | GroupProgress]]
     """Returns operations that save the changed delivery and ack positions of at most the given number of subscriptions
     and queue groups. If more remain, `want_progress` is called later to schedule another entry."""
-    wall_ns: Callable[[], int]
     on_created: Callable[[list[Creation], list[Result]], None]
     """Called with channel creations and their results, after they are applied or refused."""
     on_applied: Callable[[AppliedBatch], None]
@@ -91,23 +91,24 @@ class Proposer:
     """Called to send an error to the publishers of refused messages, with their prepared PubAck frames and the error
     text. It is called after the other operations of the same batches have been refused."""
     on_lost: Callable[[], None]
-    """Called when Raft rejects or loses an entry, which ends the leadership. The callback must call `stop`."""
+    """Called when Raft rejects or loses an entry, which ends the leadership."""
     on_fatal: Callable[[BaseException], None]
     on_backlog_changed: Callable[[], None]
     """Called when the amount of client input that waits to be proposed may have changed by a whole batch, so that
     backpressure can be updated."""
-    confirm: Callable[[], bool]
-    """Returns whether the leader's lease is still valid (B401). If it has lapsed, the call also pauses proposing."""
     _in_flight: bool = False
-    _is_suspended: bool = False
-    _idle: asyncio.Event = field(default_factory=asyncio.Event)
+    _on_idle: list[Callable[[None], None]] = field(default_factory=list)
+    """The callbacks that wait until there is nothing to propose."""
 
     def __post_init__(self) -> None:
-        self.batches.kick = self.kick
+        self.shell.at_end(self._stop)
 
     def kick(self) -> None:
-        """Propose the next batch, if there is one and no entry is in flight."""
-        if self.batches.is_stopped or self._is_suspended:
+        """Propose the next batch, if there is one and no entry is in flight.
+
+        Nothing is proposed during a suspension, so that the waiting operations can be refused if the leadership ends.
+        """
+        if self.batches.is_stopped or self.shell.is_suspended:
             return
         was_full = self.batches.close_if_full()
         if not self._in_flight:
@@ -121,12 +122,11 @@ class Proposer:
         while self.batches.is_due:
             if self.must_wait():
                 return
-            self._idle.clear()
             sealed = self._seal(self.batches.take())
             if sealed.operations:
                 self._propose(sealed)
                 return
-        self._idle.set()
+        self._report_idle()
 
     def _propose(self, sealed: _Sealed) -> None:
         # Every entry passes here, including the operations that `Batches.add` has not checked.
@@ -151,30 +151,21 @@ class Proposer:
         """
         self.batches.want_progress(at_once=True)
         while not self.batches.is_stopped:
-            self._idle.clear()
-            self.kick()
-            await self._idle.wait()
+            self.shell.finish_soon()
+            await self.shell.wait(self._on_idle.append)
             if not (self.batches.has_operations or self._in_flight):
                 return
 
-    def suspend(self) -> None:
-        """Stop proposing log entries until the leader's lapsed lease is renewed (B401).
+    def _report_idle(self) -> None:
+        while self._on_idle:
+            self._on_idle.pop()(None)
 
-        If the leadership ends instead, the waiting operations are certainly not in the log and can be refused safely
-        (B400).
-        """
-        self._is_suspended = True
-
-    def resume(self) -> None:
-        """Allow proposals again after the leader's lease was renewed. The next `kick` call proposes the next batch."""
-        self._is_suspended = False
-
-    def stop(self) -> None:
+    def _stop(self) -> None:
         """Stop proposing because the leadership has ended, and refuse everything that was not proposed (B400)."""
         if self.batches.is_failed:
             return
-        batches = self.batches.stop(is_suspended=self._is_suspended)
-        self._idle.set()
+        batches = self.batches.stop()
+        self._report_idle()
         creations = [one for batch in batches for one in batch.creations]
         waiting = [one.done for batch in batches for one in batch.operations if one.done is not None]
         acks = [fragment for batch in batches for fragment in batch.acks]
@@ -211,7 +202,7 @@ class Proposer:
 
     def _drop_expired(self, operations: list[PendingOperation]) -> list[tuple[Operation, Done | None]]:
         """Refuse the operations whose deadline has passed (B81), and return the others with their callbacks."""
-        now = self.batches.loop.time()
+        now = self.shell.monotonic_ns() / 1e9
         for one in operations:
             if one.deadline < now and one.done is not None:
                 one.done(Refusal(responses.WAITED_TOO_LONG))
@@ -228,7 +219,7 @@ class Proposer:
             encoded += parts
             size = len(parts[0]) + len(parts[1])
             sealed.operations[index] = Append(channel.channel_id, first_seq, len(messages), size, sealed.timestamp_ns)
-        return entry.encode(sealed.operations, encoded, self.wall_ns())
+        return entry.encode(sealed.operations, encoded, self.shell.wall_ns())
 
     # ---- results
 
@@ -240,7 +231,6 @@ class Proposer:
             waiting = [done for _, done in sealed.waiters]
             self._refuse(sealed.batch.creations, waiting, sealed.batch.acks, responses.OUTCOME_UNKNOWN)
             return
-        self.confirm()
         results = cast("list[Result]", outcome.result)
         violation = _invariant_violation(sealed, results)
         if violation is not None:
@@ -250,9 +240,8 @@ class Proposer:
             cast("Block", results[index]).messages = messages
         if len(sealed.batch.channels) < LARGE_ENTRY_CHANNELS:
             self.kick()
-            self.confirm()  # check again, because proposing may have outlasted the lease
         else:
-            self.batches.kick_soon()
+            self.shell.finish_soon()
         self.on_created(sealed.batch.creations, results[: len(sealed.batch.creations)])
         for index, done in sealed.waiters:
             result = results[index]
@@ -262,7 +251,7 @@ class Proposer:
     def _fail(self, error: InvariantError) -> None:
         """Stop the node without further replies, because only a bug can explain an entry or its result."""
         self.batches.stop(is_failed=True)
-        self._idle.set()
+        self._report_idle()
         self.on_fatal(error)
 
     def _refuse(self, creations: list[Creation], waiting: list[Done], acks: list[bytes], text: str) -> None:

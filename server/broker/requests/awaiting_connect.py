@@ -8,11 +8,12 @@ A close request waits even if its client has timed out before. An immediate "unk
 client before the successful reply from another server.
 """
 
-import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
+
+from server.broker.shell import Cancellable, Shell
 
 CONNECT_WAIT_NS: Final = 1_000_000_000
 """Maximum time that a request waits for its client's connect, in nanoseconds (B143, B425)."""
@@ -48,21 +49,17 @@ class _Held:
 class EarlyRequests:
     """Buffers requests that arrive before their client's connect has been applied, in order of arrival."""
 
-    loop: asyncio.AbstractEventLoop
-    monotonic_ns: Callable[[], int]
-    finish_iteration: Callable[[], None]
-    """A callback that sends the queued replies and Raft proposals. It is needed after buffered requests are retried or
-    rejected, because this output is otherwise flushed only after a socket read."""
-    confirm: Callable[[], bool]
-    """A callback that returns whether this node's leader lease is valid, so that it may reply to clients (B401). If it
-    returns False, `resume` is called when the lease is renewed."""
+    shell: Shell
     _held: OrderedDict[int, _Held] = field(default_factory=OrderedDict)
     """The requests by arrival number. A plain dict becomes slow when entries are removed from its front."""
     _numbers: dict[Key, list[int]] = field(default_factory=dict)
     _refused: dict[Key, None] = field(default_factory=dict)
     _bytes: int = 0
     _count: int = 0
-    _timer: asyncio.TimerHandle | None = None
+    _timer: Cancellable | None = None
+
+    def __post_init__(self) -> None:
+        self.shell.at_end(self._numbers.clear)  # a connect may still be reported as applied, but nothing is retried
 
     def hold(
         self,
@@ -83,7 +80,7 @@ class EarlyRequests:
             refuse()
             return
         self._count += 1
-        self._held[self._count] = _Held(key, size, self.monotonic_ns() + CONNECT_WAIT_NS, retry, refuse)
+        self._held[self._count] = _Held(key, size, self.shell.monotonic_ns() + CONNECT_WAIT_NS, retry, refuse)
         self._numbers.setdefault(key, []).append(self._count)
         self._bytes += size
         self._arm()
@@ -97,19 +94,7 @@ class EarlyRequests:
         for number in sorted(numbers):
             self._take(number).retry()
         if numbers:
-            self.loop.call_soon(self.finish_iteration)
-
-    def resume(self) -> None:
-        """Restart the timer that rejects buffered requests after a timeout, once the leader's lease is renewed."""
-        self._arm()
-
-    def stop(self) -> None:
-        """Discard the buffered requests without replying, because this node is no longer the leader."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        self._held.clear()
-        self._numbers.clear()
+            self.shell.finish_soon()  # a retried publish is otherwise not answered until the next read
 
     def _take(self, number: int) -> _Held:
         held = self._held.pop(number)
@@ -119,13 +104,11 @@ class EarlyRequests:
     def _arm(self) -> None:
         if self._timer is None and self._held:
             due_ns = next(iter(self._held.values())).due_ns
-            self._timer = self.loop.call_later(max(due_ns - self.monotonic_ns(), 0) / 1e9, self._expire)
+            self._timer = self.shell.call_later(max(due_ns - self.shell.monotonic_ns(), 0) / 1e9, self._expire)
 
     def _expire(self) -> None:
         self._timer = None
-        if not self.confirm():
-            return
-        now_ns = self.monotonic_ns()
+        now_ns = self.shell.monotonic_ns()
         late: list[_Held] = []
         while self._held:
             oldest = next(iter(self._held.values()))
@@ -139,5 +122,3 @@ class EarlyRequests:
         self._arm()
         for held in late:
             held.refuse()
-        if late:
-            self.finish_iteration()

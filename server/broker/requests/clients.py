@@ -9,13 +9,13 @@ from google.protobuf.message import DecodeError
 
 from server.broker.heartbeats.sender import HeartbeatSender
 from server.broker.ingest.batches import Batches
+from server.broker.outgoing_requests import Requests
 from server.broker.requests.awaiting_connect import EarlyRequests
 from server.broker.requests.disconnects import Disconnects
 from server.broker.requests.refusal_log import RefusedRequests
 from server.broker.requests.unapplied import Unapplied
 from server.nats.message import Message
 from server.nats.outbox import Outbox
-from server.nats.requests import Requests
 from server.protocol import names, responses
 from server.protocol.stan_pb2 import (
     CloseRequest,
@@ -87,6 +87,9 @@ class Clients:
 
     Each request waits while the server checks whether the client that has the ID is still alive.
     """
+
+    def __post_init__(self) -> None:
+        self.requests.shell.at_end(self._refuse_probing)
 
     def connect(self, message: Message) -> None:
         """Register a client, or reply with the first failed check (B40).
@@ -215,7 +218,7 @@ class Clients:
         self.outbox.send(message.reply, b"")
         self.prober.expedite(client.client_id)
 
-    def refuse_probing(self) -> None:
+    def _refuse_probing(self) -> None:
         """Refuse all connect requests that wait for a duplicate client ID check, as this node stops leading (B400)."""
         for reply in self._probing.values():
             self._refuse_connect(reply, responses.NOT_LEADER, ConnectRequest())

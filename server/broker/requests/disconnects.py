@@ -20,6 +20,7 @@ from server.broker.ingest.batches import Batches
 from server.broker.requests import subscription_log
 from server.broker.requests.subscriptions import Subscriptions
 from server.broker.requests.unapplied import AnySubscription, Unapplied
+from server.broker.shell import Shell
 from server.runtime.time_slices import run_slice
 from store.entries.operations import CloseClient
 from store.machine.state import Refusal, Result, State, group_key
@@ -42,7 +43,7 @@ class Disconnects:
     subscriptions: Subscriptions
     engine: Engine
     unapplied: Unapplied
-    monotonic_ns: Callable[[], int]
+    shell: Shell
     steps: Iterator[None] = field(default=iter(()))
     """A generator that does the remaining work of stopping the queued clients' subscriptions and proposing their
     closes."""
@@ -56,6 +57,9 @@ class Disconnects:
     _postponed: list[str] | None = None
     """The IDs of closing clients that wait for their turn to have their unacknowledged messages reassigned to other
     queue members. Only one client's messages are reassigned at a time. None if no reassignment is in progress."""
+
+    def __post_init__(self) -> None:
+        self.shell.at_end(self._abort)
 
     def begin(self, client_id: str, done: Callable[[Result], None]) -> None:
         """Unregister the client and start closing its subscriptions. `done` receives the result of the close."""
@@ -91,7 +95,7 @@ class Disconnects:
         else:
             connect()
 
-    def abort(self) -> None:
+    def _abort(self) -> None:
         """Fail the client close requests that have not been proposed to Raft, because leadership was lost (B400)."""
         self.steps = iter(())
         self._queue.clear()
@@ -100,8 +104,8 @@ class Disconnects:
             self._propose(client_id, [], cost=1)
 
     def _run_slice(self) -> None:
-        if not run_slice(self.steps, self.monotonic_ns):
-            self.batches.loop.call_soon(self._run_slice)
+        if not run_slice(self.steps, self.shell.monotonic_ns):
+            self.shell.call_soon(self._run_slice)
 
     def _stop_and_propose(self) -> Iterator[None]:
         while self._queue:
@@ -127,7 +131,7 @@ class Disconnects:
                 self.batches.add_sequentially(reports, partial(self._reassigned, client_id, ending, cost))
                 continue
             self._propose(client_id, ending, cost=cost)
-            if cost > 1 and self.engine.context.port.lease.confirm():
+            if cost > 1 and not self.shell.is_suspended:
                 # This normally happens after a socket read, but clients that time out are closed without one.
                 self.batches.close_if_full()
 

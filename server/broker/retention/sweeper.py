@@ -1,6 +1,5 @@
 """Proposes the removal of messages older than max_age (B328) and of channels idle for max_inactivity (B336)."""
 
-import asyncio
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -13,6 +12,7 @@ from server.broker.retention import removal_steps
 from server.broker.retention.dead_letter_search import DeadLetterSearch, Finding
 from server.broker.retention.deadlines import DueChannels
 from server.broker.retention.limit_warnings import LimitWarnings
+from server.broker.shell import Cancellable, Shell
 from server.config.channel_limits import EffectiveLimits
 from server.runtime.time_slices import run_slice
 from store.entries.operations import Expire
@@ -40,9 +40,7 @@ class Sweeper:
     store: Store
     limit_warnings: LimitWarnings
     batches: Batches
-    loop: asyncio.AbstractEventLoop
-    wall_ns: Callable[[], int]
-    monotonic_ns: Callable[[], int]
+    shell: Shell
     limits_of: Callable[[str], EffectiveLimits]
     """Returns the limits of the named channel, which must exist."""
     find: Callable[[str], LiveChannel | None]
@@ -51,15 +49,12 @@ class Sweeper:
     """Proposes the deletion of the named channel, and calls the callback when it is applied or refused."""
     has_subscribers: Callable[[Channel], bool]
     """Returns whether the channel has a subscription that is online or being created."""
-    confirm: Callable[[], bool]
-    """Returns whether this node's leader lease is valid (B401). If not, sweeping pauses until the lease is renewed."""
     _ages: DueChannels = field(default_factory=DueChannels)
     _expiring: set[int] = field(default_factory=set)
     _inactive: DueChannels = field(default_factory=DueChannels)
     _active_ns: dict[int, int] = field(default_factory=dict)
     _search: DeadLetterSearch = field(init=False)
-    _is_running: bool = False
-    _timer: asyncio.TimerHandle | None = None
+    _timer: Cancellable | None = None
     """Timer for the next sweep. It is set while any check is scheduled."""
 
     def __post_init__(self) -> None:
@@ -70,32 +65,11 @@ class Sweeper:
 
         Yields after each channel.
         """
-        self._is_running = True
         for channel in tuple(self.store.state.channels.values()):
             self.limit_warnings.note_first_seq(channel)
             self.note_messages(channel.channel_id)
             yield
         yield from self._sweep_ages()
-
-    @property
-    def is_running(self) -> bool:
-        """Whether background work may still propose operations. It is False once the leadership begins to end."""
-        return self._is_running
-
-    def stop(self) -> None:
-        """Cancel all scheduled checks, because the leadership is ending."""
-        self._is_running = False
-        self._cancel_timer()
-        self._ages, self._inactive = DueChannels(), DueChannels()
-        self._active_ns.clear()
-
-    def resume(self) -> None:
-        """Resume after the lease is renewed, but wait one interval so that buffered publishes are read first.
-
-        Without the wait, a channel could seem inactive only because reading was paused.
-        """
-        self._cancel_timer()
-        self._start_timer()
 
     # ---- notifications from other components
 
@@ -110,11 +84,11 @@ class Sweeper:
         This is also called when the channel is created, loses a subscription, or could not be deleted.
         """
         channel = self.store.state.channels_by_id.get(channel_id)
-        if channel is None or not self._is_running:
+        if channel is None or self.shell.is_stopping:
             return
         inactivity_ns = self.limits_of(channel.name).max_inactivity_ns
         if inactivity_ns:
-            now_ns = self._active_ns[channel_id] = self.monotonic_ns()
+            now_ns = self._active_ns[channel_id] = self.shell.monotonic_ns()
             if channel_id not in self._inactive:
                 self._inactive.schedule(channel_id, now_ns + inactivity_ns)
                 self._start_timer()
@@ -124,9 +98,9 @@ class Sweeper:
 
         The generator yields after each channel. Inactivity that has already elapsed still counts (O509).
         """
-        now_ns = self.monotonic_ns()
+        now_ns = self.shell.monotonic_ns()
         for channel in tuple(self.store.state.channels.values()):
-            if not self._is_running:
+            if self.shell.is_stopping:
                 return
             if channel.channel_id not in self.store.state.channels_by_id:
                 continue
@@ -145,30 +119,23 @@ class Sweeper:
     # ---- sweeps
 
     def _start_timer(self) -> None:
-        if self._timer is None and self._is_running and not (self._ages.is_empty and self._inactive.is_empty):
-            self._timer = self.loop.call_later(ROUND_S, self._sweep)
-
-    def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        if self._timer is None and not (self._ages.is_empty and self._inactive.is_empty):
+            # After a suspension, a channel could seem inactive only because its publishes have not been read yet.
+            self._timer = self.shell.set_timeout(ROUND_S, self._sweep)
 
     def _sweep(self) -> None:
-        self._timer = None
-        if not self.confirm():
-            return
-        if run_slice(chain(self._sweep_ages(), self._sweep_inactive()), self.monotonic_ns):
+        if run_slice(chain(self._sweep_ages(), self._sweep_inactive()), self.shell.monotonic_ns):
+            self._timer = None
             self._start_timer()
         else:
-            self._cancel_timer()  # one of the checks may have started the timer
-            self._timer = self.loop.call_later(0, self._sweep)
+            self._timer = self.shell.call_later(0, self._sweep)
 
     # ---- age
 
     def _schedule_age(self, channel_id: int) -> None:
         """Schedule a check for the time at which the channel's oldest message expires, unless one is pending."""
         channel = self.store.state.channels_by_id.get(channel_id)
-        if channel is None or not self._is_running or channel_id in self._ages or channel_id in self._expiring:
+        if channel is None or self.shell.is_stopping or channel_id in self._ages or channel_id in self._expiring:
             return
         age_ns = self.limits_of(channel.name).max_age_ns
         if age_ns and channel.first_seq <= channel.last_seq:
@@ -182,7 +149,7 @@ class Sweeper:
 
     def _sweep_ages(self) -> Iterator[None]:
         """Propose the removal of expired messages from the channels that are due, yielding after each channel."""
-        now_ns = self.wall_ns()
+        now_ns = self.shell.wall_ns()
         for channel_id in self._ages.take_due(now_ns):
             channel = self.store.state.channels_by_id.get(channel_id)
             if channel is not None:
@@ -220,18 +187,18 @@ class Sweeper:
             done(result)
 
         self._expiring.add(channel_id)
-        self.batches.add_sequentially((Expire(channel_id, seq) for seq in ends if self._is_running), applied)
+        self.batches.add_sequentially((Expire(channel_id, seq) for seq in ends if not self.shell.is_stopping), applied)
 
     def _unreadable(self, channel: Channel, error: CorruptionError) -> None:
         """Log a corrupt message and schedule a retry for its channel. Other channels are not affected."""
         logger.error('Error looking up expired messages of "%s" (%s)', channel.name, error)
-        self._ages.schedule(channel.channel_id, self.wall_ns() + RETRY_NS)
+        self._ages.schedule(channel.channel_id, self.shell.wall_ns() + RETRY_NS)
 
     # ---- inactivity
 
     def _sweep_inactive(self) -> Iterator[None]:
         """Check the channels that are due and delete the inactive ones, yielding after each channel."""
-        now_ns = self.monotonic_ns()
+        now_ns = self.shell.monotonic_ns()
         for channel_id in self._inactive.take_due(now_ns):
             channel = self.store.state.channels_by_id.get(channel_id)
             view = None if channel is None else self.find(channel.name)

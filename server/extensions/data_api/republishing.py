@@ -109,7 +109,7 @@ class Republisher:
 
     def _stop_reason(self) -> str:
         context, source = self.context, self.source
-        if context.batches.is_stopped or not context.sweeper.is_running:
+        if context.batches.shell.is_stopping:
             return responses.NOT_LEADER
         if context.channels.get(source.name) is None or source.channel_id not in context.store.state.channels_by_id:
             return f"channel {format_value(source.name)} is being deleted"

@@ -13,6 +13,7 @@ from server.broker.delivery.engine import Engine
 from server.broker.heartbeats.sender import HeartbeatSender
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.core import Core
+from server.broker.outgoing_requests import Requests
 from server.broker.requests.channels import Channels
 from server.broker.requests.clients import Clients
 from server.broker.requests.disconnects import Disconnects
@@ -31,7 +32,6 @@ from server.cluster.subjects import move_subject
 from server.errors import RequestError
 from server.nats.message import Message
 from server.nats.outbox import Outbox
-from server.nats.requests import Requests
 from store.entries.operations import Operation
 from store.machine.state import Refusal, Result
 from store.store import Store

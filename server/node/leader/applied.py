@@ -11,10 +11,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from server.broker.delivery.engine import Engine
-from server.broker.ingest.batches import Batches
 from server.broker.ingest.proposer import AppliedBatch
 from server.broker.retention.sweeper import Sweeper
-from server.nats.outbox import Outbox
+from server.node.leader.shell import LeaderShell
 from server.protocol import responses
 from store.store import Store
 
@@ -37,17 +36,20 @@ class AppliedEntries:
     store: Store
     engine: Engine
     sweeper: Sweeper
-    batches: Batches
-    outbox: Outbox
-    on_fatal: Callable[[BaseException], None]
+    shell: LeaderShell
     observers: list[Callable[[int], None]] = field(default_factory=list)
     """Each is called with a channel's ID when the channel has new messages."""
     _entries: deque[AppliedBatch] = field(default_factory=deque)
+
+    def __post_init__(self) -> None:
+        self.shell.at_end(self.acknowledge_all)
 
     def add(self, batch: AppliedBatch) -> None:
         """Queue a newly applied log entry, so that its messages are delivered and then acknowledged to publishers."""
         self._entries.append(batch)
         self.engine.context.scheduler.submit(self._deliver_and_answer(batch))
+        if self.shell.is_suspended or self.shell.is_ended:
+            self.acknowledge_all()
 
     @property
     def is_busy(self) -> bool:
@@ -63,44 +65,39 @@ class AppliedEntries:
 
         These publishes were either never proposed (B400), or it is unknown whether they are in the log (B402).
         """
-        self.outbox.parts += responses.refused_pub_acks(acks, text, self.engine.context.max_payload)
-        self.outbox.flush()
+        self.shell.answer(responses.refused_pub_acks(acks, text, self.engine.context.max_payload))
 
-    def end(self) -> None:
-        """Stop delivering because this node's leadership has ended, but still acknowledge the queued publishes.
+    def acknowledge_all(self) -> None:
+        """Send the outstanding PubAcks without waiting for the deliveries, which are suspended or have ended.
 
-        Their log entries are committed, so the messages are stored.
+        Their log entries are committed, so the messages are stored (B401).
         """
-        while self._entries:
-            self.outbox.parts += self._entries.popleft().acks
-        self.outbox.flush()
+        for batch in self._entries:
+            self._acknowledge(batch)
+        self.shell.answer()
 
     def _deliver_and_answer(self, batch: AppliedBatch) -> Iterator[None]:
-        """Deliver the oldest log entry's messages, then acknowledge them to their publishers unless `end` already has.
+        """Deliver the oldest log entry's messages, and then acknowledge them to their publishers.
 
         The generator yields after each subscription, queue group or channel, so that the work can be time-sliced.
         """
         try:
-            for operation in batch.creations if self._is_next(batch) else ():
+            for operation in batch.creations:
                 self.sweeper.note_activity(operation.channel_id)
             for channel in batch.channels:
                 yield from self.engine.deliver_channel(channel.channel_id)
-                if not self._is_next(batch):
-                    return
                 self.note_messages(channel.channel_id)
                 self._warn_of_limits(channel.channel_id)
                 yield
-            if self._is_next(batch):
-                was_behind = len(self._entries) > BEHIND_MAX
-                self._answer(self._entries.popleft())
-                if was_behind:
-                    self.batches.kick_soon()
-                yield
-        except Exception as error:  # noqa: BLE001  no caller handles errors, so the node exits and reports it
-            self.on_fatal(error)
-
-    def _is_next(self, batch: AppliedBatch) -> bool:
-        return bool(self._entries) and self._entries[0] is batch
+            if batch.progress:
+                self.engine.progress_applied(batch.progress)
+            if self.shell.confirm():  # otherwise the deliveries are held, and the PubAcks were sent without them
+                self._acknowledge(batch)
+                self.shell.answer()
+            self._entries.popleft()
+            yield
+        except Exception as error:  # noqa: BLE001  the scheduler would only log it, but publishers are waiting
+            self.shell.on_fatal(error)
 
     def _warn_of_limits(self, channel_id: int) -> None:
         """Log a warning if the channel has started to lose messages to its limits.
@@ -125,13 +122,9 @@ class AppliedEntries:
             for observer in self.observers:
                 observer(channel_id)
 
-    def _answer(self, batch: AppliedBatch) -> None:
-        if batch.progress:
-            self.engine.progress_applied(batch.progress)
-        if self.engine.has_progress:
-            self.batches.want_progress()
+    def _acknowledge(self, batch: AppliedBatch) -> None:
+        acks, batch.acks = batch.acks, []
         trace = self.engine.context.trace
         if trace is not None:
-            trace.acknowledged(batch.acks)
-        self.outbox.parts += batch.acks
-        self.outbox.flush()
+            trace.acknowledged(acks)
+        self.shell.outbox.parts += acks

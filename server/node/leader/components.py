@@ -9,7 +9,6 @@ from server.broker.delivery.context import Context
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dispatcher import Dispatcher
 from server.broker.delivery.engine import Engine
-from server.broker.delivery.port import Port
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.scheduler import Scheduler
 from server.broker.delivery.watchdog import Watchdog
@@ -17,8 +16,8 @@ from server.broker.heartbeats.schedule import Heartbeats
 from server.broker.heartbeats.sender import HeartbeatSender
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.core import Core
-from server.broker.ingest.lease_gate import LeaseGate
 from server.broker.ingest.proposer import Proposer
+from server.broker.outgoing_requests import Requests
 from server.broker.requests.awaiting_connect import EarlyRequests
 from server.broker.requests.channels import Channels
 from server.broker.requests.clients import Clients
@@ -37,10 +36,9 @@ from server.extensions.moves.context import SubjectListener
 from server.extensions.port import BrokerPort, Extension
 from server.nats.connection import NatsConnection
 from server.nats.lobby import Lobby
-from server.nats.outbox import Outbox
-from server.nats.requests import Requests
 from server.node.leader.applied import AppliedEntries
 from server.node.leader.backpressure import FlowControl
+from server.node.leader.shell import LeaderShell
 from server.protocol.subjects import Subjects
 from store.constants import FILE_MESSAGE_OVERHEAD
 from store.errors import CorruptionError
@@ -56,7 +54,6 @@ class NodeServices:
     core: Core
     store: Store
     connection: NatsConnection
-    outbox: Outbox
     loop: asyncio.AbstractEventLoop
     propose: Callable[[Sequence[bytes], Callable[[Outcome], None], object], int]
     is_confirmed: Callable[[], bool]
@@ -88,22 +85,10 @@ class NodeServices:
 class Components:
     """Constructs and wires together the broker objects that exist while this node is the leader. It has no logic."""
 
-    def __init__(
-        self,
-        ports: NodeServices,
-        lease: LeaseGate,
-        listener: SubjectListener,
-        *,
-        finish_iteration: Callable[[], None],
-        on_lost: Callable[[], None],
-    ) -> None:
-        """Construct all components.
-
-        `finish_iteration` sends the responses and proposes the operations that were produced outside a socket read.
-        `on_lost` ends the leadership.
-        """
-        options, store, core, outbox, loop = ports.options, ports.store, ports.core, ports.outbox, ports.loop
+    def __init__(self, ports: NodeServices, shell: LeaderShell, listener: SubjectListener) -> None:
+        options, store, core, outbox = ports.options, ports.store, ports.core, shell.outbox
         state, wall_ns, monotonic_ns = store.state, ports.wall_ns, ports.monotonic_ns
+        self.shell = shell
         self.subjects = Subjects(options.cluster_id, options.discover_prefix)
         former = state.former_subjects
         self.served: list[Subjects | ClientSubjects] = [self.subjects] if former is None else [self.subjects, former]
@@ -114,15 +99,14 @@ class Components:
         """
         self.refused = RefusedRequests(state.channels, monotonic_ns)
         self.unapplied = Unapplied(state, core.client_closed)
-        self.batches = Batches(core, loop, wall_ns, ports.claim_level)
+        self.batches = Batches(core, ports.loop, shell, ports.claim_level)
         heartbeats = Heartbeats(options.hb_interval_ns, options.hb_fail_count)
-        port = Port(ports.connection, outbox, self.batches, lease)
-        scheduler: Scheduler[Dispatcher] = Scheduler(port, loop, monotonic_ns)
-        self.requests = Requests(outbox, loop, lease.confirm)
+        scheduler: Scheduler[Dispatcher] = Scheduler(shell)
+        self.requests = Requests(shell)
         probes = Probes(
-            port=port,
+            shell=shell,
+            core=core,
             alarms=scheduler.alarms,
-            monotonic_ns=monotonic_ns,
             inbox_prefix=self.requests.inbox_prefix,
             timeout_ns=options.hb_timeout_ns,
             is_failing=heartbeats.is_failing,
@@ -131,7 +115,8 @@ class Components:
         self.requests.on_unmatched = probes.handle
         self.delivery = Context(
             store=store,
-            port=port,
+            outbox=outbox,
+            batches=self.batches,
             scheduler=scheduler,
             probes=probes,
             monotonic_ns=monotonic_ns,
@@ -157,22 +142,19 @@ class Components:
             store=store,
             limit_warnings=ports.limit_warnings,
             batches=self.batches,
-            loop=loop,
-            wall_ns=wall_ns,
-            monotonic_ns=monotonic_ns,
+            shell=shell,
             limits_of=self.channels.limits_of,
             find=self.channels.get,
             delete=self.channels.delete,
             has_subscribers=self.unapplied.has_online,
-            confirm=lease.confirm,
         )
         prefixes = [one.publish_prefix for one in self.served]
         self.gate = PublishGate(state, core, self.channels, prefixes, self.unapplied, self.refused, ports.refusal)
-        self.flow = FlowControl(ports.connection, lease, self.batches, self.gate, loop, monotonic_ns)
+        self.flow = FlowControl(shell, self.batches, self.gate)
         self.partition: Partition | None = None
         self.early: EarlyRequests | None = None
         if options.partitioning:
-            self.early = EarlyRequests(loop, monotonic_ns, finish_iteration, lease.confirm)
+            self.early = EarlyRequests(shell)
             channels = Ownership(options.limits.channels, options.cluster_group, lambda: state.homes)
             self.partition = Partition(channels, self.gate, self.early, core)
         is_local = self.partition.has if self.partition is not None else bool  # `bool` accepts every non-empty name
@@ -184,18 +166,16 @@ class Components:
             wall_ns, options.replace_durable, self.partition,
         )  # fmt: skip
         self.departures = Disconnects(
-            state, self.batches, heartbeats, self.subscriptions, self.engine, self.unapplied, monotonic_ns
+            state, self.batches, heartbeats, self.subscriptions, self.engine, self.unapplied, shell
         )
         self.prober = HeartbeatSender(
             heartbeats=heartbeats,
             state=state,
             requests=self.requests,
-            loop=loop,
-            monotonic_ns=monotonic_ns,
+            shell=shell,
             timeout_s=options.hb_timeout_ns / 1e9,
             on_timed_out=self.departures.time_out,
             on_ended=lambda client_id, is_answered: probes.heartbeat_ended(client_id, is_answered=is_answered),
-            confirm=lease.confirm,
         )
         self.clients = Clients(
             state, self.batches, outbox, self.requests, self.prober, self.departures, self.subjects,
@@ -203,23 +183,22 @@ class Components:
         )  # fmt: skip
         if self.partition is not None:
             self.partition.connect_if_missed = self.clients.connect_if_missed
-        self.applied = AppliedEntries(store, self.engine, self.sweeper, self.batches, outbox, ports.on_fatal)
-        self.watchdog = Watchdog(self.engine, loop, is_behind=lambda: self.applied.is_busy)
+        self.applied = AppliedEntries(store, self.engine, self.sweeper, shell)
+        self.watchdog = Watchdog(self.engine, shell, is_behind=lambda: self.applied.is_busy)
         self.proposer = Proposer(
+            shell=shell,
             batches=self.batches,
-            propose=ports.propose,
+            propose=shell.propose,
             must_wait=self.applied.is_behind,
             take_progress=self.engine.take_progress,
-            wall_ns=wall_ns,
             on_created=self.channels.created,
             on_applied=self.applied.add,
             on_refused=self.applied.refuse,
-            on_lost=on_lost,
+            on_lost=shell.end,
             on_fatal=ports.on_fatal,
             on_backlog_changed=self.flow.update,
-            confirm=lease.confirm,
         )
-        self.ports, self.listener, self.finish_iteration = ports, listener, finish_iteration
+        self.ports, self.listener, self.finish_iteration = ports, listener, shell.finish_iteration
         broker = BrokerPort(
             options, store, core, self.batches, self.channels, self.gate, self.partition, outbox, self.requests,
             listener.listen, self.applied.observers.append,

@@ -15,9 +15,7 @@ LOBBY_SID: Final = 0
 """A placeholder NATS subscription ID for the connect requests that were held during startup. Real IDs start at 1."""
 
 
-def serve_connects(
-    lobby: Lobby, listener: Listener, connect: Callable[[Message], None], finish_iteration: Callable[[], None]
-) -> None:
+def serve_connects(lobby: Lobby, listener: Listener, connect: Callable[[Message], None]) -> None:
     """Pass each client connect request to `connect` exactly once, including those received during startup.
 
     `lobby` is a temporary NATS connection that buffers requests while the server starts, so a request may arrive on
@@ -27,7 +25,7 @@ def serve_connects(
     def from_lobby(request: Request) -> None:
         payload, reply = request
         listener.handle(Message(LOBBY_SID, b"", reply, b"", payload))
-        finish_iteration()
+        listener.shell.finish_iteration()
 
     def from_main_connection(message: Message) -> None:
         if lobby.is_first_copy((message.payload, message.reply)):

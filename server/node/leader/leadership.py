@@ -4,30 +4,28 @@
 run ahead of the log, and checks for another server with the same cluster ID. It then accepts publishes, rebuilds the
 subscriptions' delivery state from the store, and subscribes to the other request subjects last (B134).
 
-`end` may be called at any time. It first unsubscribes and cancels the timers (B396), then drops unsent messages, and
-then refuses the outstanding requests (B400, B402). The publish parser, the NATS connection, its output buffer and the
-store outlive the leadership, and `end` leaves none of its state in them (B395).
+`end` may be called at any time. The shell first drops all work and unsent output (B396). It then calls what the
+components have registered with `at_end`, which refuses the outstanding requests (B400, B402). The publish parser, the
+NATS connection and the store outlive the leadership, and `end` leaves none of its state in them (B395).
 
 While the leader lease has lapsed, the leadership is *suspended*, and neither sends nor reads (B401).
 """
 
 import asyncio
-from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain
 from typing import Final
 
-from server.broker.heartbeats.duplicate_server import refuse_second_server
 from server.broker.ingest import trace
-from server.broker.ingest.lease_gate import LeaseGate
 from server.broker.ingest.proposer import MESSAGE_MAX_BYTES
 from server.broker.ingest.trace import Trace
 from server.config.model import StoreLimits
 from server.errors import NatsUnavailableError
 from server.node.leader import held_requests, preamble
 from server.node.leader.components import Components, NodeServices
+from server.node.leader.duplicate_server import refuse_second_server
 from server.node.leader.listener import Listener
-from server.runtime.time_slices import run_in_slices, run_slice, schedule_in_slices
+from server.node.leader.shell import LeaderShell
 from store.entries.operations import CleanStop
 
 __all__ = ["SECOND_SERVER_PROBE_S", "Leadership", "NodeServices"]
@@ -49,17 +47,17 @@ class Leadership:
     def __init__(self, ports: NodeServices) -> None:
         self._ports = ports
         core, state = ports.core, ports.store.state
-        self.lease = LeaseGate(ports.is_confirmed, ports.loop, self._on_suspended, self._on_resumed)
-        self.listener = Listener(ports.connection, self.lease.confirm)
-        self.components = Components(
-            ports, self.lease, self.listener, finish_iteration=self.finish_iteration, on_lost=self.end
-        )
+        self.shell = LeaderShell(
+            ports.loop, ports.connection, ports.propose, ports.is_confirmed, ports.monotonic_ns, ports.wall_ns,
+            ports.on_fatal, on_finish=self._on_finish, on_lease_changed=self._on_lease_changed,
+        )  # fmt: skip
+        self.shell.at_end(self._stop_serving)
+        self.listener = Listener(self.shell)
+        self.components = Components(ports, self.shell, self.listener)
+        self.shell.at_end(self._discard_state)
         self.is_serving = False
         """Whether this leader serves clients: NATS has confirmed its subscriptions, and it has not begun to stop."""
         self._is_delivering = False
-        self._is_over = False
-        self._beginning: asyncio.Task[None] | None = None
-        """The task that is running `begin`, if any."""
         self._is_preamble_applied = False
         """True once the log entries that a new leader writes first are applied, so that it may propose others."""
         self._new_limits: StoreLimits | None = None
@@ -68,8 +66,6 @@ class Leadership:
         They are applied once the entries that a new leader writes first have been applied.
         """
         self._connected = asyncio.Event()
-        self._buffered_frames: list[bytes] = []
-        """Outgoing NATS messages that are buffered from a lapse of the leader lease until its renewal."""
         newest_ns = max((one.last_timestamp_ns for one in state.channels.values()), default=0)
         admit = (self.components.partition or self.components.gate).admit
         core.begin_leadership(admit, self.listener.handle, self.components.refused, newest_ns)
@@ -85,74 +81,49 @@ class Leadership:
             AnotherServerError: Another server with the same cluster ID responds (B146).
 
         """
-        self._beginning = asyncio.current_task()
-        try:
-            await self._begin()
-        finally:
-            self._beginning = None
+        await self.shell.guard(self._begin)
 
     async def _begin(self) -> None:
         ports, components, channels = self._ports, self.components, self.components.channels
         state, options = ports.store.state, ports.options
-        await self._run_in_slices(channels.recover())
+        await self.shell.run_in_slices(channels.recover())
         if components.partition is not None:
             components.partition.warn_of_others(channels.by_name.keys() - channels.deleting)
-        await preamble.write(
-            state, channels, components.batches, options.cluster_id,
-            is_clustered=ports.is_clustered, run_in_slices=self._run_in_slices, stop_if_over=self._stop_if_over,
-        )  # fmt: skip
+        await preamble.write(state, channels, components.batches, options.cluster_id, is_clustered=ports.is_clustered)
         components.subscriptions.ack_inbox_prefix = f"_INBOX.{state.ack_inbox_token}"
         self._is_preamble_applied = True
         if self._new_limits is not None:
             self.adopt_limits(self._new_limits)
-        await self._run_in_slices(components.sweeper.recover())
+        await self.shell.run_in_slices(components.sweeper.recover())
         await components.proposer.drain()  # messages that expired during downtime must not be delivered (B328)
-        self._stop_if_over()
         self.listener.listen(components.requests.subject, components.requests.handle)
         if not (ports.is_clustered or options.partitioning or options.ft_group):
             await refuse_second_server(
                 components.requests,
-                ports.outbox,
                 cluster_id=options.cluster_id,
                 connect_subject=components.subjects.connect,
                 timeout_s=SECOND_SERVER_PROBE_S,
                 lobby=ports.lobby,
             )
-            self._stop_if_over()
-        await self._run_in_slices(chain.from_iterable(one.recover() for one in components.extensions))
+        await self.shell.run_in_slices(chain.from_iterable(one.recover() for one in components.extensions))
         held = [] if ports.lobby is None else await ports.lobby.take_publishes()
-        self._stop_if_over()
         self.listener.open_publishes(ports.core, components)
         ports.core.prepend_publishes(held)  # parsed with the next read, at the latest with the PONG awaited below
-        await self._run_in_slices(components.engine.recover(channels.get))  # slow, so publishes are accepted first
+        await self.shell.run_in_slices(components.engine.recover(channels.get))  # slow, so publishes are accepted first
         for extension in components.extensions:  # only now, or a request could remove a channel during its recovery
             extension.listen()
         self.listener.open(ports.core, components)
         self._is_delivering = True
         if ports.lobby is not None:
-            held_requests.serve_connects(ports.lobby, self.listener, components.clients.connect, self.finish_iteration)
+            held_requests.serve_connects(ports.lobby, self.listener, components.clients.connect)
         components.engine.resume_all()  # do not wait for the PONG, which is slow with many publishers
         await self._until_listening()
-        self._stop_if_over()
-        await self._run_in_slices(components.clients.connect_missed())
-        await self._run_in_slices(components.prober.recover(components.unapplied.client))
-        await self._run_in_slices(chain.from_iterable(one.start() for one in components.extensions))
+        await self.shell.run_in_slices(components.clients.connect_missed())
+        await self.shell.run_in_slices(components.prober.recover(components.unapplied.client))
+        await self.shell.run_in_slices(chain.from_iterable(one.start() for one in components.extensions))
         self.is_serving = True
         self._connect_missed_soon()
         components.watchdog.start()
-
-    async def _run_in_slices(self, steps: Iterator[None]) -> None:
-        await run_in_slices(steps, self._ports.monotonic_ns)
-        self._stop_if_over()
-
-    def _stop_if_over(self) -> None:
-        """Abort the leader's startup (`begin`) with CancelledError if this node is no longer the leader.
-
-        Leadership can be lost while the startup is waiting, or as a result of one of its steps. The startup must then
-        stop modifying objects that outlive the leadership.
-        """
-        if self._is_over:
-            raise asyncio.CancelledError
 
     async def _until_listening(self) -> None:
         """Wait until NATS has confirmed all of this node's subscriptions, retrying after each reconnect."""
@@ -171,135 +142,78 @@ class Leadership:
         From now on, only refusals and responses to committed entries are sent. Requests that were already proposed are
         answered when Raft reports their outcome.
         """
-        if self._is_over:
-            return
-        self._is_over = True
+        self.shell.end()
+
+    def _stop_serving(self) -> None:
         self.is_serving = self._is_delivering = False
-        if self._beginning is not None:
-            self._beginning.cancel()
-        ports, components, core = self._ports, self.components, self._ports.core
-        for extension in components.extensions:
+        for extension in self.components.extensions:
             extension.stop()
-        self.listener.end()
-        self.lease.end()
-        components.prober.stop_all()
-        components.watchdog.stop()
-        components.sweeper.stop()
-        components.engine.stop_all()
-        components.requests.cancel_all()
-        if components.early is not None:
-            components.early.stop()
-        self._buffered_frames.clear()
-        ports.outbox.take()
-        components.applied.end()
-        components.clients.refuse_probing()
-        components.departures.abort()
-        components.proposer.stop()
+
+    def _discard_state(self) -> None:
+        components, core = self.components, self._ports.core
         core.end_leadership()
-        components.flow.end()
-        schedule_in_slices(
-            chain(components.engine.discard_state(), components.channels.clear_in_steps()),
-            ports.loop,
-            ports.monotonic_ns,
-        )
+        self.shell.clean_up(chain(components.engine.discard_state(), components.channels.clear_in_steps()))
 
     async def stop(self) -> None:
-        """Stop serving gracefully, committing all queued operations and the final deliveries and acks (O234).
+        """End the leadership gracefully, committing all queued operations and the final deliveries and acks (O234).
 
         Requests that arrive before NATS has processed the unsubscribes are still served, and none arrive after that.
         """
-        components = self.components
+        components, shell = self.components, self.shell
         self.is_serving = self._is_delivering = False
         self.listener.stop()
         with suppress(NatsUnavailableError):  # without a connection, no more requests can arrive anyway
             await self._ports.connection.barrier()
-        components.prober.pause()
-        components.watchdog.stop()
-        for extension in components.extensions:
-            extension.stop()
-        components.requests.cancel_all()
-        components.clients.refuse_probing()
-        components.sweeper.stop()
-        await run_in_slices(components.departures.steps, self._ports.monotonic_ns)
+        self._stop_serving()
+        shell.stop()
+        await shell.run_in_slices(components.departures.steps)
         await components.proposer.drain()
-        components.delivery.scheduler.run()  # a last time slice, for the entry that was just applied
+        shell.run(components.delivery.scheduler.run)  # a last time slice, for the entry that was just applied
         components.engine.stop_all()
         await components.proposer.drain()  # commit the progress of the final deliveries
         components.batches.add(CleanStop())
         await components.proposer.drain()
-        components.applied.end()
-        if self._is_over:  # the leadership ended during a wait, so the steps above had no effect
-            return
-        components.prober.stop_all()
-        components.proposer.stop()
-        if components.early is not None:
-            components.early.stop()
-        self._ports.outbox.flush()
+        shell.outbox.flush()
+        shell.end()
 
     # ---- suspension while the lease has lapsed
 
     def suspend(self) -> None:
         """Suspend all sending and reading, because the lease has lapsed and another node may be the leader (B401)."""
-        self.lease.suspend()
+        self.shell.suspend()
 
     def resume(self) -> None:
         """Resume sending and reading, because the lease was renewed."""
-        self.lease.resume()
+        self.shell.resume()
 
-    def _on_suspended(self) -> None:
-        """React to a lapsed leader lease: buffer unsent NATS messages, and pause Raft proposals and reads from NATS.
-
-        Message delivery and timers need no action here, because they check the lease themselves.
-        """
-        self._buffered_frames += self._ports.outbox.take()
-        self.components.proposer.suspend()
+    def _on_lease_changed(self) -> None:
         self.components.flow.update()
-
-    def _on_resumed(self) -> None:
-        """Resume after the leader lease was renewed: send the buffered NATS messages, then handle queued requests."""
-        components = self.components
-        components.flow.update()
-        components.proposer.resume()
-        components.prober.resume()
-        components.requests.resume()
-        components.sweeper.resume()
-        if components.early is not None:
-            components.early.resume()
-        self._ports.outbox.parts += self._buffered_frames
-        self._buffered_frames = []
-        self._catch_up()
-
-    def _catch_up(self) -> None:
-        """Handle the requests that were queued while the leader lease had lapsed, one time slice per loop iteration."""
-        if not run_slice(self.listener.catch_up(), self._ports.monotonic_ns):
-            self._ports.loop.call_soon(self._catch_up)
-        self.finish_iteration()
-        self.on_writable()
+        if self.shell.is_suspended:
+            self.components.delivery.scheduler.pause()
+            self.components.applied.acknowledge_all()
+        else:
+            self.shell.call_soon(self.on_writable)  # after the work that was held
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether requests queued while the leader lease had lapsed are still being handled, so reads should wait."""
-        return self.lease.is_open and self.listener.has_waiting
+        """Whether requests that were held during a suspension are still being handled, so reads should wait."""
+        return self.shell.is_catching_up
 
     # ---- notifications from the node
 
     def finish_iteration(self) -> None:
-        """Do the work that is batched until all data from one read of the NATS socket has been processed.
+        """Do the work that is batched until all data from one read of the NATS socket has been processed."""
+        self.shell.finish_iteration()
 
-        This resumes delivery to subscribers that sent acks, proposes the queued operations to Raft, and sends the
-        replies.
-        """
-        if not self.lease.confirm():
-            return
-        core, outbox, components = self._ports.core, self._ports.outbox, self.components
-        outbox.parts += core.take_replies()
+    def _on_finish(self) -> None:
+        """Queue the parser's replies, resume delivery to subscribers that sent acks, and propose the open batch."""
+        core, components = self._ports.core, self.components
+        self.shell.outbox.parts += core.take_replies()
         if touched := core.take_touched():
             components.engine.take_acks(touched)
         components.proposer.kick()
         if components.engine.has_progress:
             components.batches.want_progress()
-        self.lease.confirm()  # proposing may have outlasted the lease, and then nothing may be sent
-        outbox.flush()
         components.batches.confirm_received()
 
     def on_connected(self) -> None:
@@ -316,18 +230,11 @@ class Leadership:
         A request is missed if it is sent before this node's subscriptions have reached all NATS servers.
         """
         if self.components.clients.missed is not None:
-            self._ports.loop.call_later(MISSED_WAIT_S, self._connect_missed)
+            self.shell.call_later(MISSED_WAIT_S, self._connect_missed)
 
     def _connect_missed(self) -> None:
-        if not self.is_serving:
-            return
-        wait_s = MISSED_WAIT_S
-        if self.lease.confirm():
-            if run_slice(self.components.clients.connect_missed(), self._ports.monotonic_ns):
-                self.finish_iteration()
-                return
-            wait_s = 0.0
-        self._ports.loop.call_later(wait_s, self._connect_missed)
+        if self.is_serving:
+            self.shell.schedule_in_slices(self.components.clients.connect_missed())
 
     def _adopt_max_payload(self) -> None:
         """Limit the size of a publish to the smallest of NATS's max_payload and the log's and store's size limits."""
@@ -337,12 +244,12 @@ class Leadership:
 
     def on_writable(self) -> None:
         """Resume delivering messages to subscribers, because the NATS connection's write buffer has drained."""
-        if self._is_delivering:
+        if self._is_delivering and not self.shell.is_suspended:
             self.components.engine.resume_all()
 
     def on_durable(self) -> None:
         """Resume proposing Raft entries, which pauses while too much applied data is not yet written to the store."""
-        self.components.proposer.kick()
+        self.shell.finish_iteration()
 
     def refuse_publishes(self, refusal: str) -> None:
         """Refuse publishes with the error `refusal` while storage is nearly full, or accept them again if it is "".
@@ -354,7 +261,7 @@ class Leadership:
     def adopt_trace(self) -> None:
         """Turn protocol tracing on or off to match the current log configuration (O218)."""
         delivery, refused = self.components.delivery, self.components.refused
-        if self._is_over or trace.is_enabled() == (delivery.trace is not None):
+        if self.shell.is_ended or trace.is_enabled() == (delivery.trace is not None):
             return
         delivery.trace = Trace(self._ports.store.state.subscriptions, refused) if delivery.trace is None else None
         self._ports.core.observe(delivery.trace or refused, is_traced=delivery.trace is not None)
@@ -363,10 +270,10 @@ class Leadership:
         """Apply reloaded channel limits (O227), or save them until the new leader's initial log entries are applied."""
         if not self._is_preamble_applied:
             self._new_limits = limits
-        elif not self._is_over:
+        elif not self.shell.is_ended:
             channels = self.components.channels
             channels.rules, channels.max_channels = limits.rules(), limits.max_channels
             steps = chain(
                 channels.adopt_limits(), self.components.engine.adopt_limits(), self.components.sweeper.adopt_limits()
             )
-            schedule_in_slices(steps, self._ports.loop, self._ports.monotonic_ns)
+            self.shell.schedule_in_slices(steps)

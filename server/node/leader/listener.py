@@ -1,17 +1,17 @@
 """Subscribes to the client subjects and routes requests to their handlers.
 
-Requests are queued while the leader's lease has lapsed (B401).
+The shell holds requests while the leader's lease has lapsed (B401).
 """
 
 import logging
-from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 
 from server.broker.ingest.core import Core
-from server.nats.connection import NatsConnection
 from server.nats.message import Message
 from server.node.leader.components import Components
+from server.node.leader.shell import LeaderShell
 
 logger = logging.getLogger(__name__)
 
@@ -20,14 +20,14 @@ logger = logging.getLogger(__name__)
 class Listener:
     """The NATS subscriptions on which this node receives client requests while it is the leader, and their handlers."""
 
-    connection: NatsConnection
-    confirm: Callable[[], bool]
-    """Returns whether the leader lease is still valid. If it is not, client requests are queued until it is renewed."""
+    shell: LeaderShell
     connect_sid: int = 0
     """The ID of the NATS subscription for connect requests. It is set by `open`."""
     _sids: dict[int, None] = field(default_factory=dict)
     _handlers: dict[int, Callable[[Message], None]] = field(default_factory=dict)
-    _waiting: deque[Message] = field(default_factory=deque)
+
+    def __post_init__(self) -> None:
+        self.shell.at_end(self.stop)
 
     def listen(self, subject: str, handler: Callable[[Message], None]) -> int:
         """Subscribe to `subject`, pass its messages to `handler`, and return the NATS subscription ID."""
@@ -87,7 +87,7 @@ class Listener:
 
         No handler is registered. This suits publishes and acks, which the NATS protocol parser handles itself.
         """
-        sid = self.connection.subscribe(subject)
+        sid = self.shell.connection.subscribe(subject)
         self._sids[sid] = None
         return sid
 
@@ -96,45 +96,26 @@ class Listener:
         self._handlers.pop(sid, None)
         if sid in self._sids:  # otherwise `stop` has already unsubscribed
             del self._sids[sid]
-            self.connection.unsubscribe(sid)
+            self.shell.connection.unsubscribe(sid)
 
     def stop(self) -> None:
         """Cancel all NATS subscriptions. Messages that are already in transit are still handled."""
         for sid in self._sids:
-            self.connection.unsubscribe(sid)
+            self.shell.connection.unsubscribe(sid)
         self._sids.clear()
 
-    def end(self) -> None:
-        """Unsubscribe, and drop the queued requests unanswered, because another leader may have received them too."""
-        self.stop()
-        self._waiting.clear()
-
     def handle(self, message: Message) -> None:
-        """Handle a client request, or queue it if the leader lease has expired or earlier requests are still queued."""
-        if message.sid not in self._handlers:
-            return
-        if self._waiting or not self.confirm():
-            self._waiting.append(message)
-            return
-        self._serve(message)
+        """Pass a client request to its handler, as soon as the lease is valid.
 
-    @property
-    def has_waiting(self) -> bool:
-        """Whether client requests that arrived while the leader lease had expired are still queued."""
-        return bool(self._waiting)
-
-    def catch_up(self) -> Iterator[None]:
-        """Handle the requests that were queued while the leader lease had lapsed, in order, yielding after each.
-
-        This stops if the lease lapses again.
+        If the leadership ends first, the request is not answered, because another leader may have received it too.
         """
-        while self._waiting and self.confirm():
-            self._serve(self._waiting.popleft())
-            yield
+        if message.sid in self._handlers:
+            self.shell.run_or_hold(partial(self._serve, message))
 
     def _serve(self, message: Message) -> None:
         """Call the request's handler and log any exception, so that a handler bug cannot let a client stop the node."""
         try:
-            self._handlers[message.sid](message)
+            if (handler := self._handlers.get(message.sid)) is not None:
+                handler(message)
         except Exception:
             logger.exception("request failed: subject=%s size=%d", message.subject, len(message.payload))

@@ -1,8 +1,8 @@
 """Writes a new leader's initial log entries, which every node must apply before any other entry of that leader."""
 
-import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Final
 
 from server.broker.ingest.batches import Batches
@@ -21,35 +21,24 @@ OPERATIONS_MAX: Final = 2000
 """The maximum number of operations proposed together. A configuration change can require one for every channel."""
 
 
-async def write(
-    state: State,
-    channels: Channels,
-    batches: Batches,
-    cluster_id: str,
-    *,
-    is_clustered: bool,
-    run_in_slices: Callable[[Iterator[None]], Awaitable[None]],
-    stop_if_over: Callable[[], None],
-) -> None:
+async def write(state: State, channels: Channels, batches: Batches, cluster_id: str, *, is_clustered: bool) -> None:
     """Write a new leader's initial log entries, and wait until they are applied.
 
     They hold the cluster identity (only once per cluster), the limit on how many messages may be sent to a subscriber
-    beyond its position recorded in the log, and any channel limits that differ from the configuration. If the
-    leadership ends, `stop_if_over` or `run_in_slices` raises CancelledError.
+    beyond its position recorded in the log, and any channel limits that differ from the configuration.
     """
     operations: list[Operation] = []
     if not state.cluster_id:
         operations.append(InitCluster(cluster_id, new_token()))
     operations.append(BeginLeadership(SEND_AHEAD_MAX))
     limit_changes: list[tuple[Channel, Limits]] = []
-    await run_in_slices(channels.corrections(limit_changes))
+    await batches.shell.run_in_slices(channels.corrections(limit_changes))
     entries = [operations]
-    await run_in_slices(_divide(limit_changes, entries))
+    await batches.shell.run_in_slices(_divide(limit_changes, entries))
     if is_clustered and (warning := limits_replaced(limit_changes)) is not None:
         logger.warning("%s", warning)
     for one in entries:
         await _apply(batches, one)
-        stop_if_over()
 
 
 def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[Operation]]) -> Iterator[None]:
@@ -68,17 +57,8 @@ def _divide(changes: Sequence[tuple[Channel, Limits]], entries: list[list[Operat
 
 async def _apply(batches: Batches, operations: Sequence[Operation]) -> None:
     """Propose the operations, and wait until they are applied."""
-    applied: asyncio.Future[None] = batches.loop.create_future()
-
-    def done(result: Result) -> None:
-        if applied.done():
-            return  # cancelled, because the node is stopping or has lost its leadership
-        if isinstance(result, Refusal):
-            applied.set_exception(RequestError(result.text, field="preamble", value=operations[0]))
-        else:
-            applied.set_result(None)
-
     for operation in operations[:-1]:
         batches.add(operation)
-    batches.add(operations[-1], done)
-    await applied
+    result: Result = await batches.shell.wait(partial(batches.add, operations[-1]))
+    if isinstance(result, Refusal):
+        raise RequestError(result.text, field="preamble", value=operations[0])

@@ -123,7 +123,6 @@ class Group:
                 core=process.core,
                 store=self.store,
                 connection=process.connection,  # type: ignore[arg-type]
-                outbox=process.outbox,
                 loop=process.loop,  # type: ignore[arg-type]
                 propose=lambda parts, done, encoded_from: self._propose(process, parts, done, encoded_from),  # type: ignore[arg-type]
                 wall_ns=process.wall_ns,

@@ -9,7 +9,6 @@ from typing import Any, Final
 from server.broker.ingest.callbacks import admit_nothing, handle_nothing
 from server.broker.ingest.core import Core
 from server.errors import NatsUnavailableError
-from server.nats.outbox import Outbox
 from server.node.leader.leadership import Leadership
 from tests.simulation.clock import Call, ProcessLoop, VirtualTime
 from tests.simulation.moves.wires import Nats, Wired
@@ -148,7 +147,6 @@ class LeaderProcess:
         self.loop = LeaderLoop(time, number)
         self.core = Core(admit_nothing, handle_nothing, MAX_PAYLOAD)
         self.connection = Connection(self, nats, name, server)
-        self.outbox = Outbox(self.connection.write, self.loop)  # type: ignore[arg-type]  # it has what our code calls
         self.leadership: Leadership | None = None
         self.look_s = 0.0
         """The maximum time that reading the clock takes, in seconds. If it is not zero, long tasks yield."""

@@ -1,12 +1,11 @@
 """The outbox writes once per loop iteration, in order."""
 
-from server.nats.outbox import Outbox
-from tests.support.moved_loop import MovedLoop
+from tests.support.bare_shell import BareShell
 
 
 def made():
-    loop, writes = MovedLoop(), []
-    return Outbox(lambda parts: writes.append(b"".join(parts)), loop), loop, writes
+    bare = BareShell()
+    return bare.shell.outbox, bare.loop, bare.nats.writes
 
 
 def test_one_write_per_turn():

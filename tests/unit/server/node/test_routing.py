@@ -28,7 +28,6 @@ def router_of(leader: Leader) -> ClientRouter:
         },
         cluster_id=CLUSTER_ID,
         server_id="me",
-        loop=leader.loop,
         on_fatal=pytest.fail,
     )
     router.core, router.leadership = leader.core, leader.leadership

@@ -5,17 +5,18 @@ import random
 from server.broker.delivery import pruned_heap
 from server.broker.delivery.alarms import Alarm, Alarms
 from server.runtime.time_slices import TIME_SLICE_NS
-from tests.support.moved_loop import NS, MovedLoop
+from tests.support.bare_shell import BareShell
+from tests.support.moved_loop import NS
 
 
-class Bell:
+class Bell(BareShell):
     """Alarms on a moved clock, and what rang."""
 
     def __init__(self, *, step_ns: int = 0) -> None:
-        self.loop = MovedLoop()
+        super().__init__()
         self.step_ns = step_ns
         self.rung: list[int] = []
-        self.alarms = Alarms(self.loop, lambda: self.loop.now_ns)
+        self.alarms = Alarms(self.shell)
 
     def alarm(self, number: int, in_s: float) -> Alarm:
         """It notes its number, and takes a while."""

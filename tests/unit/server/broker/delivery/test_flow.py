@@ -149,17 +149,17 @@ def test_idle_subscriptions_cost_nothing_when_the_buffer_drains(leader):
 
 
 def count_looks(leader):
-    """Every question of the engine to its port from here on."""
+    """Every question of the engine to its shell from here on."""
     looks = []
-    delivery = leader.leadership.components.delivery
-    port = delivery.port
+    scheduler = leader.leadership.components.delivery.scheduler
+    shell = scheduler.shell
 
-    class Port:
+    class Shell:
         def __getattr__(self, name):
             looks.append(name)
-            return getattr(port, name)
+            return getattr(shell, name)
 
-    delivery.port = delivery.scheduler.port = Port()
+    scheduler.shell = Shell()
     return looks
 
 

@@ -82,9 +82,9 @@ def test_a_leader_that_may_not_speak_sends_nothing():
 
 def test_no_timer_after_the_end(deaf):
     """B395: nothing of a leadership runs on."""
-    leader, watchdog = deaf
+    leader, _ = deaf
     leader.stop()
-    assert watchdog._timer is None
+    assert leader.loop.timers() == []
 
 
 def test_figures_of_whole_rounds(monkeypatch):

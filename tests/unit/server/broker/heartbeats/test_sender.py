@@ -21,8 +21,8 @@ def heartbeats(leader, client_id="me"):
 
 
 def timers(leader):
-    """Timers but that of the watchdog, which always runs."""
-    return [one for one in leader.loop.timers() if "Watchdog" not in repr(one)]
+    """The number of timers apart from that of the watchdog, which always runs."""
+    return len(leader.loop.timers()) - leader.leadership.is_serving
 
 
 def beat(leader, seconds, *, answers=True, step_s=0.1):
@@ -66,7 +66,7 @@ def test_silent_client_is_closed(leader):
     assert leader.store.state.clients == {}
     assert leader.delivery().subscriptions == 0
     assert [one.is_online for one in leader.store.state.subscriptions.values()] == [False]
-    assert timers(leader) == []
+    assert timers(leader) == 0
 
 
 def test_client_without_responders_is_closed_sooner(leader):
@@ -138,7 +138,7 @@ def test_one_timer_for_all_clients(leader):
     """Idle clients cost a heap entry, not a timer each."""
     for number in range(40):
         leader.client(f"c{number}")
-    assert len(timers(leader)) == 1
+    assert timers(leader) == 1
 
 
 def test_closed_client_is_not_asked_and_not_closed_again(leader):
@@ -195,7 +195,7 @@ def test_new_leader_starts_anew(leader):
     leader.client()
     leader.loop.move(5.5)
     leader.crash()
-    assert timers(leader) == []
+    assert timers(leader) == 0
     leader.restart()
     leader.take()
     leader.loop.move(5.5)
@@ -208,4 +208,4 @@ def test_answered_heartbeats_leave_nothing(leader):
     """Long life: requests that were answered or timed out leave no timer."""
     leader.client()
     assert beat(leader, 30) in range(25, 31)
-    assert len(timers(leader)) == 1
+    assert timers(leader) == 1

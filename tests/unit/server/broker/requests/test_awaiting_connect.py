@@ -9,21 +9,19 @@ from server.broker.requests.awaiting_connect import (
     REQUEST_BYTES,
     EarlyRequests,
 )
-from tests.support.moved_loop import NS, MovedLoop
+from tests.support.bare_shell import BareShell
+from tests.support.moved_loop import NS
 
 WAIT_S = CONNECT_WAIT_NS / NS
 
 
-class Room:
+class Room(BareShell):
     """Requests by name, and what became of them."""
 
     def __init__(self) -> None:
-        self.loop = MovedLoop()
+        super().__init__()
         self.events: list[str] = []
-        self.may_send = True
-        self.early = EarlyRequests(
-            self.loop, lambda: self.loop.now_ns, lambda: self.events.append("end of turn"), lambda: self.may_send
-        )
+        self.early = EarlyRequests(self.shell)
 
     def hold(self, name: str, key: str | bytes, size: int = 0, *, is_close: bool = False) -> None:
         self.early.hold(
@@ -52,9 +50,9 @@ def test_requests_go_on_in_their_order(room):
     room.hold("c", "other")
     room.hold("d", b"conn")
     room.early.registered("me", b"conn")
-    assert room.take() == ["a goes on", "b goes on", "d goes on", "end of turn"]
+    assert room.take() == ["a goes on", "b goes on", "d goes on"]
     room.loop.move(WAIT_S)
-    assert room.take() == ["c is refused", "end of turn"]
+    assert room.take() == ["c is refused"]
     assert room.loop.timers() == []
 
 
@@ -66,14 +64,14 @@ def test_each_waits_for_its_own_time(room):
     room.loop.move(0.4)
     assert room.take() == []
     room.loop.move(0.1)
-    assert room.take() == ["a is refused", "end of turn"]
+    assert room.take() == ["a is refused"]
     room.hold("late", "a")
     assert room.take() == ["late is refused"]
     room.hold("close", "a", is_close=True)
     room.early.registered("b", b"")
-    assert room.take() == ["b goes on", "end of turn"]
+    assert room.take() == ["b goes on"]
     room.loop.move(1)
-    assert room.take() == ["close is refused", "end of turn"]
+    assert room.take() == ["close is refused"]
     room.early.registered("a", b"")
     room.hold("again", "a")
     assert room.take() == []
@@ -99,24 +97,24 @@ def test_what_waits_is_bounded(room):
     assert room.take() == ["small is refused"]
     room.early.registered("a", b"")
     room.hold("small", "b")
-    assert room.take() == ["large goes on", "end of turn"]
+    assert room.take() == ["large goes on"]
 
 
 def test_silence(room):
     """B401: a suspended node refuses no request until its lease is renewed."""
     room.hold("a", "a")
-    room.may_send = False
+    room.is_confirmed = False
     room.loop.move(WAIT_S * 2)
     assert room.take() == []
-    room.may_send = True
-    room.early.resume()
-    assert room.take() == ["a is refused", "end of turn"]
+    room.is_confirmed = True
+    room.shell.resume()
+    assert room.take() == ["a is refused"]
 
 
 def test_end_of_the_leadership(room):
     """B396: no request is answered and no timer remains."""
     room.hold("a", "a")
-    room.early.stop()
+    room.shell.end()
     room.early.registered("a", b"")
     assert room.take() == []
     assert room.loop.timers() == []

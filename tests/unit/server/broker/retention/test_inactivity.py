@@ -317,7 +317,7 @@ def test_messages_of_a_deleted_channel_are_not_waited_for():
         leader.loop.move(10.3)
         assert leader.store.state.channels == {}
         looks = []
-        leader.leadership.components.sweeper.wall_ns = lambda: looks.append(1) or leader.wall_ns()
+        leader.leadership.shell.wall_ns = lambda: looks.append(1) or leader.wall_ns()
         leader.loop.move(5000)
         assert len(looks) <= 1, "what was started already"
         with pytest.raises(KeyError):

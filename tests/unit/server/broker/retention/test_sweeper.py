@@ -383,7 +383,7 @@ def test_nothing_is_looked_at_when_nothing_can_expire(aging):
     me.publish("foo", 3)
     aging.loop.move(11)
     looks = []
-    aging.leadership.components.sweeper.wall_ns = lambda: looks.append(1) or aging.wall_ns()
+    aging.leadership.shell.wall_ns = lambda: looks.append(1) or aging.wall_ns()
     aging.loop.move(1000)
     assert looks == []
     me.publish("foo")

@@ -97,7 +97,6 @@ def test_nothing_is_delivered_or_redelivered_while_held(leader, way, group):
 
 def test_alarm_asks_by_itself(leader):
     """B401: the process was stopped: the timer of a redelivery runs before the node's own."""
-    leader.leadership.components.watchdog.stop()
     me = leader.client()
     me.subscribe("foo", "in", ack_wait_s=1)
     me.publish("foo")
@@ -136,10 +135,9 @@ def test_each_turn_of_delivery_asks(leader, what):
     leader.is_confirmed = False
     scheduler = leader.leadership.components.delivery.scheduler
     if what != "watchdog":
-        leader.leadership.components.watchdog.stop()
         (scheduler.wake if what == "backlog" else scheduler.wake_acked)(stream)
     leader.loop.move(1.1)
-    assert not leader.leadership.lease.is_open
+    assert leader.leadership.shell.is_suspended
     assert served == []
     release(leader)
     assert served == ([] if what == "watchdog" else [what])
@@ -148,7 +146,7 @@ def test_each_turn_of_delivery_asks(leader, what):
 def test_frames_that_wait_for_the_end_of_the_turn_are_kept(leader):
     """B401: what was handed over when the hold began leaves after it, in its order, or never."""
     for is_lost in (False, True):
-        leader.outbox.send("one", b"1")
+        leader.leadership.shell.outbox.send("one", b"1")
         leader.leadership.suspend()
         leader.loop.move(1)
         assert leader.take() == []
@@ -332,7 +330,7 @@ def test_release_into_the_next_doubt(leader):
 def test_one_question_per_turn(leader):
     """The number of lease checks on the hot path does not depend on the number of messages.
 
-    There are two for a read and for an entry, before and after proposing, and one for delivery.
+    There is one for a read, a proposal, an applied entry, a callback, and a write to NATS.
     """
     me = leader.client()
     subs = [me.subscribe("foo", f"in{number}") for number in range(10)]
@@ -344,20 +342,20 @@ def test_one_question_per_turn(leader):
     leader.feed(data)
     assert leader.confirm_count == 2
     leader.log.apply_next(runs=False)
-    assert leader.confirm_count == 4
+    assert leader.confirm_count == 3
     leader.loop.turn()
     assert leader.confirm_count == 5
 
 
 def slow_propose(leader):
     """Make every later proposal take so long that the lease lapses."""
-    propose = leader.leadership.components.proposer.propose
+    propose = leader.leadership.shell.propose_to_raft
 
     def slowly(parts, done, encoded_from):
         leader.is_confirmed = False
         return propose(parts, done, encoded_from)
 
-    leader.leadership.components.proposer.propose = slowly
+    leader.leadership.shell.propose_to_raft = slowly
 
 
 def test_what_was_decided_before_a_slow_write_does_not_leave_behind_it(leader):

@@ -88,7 +88,6 @@ def test_loss_at_any_wait_of_the_begin(stage, is_clustered, is_told_first):
         leader.lose(is_told_first=is_told_first)
         leader.loop.run()
         assert_ended(leader)
-        assert leader.leadership._beginning is None
         leader.nats.is_connected = leader.nats.is_answering = leader.log.is_applying_at_once = True
         leader.loop.move(5)
         assert leader.take() == []

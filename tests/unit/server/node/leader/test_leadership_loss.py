@@ -101,7 +101,7 @@ def test_unknown_outcome_ends_the_leadership(leader):
     me = leader.client()
     leader.log.is_applying_at_once = False
     me.publish("foo")
-    leader.outbox.send("in", b"a delivery")
+    leader.leadership.shell.outbox.send("in", b"a delivery")
     leader.log.lose_all()
     assert [frame.subject for frame in leader.take()] == ["acks"]
     assert_ended(leader)

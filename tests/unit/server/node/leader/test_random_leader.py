@@ -538,4 +538,4 @@ def shorten(monkeypatch, *, has_little_room):
         monkeypatch.setattr("server.broker.ingest.proposer.PROGRESS_MAX", 2)
         monkeypatch.setattr("server.node.leader.applied.BEHIND_MAX", 1)
         monkeypatch.setattr("server.broker.ingest.proposer.LARGE_ENTRY_CHANNELS", 2)
-        monkeypatch.setattr("tests.support.leader_harness.WORK_BUDGET", 30)
+        monkeypatch.setattr("server.broker.ingest.core.WORK_BUDGET", 30)

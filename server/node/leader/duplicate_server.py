@@ -1,14 +1,13 @@
 """Detects another server with the same cluster ID by sending a connect request, as a client would (B146)."""
 
-import asyncio
 import logging
+from functools import partial
 
 from google.protobuf.message import DecodeError
 
+from server.broker.outgoing_requests import Requests
 from server.errors import AnotherServerError
 from server.nats.lobby import Lobby
-from server.nats.outbox import Outbox
-from server.nats.requests import Requests
 from server.protocol import names
 from server.protocol.stan_pb2 import CloseRequest, ConnectRequest, ConnectResponse
 
@@ -16,7 +15,7 @@ logger = logging.getLogger(__name__)
 
 
 async def refuse_second_server(
-    requests: Requests, outbox: Outbox, *, cluster_id: str, connect_subject: str, timeout_s: float, lobby: Lobby | None
+    requests: Requests, *, cluster_id: str, connect_subject: str, timeout_s: float, lobby: Lobby | None
 ) -> None:
     """Send a connect request for `cluster_id`, and return if no server replies within `timeout_s`.
 
@@ -27,19 +26,13 @@ async def refuse_second_server(
         AnotherServerError: another server replied.
 
     """
-    answered: asyncio.Future[bytes | None] = asyncio.get_running_loop().create_future()
-
-    def on_reply(answer: bytes | None) -> None:
-        if not answered.done():  # otherwise the caller was cancelled
-            answered.set_result(answer)
-
+    shell = requests.shell
     request = ConnectRequest(clientID=cluster_id, heartbeatInbox=f"{requests.inbox_prefix}.probe")
     # On the main connection, the lobby's subscription would suppress the "no responders" status (503).
     if lobby is not None and lobby.is_open:
         answer = await lobby.request(connect_subject, request.SerializeToString(), timeout_s)
     else:
-        requests.send(connect_subject, request.SerializeToString(), timeout_s, on_reply)
-        answer = await answered
+        answer = await shell.wait(partial(requests.send, connect_subject, request.SerializeToString(), timeout_s))
     if answer is None:
         logger.debug("Did not detect another server instance")
         return
@@ -48,6 +41,6 @@ async def refuse_second_server(
     except DecodeError:
         return
     if names.is_inbox(response.closeRequests):  # publishing to an invalid subject would break the connection
-        outbox.send(response.closeRequests, CloseRequest(clientID=cluster_id).SerializeToString())
-        outbox.flush()
+        shell.outbox.send(response.closeRequests, CloseRequest(clientID=cluster_id).SerializeToString())
+        shell.outbox.flush()
     raise AnotherServerError(cluster_id=cluster_id)

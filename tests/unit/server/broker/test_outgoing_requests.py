@@ -2,24 +2,22 @@
 
 import pytest
 
+from server.broker.outgoing_requests import Requests
 from server.nats.message import Message
-from server.nats.outbox import Outbox
-from server.nats.requests import Requests
+from tests.support.bare_shell import BareShell
 from tests.support.leader_harness import parse_frames
-from tests.support.moved_loop import MovedLoop
 
 
-class Asked:
+class Asked(BareShell):
     def __init__(self):
-        self.loop = MovedLoop()
-        self.written = []
-        self.requests = Requests(Outbox(lambda parts: self.written.append(b"".join(parts)), self.loop), self.loop)
+        super().__init__()
+        self.requests = Requests(self.shell)
         self.answers = []
 
     def ask(self, timeout_s=1.0):
         self.requests.send("somebody", b"question", timeout_s, self.answers.append)
         self.loop.run()
-        return parse_frames(self.written.pop())[0]
+        return parse_frames(self.nats.writes.pop())[0]
 
     def answer(self, frame, payload=b"", headers=b""):
         self.requests.handle(Message(1, frame.reply.encode(), b"", headers, payload))
@@ -86,9 +84,8 @@ def test_answers_to_an_earlier_process_go_nowhere(asked):
 
 def test_cancelled_requests_are_never_answered(asked):
     """When leadership is lost, no callback runs and no timer remains."""
-    frame = asked.ask()
-    asked.requests.cancel_all()
-    asked.answer(frame, b"x")
+    asked.ask()
+    asked.shell.end()
     asked.loop.move(5)
     assert asked.answers == []
     assert asked.loop.timers() == []
@@ -99,12 +96,11 @@ def test_no_request_times_out_while_this_node_is_silent(asked):
     frame = asked.ask(1.0)
     asked.ask(2.0)
     asked.loop.move(0.9)
-    asked.requests.confirm = lambda: False
-    asked.ask(3.0)
+    asked.shell.suspend()
+    asked.requests.send("somebody", b"", 3.0, asked.answers.append)
     asked.loop.move(1.9)
     assert asked.answers == []
-    asked.requests.confirm = lambda: True
-    asked.requests.resume()
+    asked.shell.resume()
     asked.loop.move(0.9)
     asked.answer(frame, b"yes")
     assert asked.answers == [b"yes"]

@@ -1,0 +1,364 @@
+"""Runs the work of one leadership on the event loop, and is the only place that checks the leader's lease (B401).
+
+`server/broker/shell.py` states the guarantees. The Raft node reports when the lease lapses and when it is renewed.
+After the process was paused, however, a callback can run before the Raft node has noticed the lapse. The shell
+therefore checks the lease itself before it runs any work and before it writes to NATS.
+"""
+
+import asyncio
+import logging
+import types
+from collections import deque
+from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, TypeVar, cast
+
+from raft.node.proposals import Outcome
+from server.nats.connection import NatsConnection
+from server.nats.outbox import Outbox
+from server.runtime.time_slices import TIME_SLICE_MAX_NS, run_slice
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+RECHECK_S: Final = 0.05
+"""The interval in seconds at which the lease is polled after the shell itself has found it expired.
+
+Polling is needed because Raft may not notice a brief expiry, and would then not report the renewal either.
+"""
+
+
+@dataclass(slots=True, eq=False)
+class _Timer:
+    """A timer that can still be cancelled while it is held."""
+
+    pending: "dict[_Timer, asyncio.TimerHandle]"
+
+    def cancel(self) -> None:
+        if (handle := self.pending.pop(self, None)) is not None:
+            handle.cancel()
+
+
+@dataclass(slots=True)
+class LeaderShell:
+    """The implementation of `Shell`, whose methods are documented there."""
+
+    loop: asyncio.AbstractEventLoop
+    connection: NatsConnection
+    propose_to_raft: Callable[[Sequence[bytes], Callable[[Outcome], None], object], int]
+    is_confirmed: Callable[[], bool]
+    monotonic_ns: Callable[[], int]
+    wall_ns: Callable[[], int]
+    on_fatal: Callable[[BaseException], None]
+    on_finish: Callable[[], None]
+    """The end-of-iteration work, apart from the flush. It is called only while the lease is valid."""
+    on_lease_changed: Callable[[], None]
+    outbox: Outbox = field(init=False)
+    is_suspended: bool = False
+    resumed_ns: int = 0
+    is_stopping: bool = False
+    is_ended: bool = False
+    _held: deque[Callable[[], object]] = field(default_factory=deque)
+    """The work that became due during a suspension or behind other held work, in order."""
+    _unsent: list[bytes] = field(default_factory=list)
+    """The output that failed the lease check. It is sent after the renewal, or never."""
+    _timers: dict[_Timer, asyncio.TimerHandle] = field(default_factory=dict)
+    _tasks: dict[asyncio.Task[Any], None] = field(default_factory=dict)
+    _at_end: list[Callable[[], object]] = field(default_factory=list)
+    _recheck: asyncio.TimerHandle | None = None
+    _is_finish_scheduled: bool = False
+
+    def __post_init__(self) -> None:
+        self.outbox = Outbox(self._flush, self.finish_soon)
+
+    # ---- the lease
+
+    def confirm(self) -> bool:
+        """Return whether this node may act as the leader now. If its lease has lapsed, suspend the leadership."""
+        if self.is_suspended or self.is_ended:
+            return False
+        if self.is_confirmed():
+            return True
+        self.suspend()
+        self._recheck = self.loop.call_later(RECHECK_S, self._check_again)
+        return False
+
+    def suspend(self) -> None:
+        """Hold all work and output until `resume`."""
+        self._stop_polling()
+        if not (self.is_suspended or self.is_ended):
+            self.is_suspended = True
+            self._unsent += self.outbox.take()
+            self.on_lease_changed()
+
+    def resume(self) -> None:
+        """Send the output and run the work that were held during the suspension."""
+        self._stop_polling()
+        if self.is_suspended and not self.is_ended:
+            self.is_suspended = False
+            self.resumed_ns = self.monotonic_ns()
+            self.outbox.parts[:0], self._unsent = self._unsent, []
+            self.on_lease_changed()
+            self._catch_up()
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether work that was held during a suspension is still being run, so that reads from NATS should wait."""
+        return bool(self._held) and not self.is_suspended
+
+    def _check_again(self) -> None:
+        if self.is_confirmed():
+            self.resume()
+        else:
+            self._recheck = self.loop.call_later(RECHECK_S, self._check_again)
+
+    def _stop_polling(self) -> None:
+        if self._recheck is not None:
+            self._recheck.cancel()
+            self._recheck = None
+
+    def _catch_up(self) -> None:
+        if not run_slice(self._held_steps(), self.monotonic_ns):
+            self.loop.call_soon(self._catch_up)
+        self.finish_iteration()
+
+    def _held_steps(self) -> Iterator[None]:
+        while self._held and self.confirm():
+            self._call(self._held.popleft())
+            yield
+
+    # ---- running work
+
+    def run_or_hold(self, callback: Callable[[], object]) -> None:
+        """Call `callback` now, or hold it. The caller is responsible for the end-of-iteration work."""
+        if not self._held and self.confirm():
+            self._call(callback)
+        elif not self.is_ended:
+            self._held.append(callback)
+
+    def run(self, callback: Callable[[], object]) -> None:
+        """Call `callback` now and do the end-of-iteration work, or hold it."""
+        self.run_or_hold(callback)
+        self._call(self._finish)
+
+    def _call(self, callback: Callable[[], object]) -> None:
+        try:
+            callback()
+        except Exception as error:  # noqa: BLE001  the work is lost, so the node stops and reports the error
+            self.on_fatal(error)
+
+    def report(self, error: Exception) -> None:
+        self.loop.call_exception_handler({"message": "unexpected error in the broker", "exception": error})
+
+    def finish_iteration(self) -> None:
+        """Do the end-of-iteration work, unless the lease has lapsed."""
+        if self.confirm():
+            self._finish()
+
+    def _finish(self) -> None:
+        if not (self.is_suspended or self.is_ended):
+            self.on_finish()
+            self._flush()
+
+    def finish_soon(self) -> None:
+        if not self._is_finish_scheduled:
+            self._is_finish_scheduled = True
+            self.loop.call_soon(self._call, self._finish_scheduled)
+
+    def _finish_scheduled(self) -> None:
+        self._is_finish_scheduled = False
+        self.finish_iteration()
+
+    def call_soon(self, callback: Callable[[], object]) -> None:
+        self.loop.call_soon(self.run, callback)
+
+    def call_later(self, delay_s: float, callback: Callable[[], object]) -> _Timer:
+        timer = _Timer(self._timers)
+
+        def fire() -> None:
+            if self._timers.pop(timer, None) is not None:
+                callback()
+
+        self._arm(timer, delay_s, fire)
+        return timer
+
+    def set_timeout(self, delay_s: float, callback: Callable[[], object]) -> _Timer:
+        timer = _Timer(self._timers)
+
+        def fire(resumed_ns: int) -> None:
+            if self._timers.pop(timer, None) is None:
+                return
+            if resumed_ns == self.resumed_ns:
+                callback()
+            else:
+                left_s = delay_s - (self.monotonic_ns() - self.resumed_ns) / 1e9
+                self._arm(timer, left_s, partial(fire, self.resumed_ns))
+
+        self._arm(timer, delay_s, partial(fire, self.resumed_ns))
+        return timer
+
+    def _arm(self, timer: _Timer, delay_s: float, fire: Callable[[], None]) -> None:
+        if not self.is_stopping:
+            self._timers[timer] = self.loop.call_later(max(delay_s, 0), self.run, fire)
+
+    def schedule_in_slices(self, steps: Iterator[object]) -> None:
+        self.call_soon(partial(self._run_slice, steps))
+
+    def _run_slice(self, steps: Iterator[object]) -> None:
+        if not run_slice(steps, self.monotonic_ns):
+            self.schedule_in_slices(steps)
+
+    # ---- tasks
+
+    def start(
+        self, work: Callable[[], Coroutine[Any, Any, object]], name: str, *, retry_s: float | None
+    ) -> asyncio.Task[None]:
+        async def supervised() -> None:
+            while True:
+                try:
+                    await work()
+                except Exception as error:
+                    if retry_s is None:
+                        self.on_fatal(error)
+                        return
+                    logger.exception("%s failed, retrying in %gs", name, retry_s)
+                    await asyncio.sleep(retry_s)
+                else:
+                    return
+
+        return self._adopt(self.loop.create_task(self.guard(supervised)))
+
+    def _adopt(self, task: asyncio.Task[T]) -> asyncio.Task[T]:
+        if self.is_stopping:
+            task.cancel()
+        elif task not in self._tasks:
+            self._tasks[task] = None
+            task.add_done_callback(self._tasks.pop)
+        return task
+
+    async def guard(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Await `work()` with the shell's guarantees. The calling task is cancelled when the leadership ends."""
+        self._adopt(cast("asyncio.Task[Any]", asyncio.current_task()))
+        return await self._step_through(work())
+
+    @types.coroutine
+    def _step_through(self, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
+        """Do what `await coroutine` does, but check the lease before each step. A cancellation is never held."""
+        step: Callable[[], object] = partial(coroutine.send, None)
+        error: BaseException | None = None
+        while True:
+            if not isinstance(error, (asyncio.CancelledError, GeneratorExit)):
+                try:
+                    yield from self._await_turn()
+                except (asyncio.CancelledError, GeneratorExit) as interruption:
+                    step = partial(coroutine.throw, interruption)
+            try:
+                awaited = step()
+            except StopIteration as stop:
+                return cast("T", stop.value)
+            finally:
+                self.finish_soon()
+            try:
+                yield awaited
+            except BaseException as thrown:  # noqa: BLE001  it is passed on to the coroutine
+                step, error = partial(coroutine.throw, thrown), thrown
+            else:
+                step, error = partial(coroutine.send, None), None
+
+    def _await_turn(self) -> Generator[Any, None, None]:
+        """Wait behind the work that is already held, and until the lease is valid."""
+        is_behind = bool(self._held)
+        while is_behind or not self.confirm():
+            yield from self.wait(self._hold).__await__()
+            is_behind = False
+
+    def _hold(self, done: Callable[[None], None]) -> None:
+        self._held.append(partial(done, None))
+
+    async def run_in_slices(self, steps: Iterator[object]) -> None:
+        # A slice lasts as long as the other work since the previous one. Otherwise a continuous flood of publishes
+        # would starve these steps, and the clients that wait for them.
+        others_ns = 0
+        while not run_slice(steps, self.monotonic_ns, min(others_ns, TIME_SLICE_MAX_NS)):
+            paused_ns = self.monotonic_ns()
+            await asyncio.sleep(0)
+            others_ns = self.monotonic_ns() - paused_ns
+        await self._notice_end()
+
+    async def wait(self, begin: Callable[[Callable[[T], None]], object]) -> T:
+        future: asyncio.Future[T] = self.loop.create_future()
+        begin(lambda value: None if future.done() else future.set_result(value))
+        await self._notice_end()
+        return await future
+
+    async def _notice_end(self) -> None:
+        """Let a task whose own step has ended the leadership receive its cancellation before it does anything else."""
+        if self.is_ended:
+            await asyncio.sleep(0)
+
+    # ---- output
+
+    def is_connected(self) -> bool:
+        return self.connection.is_connected and not (self.is_suspended or self.is_ended)
+
+    def is_writable(self) -> bool:
+        connection = self.connection
+        return connection.is_connected and connection.is_writable and not (self.is_suspended or self.is_ended)
+
+    def _flush(self) -> None:
+        if self.outbox.parts and self.confirm():
+            self.connection.write(self.outbox.take())
+
+    def answer(self, frames: Sequence[bytes] = ()) -> None:
+        """Write the outbox and `frames` without a lease check. They must only report the results of operations."""
+        self.outbox.parts += frames
+        if self.outbox.parts:
+            self.connection.write(self.outbox.take())
+
+    def propose(self, parts: Sequence[bytes], done: Callable[[Outcome], None], operations: object) -> None:
+        """Propose a log entry. `done` is called even if the lease has lapsed or the leadership has ended by then."""
+        self.propose_to_raft(parts, partial(self._report, done), operations)
+        self.confirm()  # writing the entry may have outlasted the lease
+
+    def _report(self, done: Callable[[Outcome], None], outcome: Outcome) -> None:
+        if not self.confirm():
+            self._unsent += self.outbox.take()  # so that `answer` writes only what `done` adds
+        done(outcome)
+
+    # ---- the end
+
+    def at_end(self, callback: Callable[[], object]) -> None:
+        self._at_end.append(callback)
+
+    def stop(self) -> None:
+        """Cancel all timers and tasks, and accept no new ones. Callbacks and time slices continue until `end`."""
+        self.is_stopping = True
+        for timer in tuple(self._timers):
+            timer.cancel()
+        for task in self._tasks:
+            task.cancel()
+
+    def end(self) -> None:
+        """Drop all work and unsent output, call the `at_end` callbacks, and send their replies."""
+        if self.is_ended:
+            return
+        self.is_ended = True
+        self.stop()
+        self._stop_polling()
+        self._held.clear()
+        self._unsent.clear()
+        self.outbox.take()
+        for callback in self._at_end:
+            callback()
+        self.answer()
+
+    def clean_up(self, steps: Iterator[object]) -> None:
+        """Free the state of the ended leadership in the background, one time slice per loop iteration."""
+
+        def run_next() -> None:
+            if not run_slice(steps, self.monotonic_ns):
+                self.loop.call_soon(run_next)
+
+        self.loop.call_soon(run_next)

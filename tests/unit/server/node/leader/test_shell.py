@@ -1,0 +1,123 @@
+"""The guarantees that the shell gives for all work of a leadership, whatever the feature."""
+
+import asyncio
+
+import pytest
+
+from server.node.leader.shell import RECHECK_S
+from tests.support.bare_shell import BareShell
+
+
+@pytest.fixture
+def bare():
+    bare = BareShell()
+    yield bare
+    assert bare.loop.errors == []
+
+
+def as_task(shell, work):
+    async def task():
+        await asyncio.sleep(1)
+        work()
+
+    shell.start(task, "task", retry_s=None)
+
+
+KINDS = {
+    "soon": lambda shell, work: shell.call_soon(work),
+    "later": lambda shell, work: shell.call_later(1, work),
+    "timeout": lambda shell, work: shell.set_timeout(1, work),
+    "slices": lambda shell, work: shell.schedule_in_slices(work() for _ in range(1)),
+    "task": as_task,
+}
+each_kind = pytest.mark.parametrize("begin", KINDS.values(), ids=KINDS)
+
+
+@each_kind
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_work_waits_for_the_lease(bare, begin, is_lost):
+    """B396, B401: work runs after the renewal and is followed by the end-of-iteration work, or it never runs."""
+    ran = []
+    begin(bare.shell, lambda: ran.append(bare.finished))
+    if begin is as_task:
+        bare.loop.run()  # the lease lapses between two steps
+    bare.is_confirmed = False
+    bare.loop.move(5)
+    assert ran == []
+    if is_lost:
+        bare.shell.end()
+    bare.is_confirmed = True
+    bare.loop.move(2)
+    assert len(ran) == (not is_lost)
+    assert is_lost or bare.finished > ran[0]
+    assert bare.loop.timers() == []
+
+
+@each_kind
+def test_failed_work_stops_the_node(bare, begin):
+    begin(bare.shell, lambda: 1 / 0)
+    bare.loop.move(2)
+    assert [type(error) for error in bare.fatal] == [ZeroDivisionError]
+
+
+def test_failed_task_is_retried(bare, caplog):
+    divisors = [1, 0, 0]
+
+    async def work():
+        return 1 / divisors.pop()
+
+    bare.shell.start(work, "division", retry_s=2)
+    bare.loop.move(60)
+    assert (divisors, bare.fatal) == ([], [])
+    assert caplog.messages == ["division failed, retrying in 2s"] * 2
+
+
+def test_held_work_keeps_its_order_and_can_be_cancelled(bare):
+    ran = []
+    bare.shell.suspend()
+    timers = [bare.shell.call_later(delay_s, lambda delay_s=delay_s: ran.append(delay_s)) for delay_s in (3, 1, 2)]
+    bare.loop.move(5)
+    timers[2].cancel()
+    bare.shell.resume()
+    assert ran == [1, 3]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_graceful_stop_cancels_only_timers_and_tasks(bare, kind):
+    """O234: the work in progress is completed, and no new work begins."""
+    ran = []
+    KINDS[kind](bare.shell, lambda: ran.append("before"))
+    bare.shell.stop()
+    KINDS[kind](bare.shell, lambda: ran.append("after"))
+    bare.loop.move(5)
+    assert ran == (["before", "after"] if kind in ("soon", "slices") else [])
+
+
+def test_output_is_checked_when_it_is_written(bare):
+    """B401: the lease lapses during a callback, and is renewed without the node having noticed either."""
+
+    def slow():
+        bare.shell.outbox.send("a", b"")
+        bare.is_confirmed = False
+        bare.shell.outbox.flush()
+
+    bare.shell.call_soon(slow)
+    bare.loop.move(3.5 * RECHECK_S)
+    assert (bare.nats.writes, bare.changes) == ([], [True])
+    bare.is_confirmed = True
+    bare.loop.move(RECHECK_S)
+    assert (bare.nats.writes, bare.changes) == ([b"PUB a 0\r\n\r\n"], [True, False])
+    assert bare.loop.timers() == []
+
+
+def test_reported_suspension_lasts_until_the_node_ends_it(bare):
+    """B401: each change is reported once, and none after the end (B395)."""
+    bare.is_confirmed = False
+    bare.shell.confirm()
+    bare.shell.suspend()
+    bare.is_confirmed = True
+    bare.loop.move(10)
+    assert not bare.shell.confirm()
+    for call in ("resume", "resume", "suspend", "end", "resume", "suspend"):
+        getattr(bare.shell, call)()
+    assert bare.changes == [True, False, True]
