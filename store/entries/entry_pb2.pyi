@@ -125,6 +125,18 @@ class Expire(_message.Message):
     first_seq: int
     def __init__(self, channel_id: _Optional[int] = ..., first_seq: _Optional[int] = ...) -> None: ...
 
+class SetExtensionState(_message.Message):
+    __slots__ = ("channel_id", "key", "value", "last_seq")
+    CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    LAST_SEQ_FIELD_NUMBER: _ClassVar[int]
+    channel_id: int
+    key: str
+    value: bytes
+    last_seq: int
+    def __init__(self, channel_id: _Optional[int] = ..., key: _Optional[str] = ..., value: _Optional[bytes] = ..., last_seq: _Optional[int] = ...) -> None: ...
+
 class ConnectClient(_message.Message):
     __slots__ = ("client_id", "conn_id", "heartbeat_inbox", "protocol", "ping_interval_s", "ping_max_out")
     CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
@@ -232,7 +244,7 @@ class BeginLeadership(_message.Message):
     def __init__(self, send_ahead: _Optional[int] = ...) -> None: ...
 
 class Operation(_message.Message):
-    __slots__ = ("init_cluster", "create_channel", "set_limits", "delete_channel", "append", "expire", "connect_client", "close_client", "subscribe", "close_subscription", "unsubscribe", "progress", "clean_stop", "begin_leadership", "group_progress", "receive_channel", "release_channel", "adopt_channel", "offer_channel")
+    __slots__ = ("init_cluster", "create_channel", "set_limits", "delete_channel", "append", "expire", "connect_client", "close_client", "subscribe", "close_subscription", "unsubscribe", "progress", "clean_stop", "begin_leadership", "group_progress", "receive_channel", "release_channel", "adopt_channel", "offer_channel", "set_extension_state")
     INIT_CLUSTER_FIELD_NUMBER: _ClassVar[int]
     CREATE_CHANNEL_FIELD_NUMBER: _ClassVar[int]
     SET_LIMITS_FIELD_NUMBER: _ClassVar[int]
@@ -252,6 +264,7 @@ class Operation(_message.Message):
     RELEASE_CHANNEL_FIELD_NUMBER: _ClassVar[int]
     ADOPT_CHANNEL_FIELD_NUMBER: _ClassVar[int]
     OFFER_CHANNEL_FIELD_NUMBER: _ClassVar[int]
+    SET_EXTENSION_STATE_FIELD_NUMBER: _ClassVar[int]
     init_cluster: InitCluster
     create_channel: CreateChannel
     set_limits: SetLimits
@@ -271,7 +284,8 @@ class Operation(_message.Message):
     release_channel: ReleaseChannel
     adopt_channel: AdoptChannel
     offer_channel: OfferChannel
-    def __init__(self, init_cluster: _Optional[_Union[InitCluster, _Mapping]] = ..., create_channel: _Optional[_Union[CreateChannel, _Mapping]] = ..., set_limits: _Optional[_Union[SetLimits, _Mapping]] = ..., delete_channel: _Optional[_Union[DeleteChannel, _Mapping]] = ..., append: _Optional[_Union[Append, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., connect_client: _Optional[_Union[ConnectClient, _Mapping]] = ..., close_client: _Optional[_Union[CloseClient, _Mapping]] = ..., subscribe: _Optional[_Union[Subscribe, _Mapping]] = ..., close_subscription: _Optional[_Union[CloseSubscription, _Mapping]] = ..., unsubscribe: _Optional[_Union[Unsubscribe, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., clean_stop: _Optional[_Union[CleanStop, _Mapping]] = ..., begin_leadership: _Optional[_Union[BeginLeadership, _Mapping]] = ..., group_progress: _Optional[_Union[GroupProgress, _Mapping]] = ..., receive_channel: _Optional[_Union[ReceiveChannel, _Mapping]] = ..., release_channel: _Optional[_Union[ReleaseChannel, _Mapping]] = ..., adopt_channel: _Optional[_Union[AdoptChannel, _Mapping]] = ..., offer_channel: _Optional[_Union[OfferChannel, _Mapping]] = ...) -> None: ...
+    set_extension_state: SetExtensionState
+    def __init__(self, init_cluster: _Optional[_Union[InitCluster, _Mapping]] = ..., create_channel: _Optional[_Union[CreateChannel, _Mapping]] = ..., set_limits: _Optional[_Union[SetLimits, _Mapping]] = ..., delete_channel: _Optional[_Union[DeleteChannel, _Mapping]] = ..., append: _Optional[_Union[Append, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., connect_client: _Optional[_Union[ConnectClient, _Mapping]] = ..., close_client: _Optional[_Union[CloseClient, _Mapping]] = ..., subscribe: _Optional[_Union[Subscribe, _Mapping]] = ..., close_subscription: _Optional[_Union[CloseSubscription, _Mapping]] = ..., unsubscribe: _Optional[_Union[Unsubscribe, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., clean_stop: _Optional[_Union[CleanStop, _Mapping]] = ..., begin_leadership: _Optional[_Union[BeginLeadership, _Mapping]] = ..., group_progress: _Optional[_Union[GroupProgress, _Mapping]] = ..., receive_channel: _Optional[_Union[ReceiveChannel, _Mapping]] = ..., release_channel: _Optional[_Union[ReleaseChannel, _Mapping]] = ..., adopt_channel: _Optional[_Union[AdoptChannel, _Mapping]] = ..., offer_channel: _Optional[_Union[OfferChannel, _Mapping]] = ..., set_extension_state: _Optional[_Union[SetExtensionState, _Mapping]] = ...) -> None: ...
 
 class Envelope(_message.Message):
     __slots__ = ("version", "time_ns", "operations")

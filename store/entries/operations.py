@@ -14,7 +14,7 @@ Times are Unix nanoseconds. Each channel numbers its messages from 1.
 """
 
 from dataclasses import dataclass
-from typing import ClassVar, Final
+from typing import ClassVar, Final, get_args
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ class SetLimits:
 
 @dataclass(frozen=True, slots=True)
 class DeleteChannel:
-    """Delete a channel with its messages and subscriptions (B336)."""
+    """Delete a channel with everything that belongs to it (B336)."""
 
     level: ClassVar[int] = 1
     channel_id: int
@@ -159,6 +159,23 @@ class Expire:
     level: ClassVar[int] = 1
     channel_id: int
     first_seq: int
+
+
+@dataclass(frozen=True, slots=True)
+class SetExtensionState:
+    """Set or remove one of the small values that extensions keep with a channel, such as a position (O700).
+
+    Operations follow the messages of their entry, so a value is committed together with the messages it describes.
+    """
+
+    level: ClassVar[int] = 3
+    channel_id: int
+    key: str
+    """The name of the value. It starts with the name of the extension, as in `jetstream.source`."""
+    value: bytes
+    """The new value. An empty value removes the key."""
+    last_seq: int = 0
+    """The newest message that the value describes. The operation is refused if the channel has not reached it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -319,6 +336,7 @@ Operation = (
     | AdoptChannel
     | Append
     | Expire
+    | SetExtensionState
     | ConnectClient
     | CloseClient
     | Subscribe
@@ -333,5 +351,5 @@ Operation = (
 UNRECORDED_LEVEL: Final = 2
 """The highest feature level whose use is not recorded in the state, because its release did not record it."""
 
-FEATURE_LEVEL: Final = 3
+FEATURE_LEVEL: Final[int] = max(kind.level for kind in get_args(Operation))
 """The highest cluster feature level whose operations this release can apply."""

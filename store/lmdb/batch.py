@@ -3,7 +3,7 @@
 It also decides which consecutive blocks of messages are merged into one.
 """
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
@@ -11,7 +11,7 @@ from typing import Final
 from store.constants import BLOCK_MAX_BYTES, STORE_FORMAT_VERSION
 from store.entries import block
 from store.lmdb import layout, records
-from store.machine import subscribers
+from store.machine import extension_state, subscribers
 from store.machine.state import Changes, Channel, State
 
 Item = tuple[bytes, bytes]
@@ -125,11 +125,10 @@ class Collector:
             ends=list(ends.values()),
         )
 
-    def _encode(self, changed: Iterable[tuple[bytes, int, bytes | None]]) -> None:
+    def _encode(self, changed: Iterable[tuple[bytes, bytes, bytes]]) -> None:
         encoded = self._records
-        for name, number, content in changed:
-            key = layout.limits_key(number) if name == layout.META else layout.ID_KEY.pack(number)
-            encoded[name][key] = REMOVED if content is None else records.seal(key, content)
+        for name, key, content in changed:
+            encoded[name][key] = records.seal(key, content) if content else REMOVED
 
 
 def collect(state: State, index: int, term: int) -> Batch:
@@ -141,50 +140,34 @@ def _empty_records() -> dict[bytes, dict[bytes, bytes]]:
     return {name: {} for name in layout.DATABASES if name != layout.MESSAGES}
 
 
-def _pop_changes(state: State, changes: Changes) -> Iterator[tuple[bytes, int, bytes | None]]:
-    """Remove changed records from `changes` one at a time, and yield (database, ID, current content) for each.
+def _pop_changes(state: State, changes: Changes) -> Iterator[tuple[bytes, bytes, bytes]]:
+    """Remove changed records from `changes` one at a time, and yield (database, key, current content) for each.
 
-    The content is None if the record was deleted.
+    The content is empty if the record must be deleted.
     """
-    while changes.channels:
-        number = changes.channels.pop()
-        channel = state.channels_by_id.get(number)
-        yield layout.CHANNELS, number, None if channel is None else records.encode_channel(channel)
-    while changes.limits:
-        number = changes.limits.pop()
-        channel = state.channels_by_id.get(number)
-        limits = None if channel is None else channel.limits.by_leader
-        yield layout.META, number, None if limits is None else records.encode_leader_limits(limits)
+    pack = layout.ID_KEY.pack
     while changes.clients:
         number, client = changes.clients.popitem()
-        yield layout.CLIENTS, number, None if client is None else subscribers.encode_client(client)
+        yield layout.CLIENTS, pack(number), b"" if client is None else subscribers.encode_client(client)
     while changes.counts:  # counters are stored in the record of the subscription or queue group
         number = changes.counts.pop()
-        if number in state.groups:
-            changes.groups.add(number)
-        else:
-            changes.subscriptions.add(number)
-    while changes.subscriptions:
-        number = changes.subscriptions.pop()
-        del changes.removed[-1:]
-        subscription = state.subscriptions.get(number)
-        yield (
-            layout.SUBSCRIPTIONS,
-            number,
-            None if subscription is None else subscribers.encode_subscription(subscription),
-        )
-    while changes.progress:
-        number = changes.progress.pop()
-        subscription = state.subscriptions.get(number)
-        yield layout.PROGRESS, number, None if subscription is None else subscribers.encode_progress(subscription)
-    while changes.groups:
-        number = changes.groups.pop()
-        group = state.groups.get(number)
-        yield layout.GROUPS, number, None if group is None else subscribers.encode_group(group)
-    while changes.group_progress:
-        number = changes.group_progress.pop()
-        group = state.groups.get(number)
-        yield layout.GROUP_PROGRESS, number, None if group is None else subscribers.encode_group_progress(group)
+        (changes.groups if number in state.groups else changes.subscriptions).add(number)
+    kinds: tuple[tuple[set[int], Mapping[int, object], Callable[..., bytes], bytes, bytes], ...] = (
+        (changes.channels, state.channels_by_id, records.encode_channel, layout.CHANNELS, b""),
+        (changes.limits, state.channels_by_id, records.encode_leader_limits, layout.META, layout.LIMITS_KEY),
+        (changes.extension_state, state.channels_by_id, extension_state.encode, layout.META, layout.EXTENSION_KEY),
+        (changes.subscriptions, state.subscriptions, subscribers.encode_subscription, layout.SUBSCRIPTIONS, b""),
+        (changes.progress, state.subscriptions, subscribers.encode_progress, layout.PROGRESS, b""),
+        (changes.groups, state.groups, subscribers.encode_group, layout.GROUPS, b""),
+        (changes.group_progress, state.groups, subscribers.encode_group_progress, layout.GROUP_PROGRESS, b""),
+    )
+    for numbers, owners, encode, database, prefix in kinds:
+        while numbers:
+            number = numbers.pop()
+            owner = owners.get(number)
+            if owner is None:
+                del changes.removed[-1:]
+            yield database, prefix + pack(number), b"" if owner is None else encode(owner)
 
 
 def _ends(state: State, numbers: Iterable[int], deleted: Iterable[Channel]) -> dict[int, ChannelEnd]:

@@ -5,6 +5,7 @@
 | meta | `format`, `identity`, `applied`, `cluster`, and with encryption `keys` | record |
 | meta | `archived` and u64 channel ID | record: first sequence that is not yet archived, u64 |
 | meta | `limits` and u64 channel ID | record: limits that only the leader enforces |
+| meta | `extension` and u64 channel ID | record: the channel's extension state |
 | channels, clients, subscriptions, progress, groups, group_progress | u64 big-endian ID (clients: number) | record |
 | messages | u64 channel ID, u64 first sequence, both big-endian | block |
 
@@ -36,17 +37,12 @@ KEYS_KEY: Final = b"keys"
 ARCHIVED_KEY: Final = b"archived"
 
 LIMITS_KEY: Final = b"limits"
+"""Key prefix of the limits that only the leader enforces. Earlier releases preserve these records but ignore them."""
+
+EXTENSION_KEY: Final = b"extension"
 
 ID_KEY: Final = struct.Struct(">Q")
 MESSAGE_KEY: Final = struct.Struct(">QQ")
-
-
-def limits_key(channel_id: int) -> bytes:
-    """Return the key of the record that holds the channel limits that only the leader enforces.
-
-    Earlier releases preserve this record but ignore it.
-    """
-    return LIMITS_KEY + ID_KEY.pack(channel_id)
 
 
 def archived_key(channel_id: int) -> bytes:

@@ -1,7 +1,7 @@
 """Rebuilds the in-memory state from the LMDB records at startup. Messages stay on disk."""
 
 from collections.abc import Callable
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import replace
 from time import sleep
 from typing import TYPE_CHECKING, Final
@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Final
 from store.errors import CorruptionError
 from store.lmdb import layout, records
 from store.lmdb.environment import Environment, meta_content, translate_errors
-from store.machine import subscribers
-from store.machine.state import State
+from store.machine import extension_state, subscribers
+from store.machine.state import Channel, State
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     import lmdb
-    from lmdb import _Database
 
 
 RECORDS_PER_PAUSE: Final = 500
@@ -53,13 +52,15 @@ def load(environment: Environment, on_damage: OnDamage = refuse) -> tuple[State,
         for channel_id, content in _contents(environment, transaction, layout.CHANNELS, on_damage):
             channel = records.decode_channel(channel_id, content)
             state.channels[channel.name] = state.channels_by_id[channel_id] = channel
-        _add_leader_limits(state, transaction, meta, path)
+        # Earlier releases leave the limits of deleted channels behind, and the next leader replaces damaged ones.
+        for channel_id, content in _contents(environment, transaction, layout.META, lambda _: None, layout.LIMITS_KEY):
+            if (owner := state.channels_by_id.get(channel_id)) is not None:
+                owner.limits = replace(owner.limits, by_leader=records.decode_leader_limits(content))
+        for channel_id, content in _contents(environment, transaction, layout.META, on_damage, layout.EXTENSION_KEY):
+            with _report_damage(on_damage):
+                _channel(state, channel_id, "extension state", path).extension_state = extension_state.decode(content)
         for number, content in _contents(environment, transaction, layout.CLIENTS, on_damage):
-            # Records are in ascending order, so the newest record of a client ID wins.
-            client = subscribers.decode_client(number, content)
-            state.clients[client.client_id] = client
-            if client.conn_id:
-                state.clients_by_conn_id[client.conn_id] = client
+            state.add_client(subscribers.decode_client(number, content))  # ascending, so the newest record wins
         progress = dict(_contents(environment, transaction, layout.GROUP_PROGRESS, on_damage))
         for group_id, content in _contents(environment, transaction, layout.GROUPS, on_damage):
             with _report_damage(on_damage):
@@ -72,27 +73,14 @@ def load(environment: Environment, on_damage: OnDamage = refuse) -> tuple[State,
                 _add_subscription(state, subscription_id, content, progress.pop(subscription_id, None), path, on_damage)
         with _report_damage(on_damage):
             _refuse_orphans(progress, "subscription", path)
-    for group in state.groups.values():
-        state.channels_by_id[group.channel_id].offline_groups += not group.members
     return state, index, term
 
 
-def _add_leader_limits(state: State, transaction: "lmdb.Transaction[bytes]", meta: "_Database", path: str) -> None:
-    """Load the per-channel limits that the leader enforces, rather than the state machine, into `state`.
-
-    They are stored in LMDB's meta database. Records of deleted channels, which earlier releases leave behind, are
-    ignored. So is a damaged record, because the next leader replaces it.
-    """
-    cursor = transaction.cursor(meta)
-    is_found = cursor.set_range(layout.LIMITS_KEY)
-    while is_found and cursor.key().startswith(layout.LIMITS_KEY):
-        key, record = cursor.item()
-        channel = state.channels_by_id.get(*layout.ID_KEY.unpack_from(key, len(layout.LIMITS_KEY)))
-        if channel is not None:
-            with suppress(CorruptionError):
-                limits = records.decode_leader_limits(records.unseal(key, record, path))
-                channel.limits = replace(channel.limits, by_leader=limits)
-        is_found = cursor.next()
+def _channel(state: State, channel_id: int, owned: str, path: str) -> Channel:
+    """Return the channel that the record `owned` refers to. Raises CorruptionError."""
+    if channel_id not in state.channels_by_id:
+        raise CorruptionError(path, f"the channel {channel_id} of {owned}", "none")
+    return state.channels_by_id[channel_id]
 
 
 @contextmanager
@@ -104,13 +92,20 @@ def _report_damage(on_damage: OnDamage) -> "Iterator[None]":
 
 
 def _contents(
-    environment: Environment, transaction: "lmdb.Transaction[bytes]", name: bytes, on_damage: OnDamage
+    environment: Environment,
+    transaction: "lmdb.Transaction[bytes]",
+    name: bytes,
+    on_damage: OnDamage,
+    prefix: bytes = b"",
 ) -> "Iterator[tuple[int, bytes]]":
-    """Yield the ID and verified content of each record in database `name`, in ascending order of ID."""
-    for count, (key, record) in enumerate(transaction.cursor(environment.databases[name]), 1):
+    """Yield the ID and verified content of each record in database `name` with the key `prefix`, in order of ID."""
+    cursor = transaction.cursor(environment.databases[name])
+    for count, (key, record) in enumerate(cursor if cursor.set_range(prefix) else (), 1):
+        if not key.startswith(prefix):
+            return
         if not count % RECORDS_PER_PAUSE:
             sleep(PAUSE_S)
-        (number,) = layout.ID_KEY.unpack(key)
+        (number,) = layout.ID_KEY.unpack(key[len(prefix) :])
         try:
             content = records.unseal(key, record, environment.data_path)
         except CorruptionError as error:
@@ -128,11 +123,8 @@ def _add_group(state: State, group_id: int, content: bytes, progress: bytes | No
     if progress is None:
         raise CorruptionError(path, f"the progress of queue group {group_id}", "none")
     group = subscribers.decode_group(group_id, content, progress)
-    channel = state.channels_by_id.get(group.channel_id)
-    if channel is None:
-        raise CorruptionError(path, f"the channel {group.channel_id} of queue group {group_id}", "none")
-    state.groups[group_id] = state.groups_by_key[group.channel_id, group.durable_name, group.name] = group
-    channel.group_ids[group_id] = None
+    _channel(state, group.channel_id, f"queue group {group_id}", path)
+    state.add_group(group)
 
 
 def _add_subscription(
@@ -144,23 +136,12 @@ def _add_subscription(
     if (group if is_member else progress) is None:
         missing = f"queue group {subscription.group_id}" if is_member else "progress"
         raise CorruptionError(path, f"the {missing} of subscription {subscription_id}", "none")
-    channel = state.channels_by_id.get(subscription.channel_id)
-    client = state.clients.get(subscription.client_id)
-    if channel is None:
-        raise CorruptionError(path, f"the channel {subscription.channel_id} of subscription {subscription_id}", "none")
-    if subscription.is_online and client is None:
+    _channel(state, subscription.channel_id, f"subscription {subscription_id}", path)
+    if subscription.is_online and subscription.client_id not in state.clients:
         on_damage(
             CorruptionError(path, f"the client {subscription.client_id} of subscription {subscription_id}", "none")
         )
         if is_member or not subscription.durable_name:
             return
         subscription.is_online = False
-    state.subscriptions[subscription_id] = subscription
-    channel.subscription_ids[subscription_id] = None
-    if group is not None:
-        group.members[subscription.slot] = subscription
-    elif subscription.durable_name:
-        key = (subscription.client_id, subscription.channel_id, subscription.durable_name)
-        state.durables[key] = subscription
-    if subscription.is_online and client is not None:
-        client.subscription_ids[subscription_id] = None
+    state.add_subscription(subscription)

@@ -120,12 +120,13 @@ def decode_channel(channel_id: int, content: bytes) -> Channel:
     )
 
 
-def encode_leader_limits(limits: LeaderLimits) -> bytes:
+def encode_leader_limits(channel: Channel) -> bytes:
     """Encode a channel's limits on subscriptions, message age and inactivity, which the Raft leader enforces.
 
-    They are stored in a record separate from the channel's main record.
+    They are stored in a record separate from the channel's main record. The result is empty if they are not recorded.
     """
-    return LEADER_LIMITS.pack(limits.max_subs, limits.max_age_ns, limits.max_inactivity_ns)
+    limits = channel.limits.by_leader
+    return b"" if limits is None else LEADER_LIMITS.pack(limits.max_subs, limits.max_age_ns, limits.max_inactivity_ns)
 
 
 def decode_leader_limits(content: bytes) -> LeaderLimits:

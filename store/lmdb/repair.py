@@ -23,7 +23,7 @@ from store.entries import block, message
 from store.entries.operations import CloseClient, Limits
 from store.errors import CorruptionError
 from store.lmdb import layout, records
-from store.lmdb.batch import REMOVED, collect
+from store.lmdb.batch import collect
 from store.lmdb.check import check_structure
 from store.lmdb.environment import (
     DATA_FILE,
@@ -37,21 +37,13 @@ from store.lmdb.environment import (
 )
 from store.lmdb.load import load
 from store.machine import clients, queue_groups
-from store.machine.state import Channel, State, all_records_changed
+from store.machine.channel_parts import mark_all
+from store.machine.state import Channel, State
 
 if TYPE_CHECKING:
     import lmdb
 
 logger = logging.getLogger(__name__)
-
-RECORDS = (
-    layout.CHANNELS,
-    layout.CLIENTS,
-    layout.SUBSCRIPTIONS,
-    layout.PROGRESS,
-    layout.GROUPS,
-    layout.GROUP_PROGRESS,
-)
 
 
 def repair_store(directory: Path, operator_key: OperatorKey | None = None) -> tuple[int, int] | None:
@@ -167,15 +159,19 @@ def _close_clients(state: State) -> None:
 
 
 def _write_records(environment: Environment, state: State, index: int, term: int) -> None:
-    """Replace all channel, client, subscription and queue group records with those of `state`."""
-    state.changes = all_records_changed(state)
-    batch = collect(state, index, term)
+    """Replace the records of all clients and channels, except the messages, with those of `state`."""
+    mark_all(state)
     with environment.handle.begin(write=True) as transaction:
-        for name in RECORDS:
-            transaction.drop(environment.databases[name], delete=False)
-            for key, record in batch.records[name]:
-                if record != REMOVED:
-                    transaction.put(key, record, db=environment.databases[name])
+        for name, items in collect(state, index, term).records.items():
+            database = environment.databases[name]
+            if name == layout.META:
+                for key in list(transaction.cursor(database).iternext(values=False)):
+                    if key.startswith((layout.LIMITS_KEY, layout.EXTENSION_KEY)):
+                        transaction.delete(key, db=database)
+            else:
+                transaction.drop(database, delete=False)
+            for key, record in items:
+                transaction.put(key, record, db=database)
 
 
 @dataclass(slots=True)

@@ -7,10 +7,12 @@ handlers are grouped by subject:
 - `channels`, `messages`, `limits`: channels, publishing and retention
 - `clients`, `subscriptions`, `progress`, `queue_groups`: subscribers and their positions
 - `channel_moves`: moving a channel to another Raft cluster (cluster group)
+- `extension_state`: the values that extensions keep with a channel
 
 A handler is registered with `handlers.applies`. It validates its operation, updates the state in memory, and notes the
 modified records in `State.changes` for the backend to write. If the operation is invalid, the handler returns a
 `Refusal` and changes nothing.
 
-`tail` keeps recent messages in memory, `reading` looks messages up, and `subscribers` serializes subscriber records.
+`channel_parts` declares what belongs to a channel, `tail` keeps recent messages in memory, `reading` looks messages up,
+and `subscribers` serializes subscriber records.
 """

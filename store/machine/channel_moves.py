@@ -10,11 +10,12 @@ Each cluster group has its own log, and a move writes to both:
 
 from itertools import count
 
-from store.entries.operations import AdoptChannel, ConnectClient, OfferChannel, ReceiveChannel, ReleaseChannel
+from store.entries.operations import AdoptChannel, OfferChannel, Operation, ReceiveChannel, ReleaseChannel
 from store.machine import channels, clients, refusals, subscribers
 from store.machine import subscribers_pb2 as pb
+from store.machine.channel_parts import PARTS
 from store.machine.handlers import applies
-from store.machine.state import Channel, Group, Refusal, Result, State, Subscription, group_key
+from store.machine.state import Channel, Group, Refusal, Result, State, Subscription
 
 
 @applies(ReceiveChannel)
@@ -59,34 +60,27 @@ def release(state: State, operation: ReleaseChannel) -> Result:
     return None
 
 
-def encode(state: State, channel: Channel) -> tuple[int, bytes]:
-    """Serialize a channel's subscriptions, queue groups and online clients, to move it to another Raft cluster.
+def required_level(channel: Channel) -> int:
+    """Return the feature level that a cluster group needs to receive all of `channel`, or 0 if any level will do."""
+    return max(part.level(channel) for part in PARTS)
 
-    Return the number of IDs that the recipient must allocate, and the bytes for `AdoptChannel.subscriptions`.
+
+def encode(state: State, channel: Channel) -> tuple[int, bytes]:
+    """Serialize everything that moves with a channel, except its messages.
+
+    Return the number of subscription IDs that the recipient must allocate, and the bytes for `restoring_operations` and
+    `AdoptChannel.subscriptions`.
     """
-    subscriptions = [state.subscriptions[number] for number in channel.subscription_ids]
-    groups = [state.groups[number] for number in channel.group_ids]
-    client_ids = dict.fromkeys(one.client_id for one in subscriptions if one.is_online)
-    content = pb.Handover(
-        clients=[subscribers.encode_client(state.clients[client_id]) for client_id in client_ids],
-        groups=[
-            pb.Handover.Record(
-                number=one.group_id,
-                content=subscribers.encode_group(one),
-                progress=subscribers.encode_group_progress(one),
-            )
-            for one in groups
-        ],
-        subscriptions=[
-            pb.Handover.Record(
-                number=one.subscription_id,
-                content=subscribers.encode_subscription(one),
-                progress=b"" if one.queue_group else subscribers.encode_progress(one),
-            )
-            for one in subscriptions
-        ],
-    )
-    return len(subscriptions) + len(groups), content.SerializeToString()
+    content = pb.Handover()
+    for part in PARTS:
+        part.hand_over(state, channel, content)
+    return len(content.subscriptions) + len(content.groups), content.SerializeToString()
+
+
+def restoring_operations(channel: Channel, content: bytes) -> list[Operation]:
+    """Return the operations that the recipient must commit before it adopts its copy `channel` with `content`."""
+    handover = pb.Handover.FromString(content)
+    return [operation for part in PARTS for operation in part.restore(channel, handover)]
 
 
 def clients_of(content: bytes) -> list[str]:
@@ -122,25 +116,13 @@ def adopt(state: State, operation: AdoptChannel) -> Result:
     for record in content.clients:
         client = subscribers.decode_client(0, record)
         if client.client_id not in state.clients:
-            clients.connect(
-                state,
-                ConnectClient(
-                    client.client_id,
-                    client.conn_id,
-                    client.heartbeat_inbox,
-                    client.protocol,
-                    client.ping_interval_s,
-                    client.ping_max_out,
-                ),
-            )
+            clients.register(state, client)
     for group in groups:
-        state.groups[group.group_id] = state.groups_by_key[channel.channel_id, group.durable_name, group.name] = group
-        channel.group_ids[group.group_id] = None
-        state.changes.groups.add(group.group_id)
-        state.changes.group_progress.add(group.group_id)
+        state.add_group(group)
     for subscription in subscriptions:
-        _add_subscription(state, channel, subscription)
-    channel.offline_groups = sum(not state.groups[number].members for number in channel.group_ids)
+        state.add_subscription(subscription)
+    for part in PARTS:
+        part.mark(state, channel)
     state.next_subscription_id = operation.first_subscription_id + len(groups) + len(subscriptions)
     state.homes[channel.name] = operation.home
     del state.arriving[channel.name]
@@ -162,19 +144,3 @@ def _decode_subscribers(content: pb.Handover, channel_id: int, first_id: int) ->
     for group in groups:
         group.channel_id = channel_id
     return groups, subscriptions
-
-
-def _add_subscription(state: State, channel: Channel, subscription: Subscription) -> None:
-    """Add a subscription of a channel moved from another Raft cluster, with its position, acks and online status."""
-    number = subscription.subscription_id
-    state.subscriptions[number] = subscription
-    channel.subscription_ids[number] = None
-    if subscription.queue_group:
-        state.groups_by_key[group_key(subscription)].members[subscription.slot] = subscription
-    else:
-        state.changes.progress.add(number)
-        if subscription.durable_name:
-            state.durables[subscription.client_id, channel.channel_id, subscription.durable_name] = subscription
-    if subscription.is_online:
-        state.clients[subscription.client_id].subscription_ids[number] = None
-    state.changes.subscriptions.add(number)

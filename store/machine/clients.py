@@ -18,15 +18,19 @@ def connect(state: State, operation: ConnectClient) -> Result:
         protocol=operation.protocol,
         ping_interval_s=operation.ping_interval_s,
         ping_max_out=operation.ping_max_out,
-        number=state.next_client_number,
+        number=0,
     )
+    register(state, client)
+    return None
+
+
+def register(state: State, client: Client) -> None:
+    """Give a client whose ID is not registered the next number, and add it to the state."""
+    client.number = state.next_client_number
     state.next_client_number += 1
-    state.clients[client.client_id] = client
-    if client.conn_id:  # protocol 0 has no connection ID (B45)
-        state.clients_by_conn_id[client.conn_id] = client
+    state.add_client(client)
     state.changes.clients[client.number] = client
     state.changes.is_cluster_changed = True
-    return None
 
 
 @applies(CloseClient)

@@ -27,9 +27,7 @@ def find_or_create(state: State, channel: Channel, member: Subscription, last_se
             name=member.queue_group,
             holders=Holders(last_sent),
         )
-        state.groups_by_key[key] = state.groups[group.group_id] = group
-        channel.group_ids[group.group_id] = None
-        channel.offline_groups += 1
+        state.add_group(group)
         state.changes.groups.add(group.group_id)
         state.changes.group_progress.add(group.group_id)
     return group
@@ -40,8 +38,8 @@ def is_full(group: Group) -> bool:
     return len(group.members) >= SLOT_MAX
 
 
-def join(state: State, group: Group, member: Subscription) -> None:
-    """Add `member` as the queue group's last member, and give it the lowest free slot (identifying number).
+def assign_slot(state: State, group: Group, member: Subscription) -> None:
+    """Give `member` the queue group's lowest free slot (identifying number), before it is added to the state.
 
     The first member to join an offline queue group takes over all its pending messages (B316).
     """
@@ -53,8 +51,6 @@ def join(state: State, group: Group, member: Subscription) -> None:
         group.last_member = FormerMember()
         state.changes.groups.add(group.group_id)
         state.changes.group_progress.add(group.group_id)
-        state.channels_by_id[group.channel_id].offline_groups -= 1
-    group.members[member.slot] = member
 
 
 def leave(state: State, group: Group, leaving: Sequence[Subscription], *, is_unsubscribe: bool, time_ns: int) -> None:

@@ -59,6 +59,8 @@ class Channel:
 
     A channel that never had a message has `first_seq` 1 and `last_seq` 0. When all messages have been removed,
     `last_seq` is unchanged and `first_seq` is `last_seq + 1` (B200, B202).
+
+    Every field belongs to one of the parts in `store.machine.channel_parts`.
     """
 
     channel_id: int
@@ -70,6 +72,8 @@ class Channel:
     """The encoded size of the messages from `first_seq` to `last_seq`, excluding the per-message overhead."""
     last_timestamp_ns: int = 0
     """The timestamp of the newest message, even if it has been removed. It never decreases (B203)."""
+    extension_state: dict[str, bytes] = field(default_factory=dict)
+    """The values that extensions keep with the channel, by key. No value is empty."""
     tail: ChannelTail = field(default_factory=ChannelTail)
     """The channel's most recent blocks, kept in memory. Not persisted."""
     head: HeadLengths | None = None
@@ -232,6 +236,8 @@ class Changes:
     channels: set[int] = field(default_factory=set)
     limits: set[int] = field(default_factory=set)
     """The IDs of the channels with a change in `by_leader`: the limits that only the leader enforces."""
+    extension_state: set[int] = field(default_factory=set)
+    """The IDs of the channels whose extension state has changed."""
     trimmed: set[int] = field(default_factory=set)
     """The IDs of the channels whose oldest messages were removed."""
     deleted: list[Channel] = field(default_factory=list)
@@ -267,6 +273,7 @@ class Changes:
         return (
             len(self.channels)
             + len(self.limits)
+            + len(self.extension_state)
             + len(self.clients)
             + len(self.subscriptions)
             + len(self.progress)
@@ -328,19 +335,32 @@ class State:
             self.used_level = level
             self.changes.is_cluster_changed = True
 
+    def add_client(self, client: Client) -> None:
+        """Add a client to the lookup indexes. Like the other `add` methods, it does not mark a record as changed."""
+        self.clients[client.client_id] = client
+        if client.conn_id:  # protocol 0 has no connection ID (B45)
+            self.clients_by_conn_id[client.conn_id] = client
 
-def all_records_changed(state: State) -> Changes:
-    """Return a Changes that marks every record as changed, so that the whole state except the messages is written."""
-    return Changes(
-        is_cluster_changed=True,
-        channels=set(state.channels_by_id),
-        limits={number for number, one in state.channels_by_id.items() if one.limits.by_leader is not None},
-        clients={client.number: client for client in state.clients.values()},
-        subscriptions=set(state.subscriptions),
-        progress={number for number, one in state.subscriptions.items() if not one.queue_group},
-        groups=set(state.groups),
-        group_progress=set(state.groups),
-    )
+    def add_group(self, group: Group) -> None:
+        """Add a queue group, which has no members yet, to the lookup indexes and to its channel."""
+        self.groups[group.group_id] = self.groups_by_key[group.channel_id, group.durable_name, group.name] = group
+        channel = self.channels_by_id[group.channel_id]
+        channel.group_ids[group.group_id] = None
+        channel.offline_groups += 1
+
+    def add_subscription(self, subscription: Subscription) -> None:
+        """Add a subscription to the lookup indexes, to its channel and queue group, and to its client if online."""
+        number, channel = subscription.subscription_id, self.channels_by_id[subscription.channel_id]
+        self.subscriptions[number] = subscription
+        channel.subscription_ids[number] = None
+        if subscription.queue_group:
+            members = self.groups[subscription.group_id].members
+            channel.offline_groups -= not members
+            members[subscription.slot] = subscription
+        elif subscription.durable_name:
+            self.durables[subscription.client_id, channel.channel_id, subscription.durable_name] = subscription
+        if subscription.is_online:
+            self.clients[subscription.client_id].subscription_ids[number] = None
 
 
 __all__ = [
@@ -358,6 +378,5 @@ __all__ = [
     "Result",
     "State",
     "Subscription",
-    "all_records_changed",
     "group_key",
 ]

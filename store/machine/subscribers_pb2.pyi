@@ -91,8 +91,21 @@ class FormerMember(_message.Message):
     offline_since_ns: int
     def __init__(self, client_id: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ..., offline_since_ns: _Optional[int] = ...) -> None: ...
 
+class ExtensionState(_message.Message):
+    __slots__ = ("by_key",)
+    class ByKeyEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: bytes
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ...) -> None: ...
+    BY_KEY_FIELD_NUMBER: _ClassVar[int]
+    by_key: _containers.ScalarMap[str, bytes]
+    def __init__(self, by_key: _Optional[_Mapping[str, bytes]] = ...) -> None: ...
+
 class Handover(_message.Message):
-    __slots__ = ("clients", "groups", "subscriptions")
+    __slots__ = ("clients", "groups", "subscriptions", "extension_state")
     class Record(_message.Message):
         __slots__ = ("number", "content", "progress")
         NUMBER_FIELD_NUMBER: _ClassVar[int]
@@ -105,7 +118,9 @@ class Handover(_message.Message):
     CLIENTS_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     SUBSCRIPTIONS_FIELD_NUMBER: _ClassVar[int]
+    EXTENSION_STATE_FIELD_NUMBER: _ClassVar[int]
     clients: _containers.RepeatedScalarFieldContainer[bytes]
     groups: _containers.RepeatedCompositeFieldContainer[Handover.Record]
     subscriptions: _containers.RepeatedCompositeFieldContainer[Handover.Record]
-    def __init__(self, clients: _Optional[_Iterable[bytes]] = ..., groups: _Optional[_Iterable[_Union[Handover.Record, _Mapping]]] = ..., subscriptions: _Optional[_Iterable[_Union[Handover.Record, _Mapping]]] = ...) -> None: ...
+    extension_state: bytes
+    def __init__(self, clients: _Optional[_Iterable[bytes]] = ..., groups: _Optional[_Iterable[_Union[Handover.Record, _Mapping]]] = ..., subscriptions: _Optional[_Iterable[_Union[Handover.Record, _Mapping]]] = ..., extension_state: _Optional[bytes] = ...) -> None: ...

@@ -130,16 +130,13 @@ def _create(state: State, channel: Channel, operation: Subscribe) -> Result:
         if queue_groups.is_full(group):
             return refusals.TOO_MANY_SUBSCRIPTIONS
         subscription.last_sent = subscription.floor = 0
-        queue_groups.join(state, group, subscription)
+        queue_groups.assign_slot(state, group, subscription)
     else:
         state.changes.progress.add(subscription.subscription_id)
-    if is_durable:
-        state.durables[key] = subscription
-    state.subscriptions[subscription.subscription_id] = subscription
-    channel.subscription_ids[subscription.subscription_id] = None
+    state.add_subscription(subscription)
+    state.changes.subscriptions.add(subscription.subscription_id)
     state.next_subscription_id = subscription.subscription_id + 1
     state.changes.is_cluster_changed = True
-    _set_online(state, subscription)
     return None
 
 
@@ -155,10 +152,6 @@ def _resume(state: State, subscription: Subscription, operation: Subscribe) -> R
     subscription.max_in_flight = operation.max_in_flight
     subscription.ack_wait_s = operation.ack_wait_s
     subscription.is_online, subscription.offline_since_ns = True, 0
-    _set_online(state, subscription)
-    return None
-
-
-def _set_online(state: State, subscription: Subscription) -> None:
     state.clients[subscription.client_id].subscription_ids[subscription.subscription_id] = None
     state.changes.subscriptions.add(subscription.subscription_id)
+    return None

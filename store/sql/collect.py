@@ -9,11 +9,13 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from store.lmdb.batch import PART
+from store.machine import extension_state
 from store.machine.state import Changes, Group, State, Subscription
 from store.sql import rows_pb2 as pb
 from store.sql.counts import CountRows
 from store.sql.pending import PendingChanges, PendingTable
 from store.sql.rows import (
+    EXTENSION_SUBID,
     REST_ID,
     ChannelRow,
     ascii_text,
@@ -132,6 +134,11 @@ class Tables:
         self._collect_subscriptions(batch, state, changes)
         batch.pending = self.pending.take()
         self.counts.collect(state, changes.counts | changes.subscriptions | changes.groups, batch.pending)
+        for number in changes.extension_state:
+            batch.pending.removed.add(EXTENSION_SUBID + number)
+            channel = state.channels_by_id.get(number)
+            if channel is not None and channel.extension_state:
+                batch.pending.rows.append((EXTENSION_SUBID + number, 1, 0, 0, extension_state.encode(channel), None))
         batch.last_sent = [
             (self.subscriptions[number].channel_id, number, last_sent)
             for number, last_sent in batch.pending.last_sent.items()

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from store.entries.holders import Holders
 from store.entries.ranges import Ranges
 from store.errors import CorruptionError, InvariantError
+from store.machine import extension_state
 from store.machine.state import Channel, FormerMember, Group, State, Subscription
 from store.migrate.original_pb2 import ClientInfo, ServerInfo, SubState
 from store.migrate.recovery import Recovery
@@ -20,8 +21,9 @@ from store.migrate.survey import apply_all
 from store.migrate.texts import NOT_UTF8_REASON, readable
 from store.sql import rows_pb2 as pb
 from store.sql.collect import SubscriptionRow, Tables
+from store.sql.counts import SUBID_OFFSET
 from store.sql.pending import PendingRow
-from store.sql.rows import REST_ID, ChannelRow, decode_channel, decode_client, decode_info, group_names
+from store.sql.rows import EXTENSION_SUBID, REST_ID, ChannelRow, decode_channel, decode_client, decode_info, group_names
 
 logger = logging.getLogger(__name__)
 
@@ -107,13 +109,12 @@ def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
         for one in stored:
             if not one.record.queue_group:
                 _add_plain(state, one, rows.place)
-        for group in state.groups.values():
-            state.channels_by_id[group.channel_id].offline_groups += not group.members
     else:
         state.next_channel_id = rows.max_channel_id + 1
         state.next_subscription_id = max((one[1] for one in subscriptions), default=0) + 1
         _take_over(state, rows, stored)
     tables.counts.recover(state, pending_rows)
+    _load_extension_state(state, pending_rows)
     tables.first_seqs = {channel_id: channel.first_seq for channel_id, channel in state.channels_by_id.items()}
     return state, tables
 
@@ -139,6 +140,16 @@ def _load_channels(state: State, tables: Tables, rows: StoredRows, rests: Mappin
         state.channels[channel.name] = state.channels_by_id[channel_id] = channel
 
 
+def _load_extension_state(state: State, pending_rows: Mapping[int, Sequence[PendingRow]]) -> None:
+    for subid, rows in pending_rows.items():
+        if EXTENSION_SUBID <= subid < SUBID_OFFSET:
+            channel = state.channels_by_id.get(subid - EXTENSION_SUBID)
+            if channel is None:  # an earlier release deleted it; the next transaction deletes the row
+                state.changes.extension_state.add(subid - EXTENSION_SUBID)
+            else:
+                channel.extension_state = extension_state.decode(bytes(rows[0][4] or b""))
+
+
 def _load_clients(state: State, tables: Tables, rows: StoredRows, *, is_ours: bool) -> None:
     clients = []
     for number, (key, _, proto) in enumerate(rows.clients, 1):
@@ -151,9 +162,7 @@ def _load_clients(state: State, tables: Tables, rows: StoredRows, *, is_ours: bo
             state.changes.clients[number] = None
             state.next_client_number = number + 1
     for client in sorted(clients, key=lambda one: one.number):  # the later client wins a shared connection ID
-        state.clients[client.client_id] = client
-        if client.conn_id:
-            state.clients_by_conn_id[client.conn_id] = client
+        state.add_client(client)
 
 
 def _stored_subscriptions(
@@ -202,9 +211,7 @@ def _add_plain(state: State, stored: _LoadedSubscription, place: str) -> None:
     subscription.last_sent, subscription.floor, subscription.acked = stored.last_sent, floor, acked
     subscription.is_online, subscription.suspect_to = is_online, record.suspect_to
     subscription.offline_since_ns = record.offline_since_ns
-    _add(state, subscription)
-    if record.durable_name:
-        state.durables[record.client_id, channel.channel_id, record.durable_name] = subscription
+    state.add_subscription(subscription)
 
 
 def _load_groups(state: State, stored: list[_LoadedSubscription], place: str) -> None:
@@ -223,8 +230,7 @@ def _load_groups(state: State, stored: list[_LoadedSubscription], place: str) ->
                 raise CorruptionError(place, f"the client {one.record.client_id} of queue group {group.name}", "none")
             member = _subscription(one.record, group.durable_name, group.name, one.channel)
             member.group_id, member.slot = group_id, one.record.slot
-            group.members[member.slot] = member
-            _add(state, member)
+            state.add_subscription(member)
 
 
 def _add_group(state: State, group_id: int, records: list[_LoadedSubscription], held: Mapping[int, int]) -> Group:
@@ -238,17 +244,8 @@ def _add_group(state: State, group_id: int, records: list[_LoadedSubscription], 
         holders=Holders.decode(exact) if exact else Holders.of(max(one.last_sent for one in records), held),
         suspect_to=max(one.record.suspect_to for one in records),
     )
-    state.groups[group_id] = state.groups_by_key[channel.channel_id, durable_name, name] = group
-    channel.group_ids[group_id] = None
+    state.add_group(group)
     return group
-
-
-def _add(state: State, subscription: Subscription) -> None:
-    subscription_id = subscription.subscription_id
-    state.subscriptions[subscription_id] = subscription
-    state.channels_by_id[subscription.channel_id].subscription_ids[subscription_id] = None
-    if subscription.is_online:
-        state.clients[subscription.client_id].subscription_ids[subscription_id] = None
 
 
 def _former_member(record: pb.SubState) -> FormerMember:

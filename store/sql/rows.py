@@ -24,6 +24,12 @@ REST_ID: Final = 0
 The row is marked as deleted.
 """
 
+EXTENSION_SUBID: Final = 1 << 61
+"""Offset added to a channel's ID to form the `subid` of the row in SubsPending that stores its extension state.
+
+No subscription has such an ID, so earlier releases and the original Go server leave the row alone.
+"""
+
 _POSITION: Final = codec_of(
     State, pb.Position, "applied_index", "applied_term", "node_id", "incarnation", "is_clustered"
 )

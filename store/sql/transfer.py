@@ -18,7 +18,8 @@ from store.lmdb.environment import DATA_FILE, Environment, StoreIdentity, decode
 from store.lmdb.records import DECODE_ERRORS
 from store.lmdb.snapshot import LOCK_FILE, PreparedCopy
 from store.lmdb.transaction import write as write_lmdb
-from store.machine.state import State, all_records_changed
+from store.machine.channel_parts import mark_all
+from store.machine.state import State
 from store.sql import chunked, opening
 from store.sql.collect import MessageRun, RowBatch, Tables
 from store.sql.database import Connection, Database
@@ -81,7 +82,7 @@ def _export(
         raise StoreError(f"{place} holds no data")
     state, _ = load_tables(connection, place, found, is_caching=True)
     position = found.info.position
-    state.changes = all_records_changed(state)
+    mark_all(state)
     write_lmdb(environment, lmdb_batch.collect(state, position.applied_index, position.applied_term))
     result = connection.stream("SELECT id, seq, data FROM Messages ORDER BY id, seq")
     rows = cast("Iterator[tuple[int, int, bytes]]", result)
@@ -133,7 +134,7 @@ def replace_all(
     `tables` is the in-memory record of which rows exist. It must be newly created, so that every row is written.
     """
     state = copy.state
-    state.changes = all_records_changed(state)
+    mark_all(state)
     batch = tables.collect(state, copy.index, copy.term)
     if not advance_info(connection, batch, place):
         return

@@ -59,6 +59,7 @@ def _channel(channel: Channel) -> tuple[object, ...]:
         channel.channel_id,
         channel.name,
         asdict(channel.limits),
+        sorted(channel.extension_state.items()),
         (channel.first_seq, channel.last_seq, channel.total_bytes, channel.last_timestamp_ns),
         (sorted(channel.subscription_ids), sorted(channel.group_ids), channel.offline_groups),
     )

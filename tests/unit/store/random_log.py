@@ -21,6 +21,7 @@ from store.entries.operations import (
     Progress,
     ReceiveChannel,
     ReleaseChannel,
+    SetExtensionState,
     SetLimits,
     Unsubscribe,
 )
@@ -80,6 +81,7 @@ class RandomLog:
                 self.append(blocks) if self.random.random() < 0.5 else self.other()
                 for _ in range(self.random.randint(1, 4))
             ]
+            operations += self.extension_state()
         entry = log_entry(len(self.entries) + 1, operations, blocks, term=1 + len(self.entries) // 5)
         self.entries.append(entry)
         self.machine.apply(*operations, blocks=blocks)
@@ -94,6 +96,13 @@ class RandomLog:
         operation, block = append(channel.channel_id, first, messages(first, self.random.randint(1, 9), size=size))
         blocks.append(block)
         return operation
+
+    def extension_state(self) -> list[Operation]:
+        """Sometimes set or remove a value of a channel."""
+        random = Random(f"{len(self.entries)} {self.machine.state.next_subscription_id}")  # as in `counts`
+        channel_id = random.choice([*self.machine.state.channels_by_id, 99])
+        operation = SetExtensionState(channel_id, random.choice("kl"), random.randbytes(random.randrange(3)))
+        return [operation] * (random.random() < 0.4)
 
     def create(self) -> Operation:
         state, random = self.machine.state, self.random

@@ -9,7 +9,7 @@ from store.entries import block, message
 from store.entries.operations import CloseClient, CreateChannel, DeleteChannel, Expire, Progress, Unsubscribe
 from store.lmdb import layout
 from store.lmdb.batch import PART, REMOVED, Collector, collect, runs
-from store.machine.state import all_records_changed
+from store.machine.channel_parts import mark_all
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, messages, subscribe
 from tests.unit.store.random_log import RandomLog
 
@@ -69,7 +69,7 @@ def test_parts_make_the_same_records(random, part):
         if not random.randrange(5):
             write(stored, collector.collect(state, index, 1))
     write(stored, collector.collect(state, 40, 1))
-    state.changes = all_records_changed(state)
+    mark_all(state)
     expected = {}
     write(expected, collect(state, 40, 1))
     assert stored == expected

@@ -48,7 +48,9 @@ def test_channel(channel):
 @given(st.builds(LeaderLimits, u64, u64, u64))
 def test_limits_that_the_leader_enforces(limits):
     """In a record of their own."""
-    assert records.decode_leader_limits(records.encode_leader_limits(limits)) == limits
+    assert (
+        records.decode_leader_limits(records.encode_leader_limits(Channel(1, "a", Limits(0, 0, 0, limits)))) == limits
+    )
 
 
 @given(

@@ -3,7 +3,7 @@
 import pytest
 
 from store.entries import message
-from store.entries.operations import CreateChannel, Expire, InitCluster, Limits, SetLimits
+from store.entries.operations import CreateChannel, Expire, InitCluster, Limits, SetExtensionState, SetLimits
 from store.errors import CorruptionError
 from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, open_handle
@@ -184,3 +184,16 @@ def test_store_that_does_not_say_what_it_is(directory, key):
     damage(directory, layout.META, key)
     with pytest.raises(CorruptionError, match=DATA_FILE):
         repair_store(directory / "store")
+
+
+def test_damaged_extension_state_is_refused_until_repair_drops_it(directory, caplog):
+    """O556, O700: the other channel keeps its values."""
+    with opened(directory) as (store, _):
+        store.apply([log_entry(store.last_applied()[0] + 1, [SetExtensionState(one, "k", b"v") for one in (1, 2)])])
+    damage(directory, layout.META, layout.EXTENSION_KEY + layout.ID_KEY.pack(1))
+    with pytest.raises(CorruptionError), opened(directory):
+        pass
+    repair_store(directory / "store")
+    assert "dropped a record" in caplog.text
+    with opened(directory) as (store, _):
+        assert [one.extension_state for one in store.state.channels.values()] == [{}, {"k": b"v"}]

@@ -5,6 +5,7 @@ from pathlib import Path
 from raft.membership import Configuration, Member
 from server.storage.backup.file import seal
 from server.storage.backup.format import Manifest
+from store.entries.operations import SetExtensionState
 from store.lmdb.batch import collect
 from store.lmdb.environment import DATA_FILE, StoreIdentity, open_environment
 from store.lmdb.snapshot import copy_environment
@@ -19,12 +20,12 @@ INDEX, TERM = 77, 5
 
 
 def machine() -> Machine:
-    """Create a state machine with a client, 30 messages, and a durable that has acknowledged some of them."""
+    """Create a state machine with a client, 30 messages, a durable and extension state."""
     made = Machine(*SETUP)
     cluster.configure(made.state, OLD_MEMBERS.encode())
     for first in (1, 11, 21):
         made.publish(1, messages(first, 10, size=500))
-    made.apply(subscribe(1, durable="d"))
+    made.apply(subscribe(1, durable="d"), SetExtensionState(1, "position", b"30"))
     return made
 
 

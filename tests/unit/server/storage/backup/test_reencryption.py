@@ -17,6 +17,7 @@ from server.storage.backup.reencryption import reencrypt, reencrypt_database
 from server.storage.opening import Data, open_data
 from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
+from store.entries.operations import SetExtensionState
 from store.errors import EncryptionKeyError
 from store.lmdb.environment import COMPACT_FILE
 from store.sql.rows_pb2 import ServerInfo
@@ -52,7 +53,7 @@ def opened(loop: asyncio.AbstractEventLoop, directory: Path, key: str = "") -> D
 
 def fill(data: Data) -> None:
     """Blocks that are too large to be merged, and as entries in the journal, of which the store lacks the last."""
-    entries = [log_entry(1, SETUP)]
+    entries = [log_entry(1, [*SETUP, SetExtensionState(1, "position", b"1")])]
     for number in range(BLOCKS):
         content = [message(number * 10 + seq, data=SECRET * 250) for seq in range(1, 11)]
         operation, block = append(1, number * 10 + 1, content)

@@ -1,0 +1,155 @@
+"""Declares everything that belongs to a channel, and what happens to each part in the channel's life. Pure.
+
+| event | what it does with each of `PARTS` |
+|---|---|
+| creation | `mark` |
+| deletion: by command, for inactivity, or after a move | `remove` |
+| snapshot to or from an SQL store, repair | `mark`, through `mark_all` |
+| move to another cluster group | `hand_over` in the donor, `restore` in the recipient |
+
+Backups, LMDB snapshots, compaction and re-encryption copy every record of the file, so they need no list.
+tests/unit/store/test_channel_parts.py fails if a field or a table is missing here, or if one of these events loses it.
+"""
+
+from collections.abc import Iterable
+from typing import ClassVar, Final
+
+from store.entries.operations import Operation, SetExtensionState
+from store.machine import extension_state, queue_groups, subscribers, subscriptions
+from store.machine.state import Changes, Channel, State
+from store.machine.subscribers_pb2 import Handover
+
+
+class Part:
+    """One kind of data that belongs to a channel."""
+
+    fields: ClassVar[tuple[str, ...]] = ()
+    """The fields of `Channel` that hold the part."""
+    indexes: ClassVar[tuple[str, ...]] = ()
+    """The fields of `State` that have entries for it."""
+    changes: ClassVar[tuple[str, ...]] = ()
+    """The fields of `Changes` through which the backends store it."""
+
+    def mark(self, state: State, channel: Channel) -> None:
+        """Mark the part's records as changed, so that the backend writes them, or deletes them with the channel."""
+
+    def remove(self, state: State, channel: Channel) -> None:
+        """Remove the part from the state and from the backend, because the channel is being deleted."""
+        self.mark(state, channel)
+
+    def hand_over(self, state: State, channel: Channel, handover: Handover) -> None:
+        """Add the part to the data that a moving channel's recipient fetches after the messages."""
+
+    def restore(self, channel: Channel, handover: Handover) -> Iterable[Operation]:  # noqa: ARG002
+        """Return the operations that add the part to `channel`, the recipient's copy. They may be applied twice."""
+        return ()
+
+    def level(self, channel: Channel) -> int:  # noqa: ARG002
+        """Return the feature level below which a recipient would drop the part, or 0 if there is no such level."""
+        return 0
+
+
+class Subscribers(Part):
+    """Subscriptions and queue groups, with their positions and pending messages. AdoptChannel restores them."""
+
+    fields = ("subscription_ids", "group_ids", "offline_groups")
+    indexes = ("subscriptions", "durables", "groups", "groups_by_key")
+    changes = ("subscriptions", "removed", "progress", "groups", "group_progress", "counts")
+
+    def mark(self, state: State, channel: Channel) -> None:
+        changes, known = state.changes, state.subscriptions
+        changes.subscriptions.update(channel.subscription_ids)
+        changes.progress.update(number for number in channel.subscription_ids if not known[number].queue_group)
+        changes.groups.update(channel.group_ids)
+        changes.group_progress.update(channel.group_ids)
+
+    def remove(self, state: State, channel: Channel) -> None:
+        subscriptions.remove(state, [state.subscriptions[number] for number in channel.subscription_ids])
+        for group_id in list(channel.group_ids):  # only offline queue groups remain
+            queue_groups.remove(state, state.groups[group_id])
+
+    def hand_over(self, state: State, channel: Channel, handover: Handover) -> None:
+        known = [state.subscriptions[number] for number in channel.subscription_ids]
+        for client_id in dict.fromkeys(one.client_id for one in known if one.is_online):
+            handover.clients.append(subscribers.encode_client(state.clients[client_id]))
+        for number in channel.group_ids:
+            group = state.groups[number]
+            progress = subscribers.encode_group_progress(group)
+            handover.groups.add(number=number, content=subscribers.encode_group(group), progress=progress)
+        for one in known:
+            content = subscribers.encode_subscription(one)
+            progress = b"" if one.queue_group else subscribers.encode_progress(one)
+            handover.subscriptions.add(number=one.subscription_id, content=content, progress=progress)
+
+
+class ExtensionState(Part):
+    """The values that extensions keep with the channel."""
+
+    fields = changes = ("extension_state",)
+
+    def mark(self, state: State, channel: Channel) -> None:
+        if channel.extension_state:
+            state.changes.extension_state.add(channel.channel_id)
+
+    def hand_over(self, _state: State, channel: Channel, handover: Handover) -> None:
+        handover.extension_state = extension_state.encode(channel)
+
+    def restore(self, channel: Channel, handover: Handover) -> Iterable[Operation]:
+        values = extension_state.decode(handover.extension_state)
+        return [SetExtensionState(channel.channel_id, key, value) for key, value in values.items()]
+
+    def level(self, channel: Channel) -> int:
+        return SetExtensionState.level if channel.extension_state else 0
+
+
+class Limits(Part):
+    """The channel's limits. They do not move with it: the recipient applies its own configuration."""
+
+    fields = changes = ("limits",)
+
+    def mark(self, state: State, channel: Channel) -> None:
+        if channel.limits.by_leader is not None:  # the other limits are in the channel's main record
+            state.changes.limits.add(channel.channel_id)
+
+
+class Move(Part):
+    """The state of an unfinished move. `State.homes` is not included, because it outlives the channel."""
+
+    indexes = ("arriving", "offered")
+
+    def remove(self, state: State, channel: Channel) -> None:
+        for moving in (state.arriving, state.offered):
+            if moving.pop(channel.name, None) is not None:
+                state.changes.is_cluster_changed = True
+
+
+class Messages(Part):
+    """The channel's main record and its messages. These are too large for a `Handover`, so a move streams them."""
+
+    fields = (
+        *("channel_id", "name", "first_seq", "last_seq", "total_bytes", "last_timestamp_ns"),
+        *("tail", "head", "hidden"),
+    )
+    indexes = ("channels", "channels_by_id", "tail")
+    changes = ("channels", "deleted", "trimmed", "blocks", "block_bytes")
+
+    def mark(self, state: State, channel: Channel) -> None:
+        state.changes.channels.add(channel.channel_id)
+
+    def remove(self, state: State, channel: Channel) -> None:
+        self.mark(state, channel)
+        state.tail.drop_all(channel.tail)
+        del state.channels[channel.name], state.channels_by_id[channel.channel_id]
+        state.changes.deleted.append(channel)
+
+
+PARTS: Final = (Subscribers(), ExtensionState(), Limits(), Move(), Messages())
+"""The parts in the order of their removal. `Messages` is last, because it removes the channel from the state."""
+
+
+def mark_all(state: State) -> None:
+    """Replace `state.changes`, so that the next transaction writes the whole state except the messages."""
+    state.changes = Changes(is_cluster_changed=True, clients={one.number: one for one in state.clients.values()})
+    for channel in state.channels.values():
+        for part in PARTS:
+            part.mark(state, channel)
