@@ -109,3 +109,10 @@ def test_the_clock_check_sees(source: str) -> None:
 def test_the_clock_check_ignores(source: str) -> None:
     """The check ignores clocks that only measure intervals."""
     assert not list(wall_clock_reads(ast.parse(source)))
+
+
+def test_only_its_owner_writes_the_fields_of_core() -> None:
+    """The parser's methods keep its cache and the open batch consistent, so no other package assigns to its fields."""
+    assignment = re.compile(r"core\.[\w.]+(\[.*\])? [-+|]?= |del [\w.]*core\.")
+    outside = (path for path in package_modules() if re.match("server/(?!broker/ingest/)", relative(path)))
+    assert [relative(path) for path in outside if assignment.search(path.read_text(encoding="utf-8"))] == []

@@ -434,14 +434,12 @@ class Core(LineParser):
         self.batch.publish(channel, head, body, len(payload))
         if line.reply:
             encoded = guid.encode()
-            ack_head = b"PUB %b %d\r\n\n%b" % (
-                line.reply,
-                len(encoded) + 1 + len(varint(len(encoded))),
-                varint(len(encoded)),
-            )
+            length = varint(len(encoded))
+            ack_head = b"PUB %b %d\r\n\n%b" % (line.reply, 1 + len(length) + len(encoded), length)
             self.batch.acks += (ack_head, encoded, CRLF)
             line.template = learn_template(message, encoded, payload, channel, head, ack_head)
-            self._depend(line, ("channel", channel.name), ("client", message.connID or message.clientID))
+            if line.template is not NO_TEMPLATE:
+                self._depend(line, ("channel", channel.name), ("client", message.connID or message.clientID))
 
     def count_publish(self, payload: bytes) -> None:
         """Add an accepted or refused publish to the totals for monitoring (O322)."""

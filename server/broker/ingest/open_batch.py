@@ -33,14 +33,17 @@ class OpenBatch:
         if not channel.messages:
             self.channels.append(channel)
         channel.messages += messages
-        channel.seq += len(messages)
-        if channel.seq & 16383 < len(messages):
+        count = len(messages)
+        channel.seq += count
+        if channel.seq & 16383 < count:
             channel.renumber()
         self.size += size
 
     def publish(self, channel: LiveChannel, head: bytes, body: bytes, size: int) -> None:
         """Append a message with the next sequence and the current timestamp, given its `LiveChannel.fields`."""
-        message = b"".join((b"\x08", varint(channel.seq + 1), head, body, self.timestamp_field))
+        low = (channel.seq + 1) & 16383
+        sequence = channel.table[low] + channel.high if low else b"\x08" + varint(channel.seq + 1)
+        message = b"".join((sequence, head, body, self.timestamp_field))
         self.append(channel, [message], size + 64)  # the constant stands for the fields added here and the PubAck
 
     def take(self) -> tuple[list[tuple[LiveChannel, int, list[bytes]]], list[bytes]]:
