@@ -12,13 +12,29 @@ from typing import Final
 from server.config.client_tls import ClientTls
 from server.config.cluster import ClusterOptions
 from server.config.encryption import EncryptionOptions
-from server.config.file_keys import CLUSTERED_TARGET, SECRET_FILE_TARGET
 from server.config.file_store import FileOptions
 from server.config.files import FileSettings, read_files
 from server.config.grammar import Position
 from server.config.jetstream import JetStreamOptions
 from server.config.model import Evaluation, Options, StoreLimits
+from server.config.option import FlagKind
 from server.config.option_error import OptionError
+from server.config.option_table import (
+    CHILD_PREFIX,
+    CLUSTERED_TARGET,
+    CONFIG_TARGET,
+    DEAD_LETTERS_TARGET,
+    JSON_TARGET,
+    NATS_DEBUG_AND_TRACE_TARGET,
+    NATS_DEBUG_AND_TRACE_VERBOSE_TARGET,
+    NATS_TRACE_VERBOSE_TARGET,
+    NO_TARGET,
+    SECRET_FILE_TARGET,
+    STAN_CONFIG_TARGET,
+    STAN_DEBUG_AND_TRACE_TARGET,
+    TEST_TARGET,
+    TLS_TARGET,
+)
 from server.config.secret_file import read_secret
 from server.config.sql import SqlOptions
 from server.config.units import SIZE_ALLOWED, parse_size, quote
@@ -26,24 +42,8 @@ from server.nats.embedded import binary
 
 from . import dead_letter_warnings, typed_values
 from . import unused_options as unused
-from .flag_table import (
-    BY_NAME,
-    CHILD_PREFIX,
-    CONFIG_TARGET,
-    DEAD_LETTERS_TARGET,
-    FLAGS,
-    JSON_TARGET,
-    NATS_DEBUG_AND_TRACE_TARGET,
-    NATS_DEBUG_AND_TRACE_VERBOSE_TARGET,
-    NATS_TRACE_VERBOSE_TARGET,
-    NO_TARGET,
-    STAN_CONFIG_TARGET,
-    STAN_DEBUG_AND_TRACE_TARGET,
-    TEST_TARGET,
-    TLS_TARGET,
-    is_enabled,
-)
-from .flags import Flag, FlagKind, FlagValue
+from .flag_table import BY_NAME, FLAGS, is_enabled
+from .flags import Flag, FlagValue
 from .nats_settings import settings_of
 
 _CREDENTIAL_FIELDS: Final = ("user", "password", "token")
@@ -70,7 +70,7 @@ _EMBEDDED_NATS_ONLY: Final = (
 
 @dataclass(slots=True)
 class _Values:
-    """The merged values of the configuration files and the command line, keyed by target (see `flag_table`).
+    """The merged values of the configuration files and the command line, keyed by target (see `Option.target`).
 
     A target is the name of the setting that a flag or key sets, such as `port` or `cluster.node_id`.
     """

@@ -9,9 +9,9 @@ import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from enum import StrEnum
 from typing import assert_never
 
+from server.config.option import FlagKind
 from server.config.pasted_text import describe_character
 from server.config.spelling import nearest
 from server.config.units import DURATION_ALLOWED, OUT_OF_RANGE, parse_duration, parse_integer, quote
@@ -29,27 +29,11 @@ _MISSING_COMMA = re.compile(r"[^\W\d] +[0-9]")
 DURATIONS_ALLOWED = "expected comma-separated durations such as 30s,5m,1h"
 
 
-class FlagKind(StrEnum):
-    """The type of a flag's value."""
-
-    BOOL = "bool"
-    INTEGER = "int"
-    STRING = "string"
-    DURATION = "duration"
-    SIZE = "size"
-    """A size in bytes, which the parser leaves as a string.
-
-    The original Go server reports an invalid size only when it evaluates the options, after parsing (O5, O10).
-    """
-    LIST = "list"
-    DURATIONS = "list of durations"
-
-
 @dataclass(frozen=True, slots=True)
 class Flag:
     """The definition of one command line option: its names, value type, target and help text.
 
-    `target` identifies where the value is stored (see `flag_table`), and is empty if the option has no effect.
+    `target` identifies where the value is stored (see `Option.target`), and is empty if the option has no effect.
     `meaning` is the description in the help text. `default` is the default value as shown there, or empty if there is
     none.
     """

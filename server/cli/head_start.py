@@ -13,7 +13,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
-from server.config.nats_urls import ANY_HOST, DEFAULT_PORT, PORT_MAX, PORT_RANDOM
+from server.config.nats_urls import ANY_HOST, DEFAULT_PORT, PORT_RANDOM
+from server.config.option_table import BY_TARGET, NATS_DEBUG_AND_TRACE_TARGET, STAN_DEBUG_AND_TRACE_TARGET
 from server.errors import ConfigError, ServerError
 from server.monitoring.http.listener import MonitoringPort
 from server.nats.address import Address, parse
@@ -25,16 +26,16 @@ from server.runtime import systemd
 from server.runtime.loop_timing import TimedSelector
 
 from . import typed_values
-from .flag_table import BY_NAME, NATS_DEBUG_AND_TRACE_TARGET, STAN_DEBUG_AND_TRACE_TARGET
+from .flag_table import BY_NAME
 from .flags import FlagValue
 
 _SWITCHES: Final = ("stan_debug", "stan_trace", STAN_DEBUG_AND_TRACE_TARGET, "logtime")
 _NATS_SWITCHES: Final = ("nats_debug", "nats_trace", NATS_DEBUG_AND_TRACE_TARGET)
 _PATHS: Final = ("dir", "log_file")
-_POSITIVE: Final = ("hb_interval_ns", "hb_timeout_ns", "hb_fail_count")
-_LIMITS: Final = tuple(
-    f"limits.max_{name}" for name in ("channels", "subs", "msgs", "age_ns", "inactivity_ns", "deliveries")
-)
+_NUMBERS: Final = (
+    "port", "http_port", "hb_interval_ns", "hb_timeout_ns", "hb_fail_count",
+    *(f"limits.max_{name}" for name in ("channels", "subs", "msgs", "age_ns", "inactivity_ns", "deliveries")),
+)  # fmt: skip
 _NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
 _HOST: Final = re.compile(r"[A-Za-z0-9.:-]+")
 _LOCAL_URL: Final = re.compile(r"nats://(localhost|127\.0\.0\.1):[0-9]+")
@@ -127,10 +128,8 @@ def _is_simple(target: str, value: FlagValue) -> bool:
     That requires that `value` is certain to be valid for the setting `target`, and that `plan` accounts for its effect
     on the NATS server.
     """
-    if target in ("port", "http_port"):
-        return isinstance(value, int) and PORT_RANDOM <= value <= PORT_MAX
-    if target in _POSITIVE + _LIMITS:
-        return isinstance(value, int) and value >= (target in _POSITIVE)
+    if target in _NUMBERS:
+        return isinstance(value, int) and value in (BY_TARGET[target].valid or ())
     if target in ("cluster_id", "host"):
         return (_HOST if target == "host" else _NAME).fullmatch(str(value)) is not None
     if target == "nats_urls":

@@ -14,22 +14,15 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
+from server.config.option import FlagKind
+from server.config.option_table import HELP_TARGET, HELP_TLS_TARGET, SIGNAL_TARGET, VERSION_TARGET
 from server.config.pasted_text import DASHES, describe_character
 from server.config.units import quote
 from server.errors import ChildError
 from server.runtime.standard_streams import prepare_streams
 
-from .flag_table import (
-    BY_NAME,
-    FLAGS,
-    HELP_TARGET,
-    HELP_TLS_TARGET,
-    SECRET_TARGETS,
-    SIGNAL_TARGET,
-    VERSION_TARGET,
-    is_enabled,
-)
-from .flags import DURATIONS_ALLOWED, FlagError, FlagKind, ParsedLine, parse
+from .flag_table import BY_NAME, FLAGS, SECRET_TARGETS, is_enabled
+from .flags import DURATIONS_ALLOWED, FlagError, ParsedLine, parse
 from .printing import EXIT_DONE, EXIT_FAILED, fail, print_output
 from .usage import usage_text, version_line
 

@@ -10,9 +10,9 @@ from typing import Final
 from server.config.grammar import PlainValue
 from server.config.nats_section import CREDENTIAL_KEYS, without
 from server.config.option_error import OptionError
+from server.config.option_table import CHILD_PREFIX, LISTEN_TARGET, ROUTES_TARGET, TLS_TARGET
 from server.config.route_urls import ROUTES_OPTION, complete_routes, parse_listen
 
-from .flag_table import CHILD_PREFIX, LISTEN_TARGET, ROUTES_TARGET, TLS_TARGET
 from .flags import FlagValue
 
 _ADDRESS_KEYS: Final = ("listen", "host", "net", "port")

@@ -13,6 +13,7 @@ import raft.errors
 import store.errors
 from server.config.encryption import take_keys
 from server.config.model import Evaluation, Options
+from server.config.option_table import JSON_TARGET, TEST_TARGET
 from server.errors import ConfigError, ServerError
 from server.node.component_options import log_options
 from server.runtime import descriptors
@@ -22,7 +23,7 @@ from server.runtime.pid_file import PidFile
 from server.storage.damage_advice import with_advice
 
 from .evaluate import evaluate
-from .flag_table import JSON_TARGET, TEST_TARGET, is_enabled
+from .flag_table import is_enabled
 from .flags import ParsedLine
 from .head_start import HeadStart
 from .printing import EXIT_FAILED, fail

@@ -16,9 +16,10 @@ from pathlib import Path
 from typing import Final
 
 from server.config.option_error import OptionError
+from server.config.option_table import HELP_TARGET, HELP_TLS_TARGET, SIGNAL_TARGET, TEST_TARGET, VERSION_TARGET
 from server.config.units import quote
 
-from .flag_table import FLAGS, HELP_TARGET, HELP_TLS_TARGET, SIGNAL_TARGET, TEST_TARGET, VERSION_TARGET
+from .flag_table import FLAGS
 from .flags import FlagError
 from .flags import parse as parse_line
 from .printing import EXIT_DONE, PROGRAM, fail

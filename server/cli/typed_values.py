@@ -9,20 +9,21 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from server.config.file_keys import CHANNELS_TARGET, SECRET_FILE_TARGET
+from server.config.file_keys import CHANNELS_TARGET
+from server.config.option_table import (
+    CHILD_PREFIX,
+    CONFIG_TARGET,
+    DEAD_LETTERS_TARGET,
+    LISTEN_TARGET,
+    ROUTES_TARGET,
+    SECRET_FILE_TARGET,
+    STAN_CONFIG_TARGET,
+)
 from server.config.pasted_text import odd_character
 from server.config.typed_text import check_path, reject_odd_characters
 from server.config.units import quote
 
-from .flag_table import (
-    CHILD_PREFIX,
-    CONFIG_TARGET,
-    DEAD_LETTERS_TARGET,
-    FLAGS,
-    LISTEN_TARGET,
-    ROUTES_TARGET,
-    STAN_CONFIG_TARGET,
-)
+from .flag_table import FLAGS
 
 _PATHS: Final = frozenset(
     [

@@ -3,10 +3,12 @@
 from typing import Final
 
 from server.config.file_keys import TLS
+from server.config.option import FlagKind
+from server.config.option_table import SECTIONS
 from server.version import VERSION
 
-from .flag_table import FLAGS, SECTIONS
-from .flags import Flag, FlagKind
+from .flag_table import FLAGS
+from .flags import Flag
 from .printing import PROGRAM
 
 _SHORT_WIDTH: Final = 6

@@ -10,9 +10,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from server.cli.flags import Flag, FlagKind
+from server.cli.flags import Flag
 from server.cli.printing import print_output
 from server.commands.client.errors import ClientError
+from server.config.option import FlagKind
 from server.config.units import quote
 
 from .bench_report import report, table

@@ -12,8 +12,9 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from server.cli.flags import Flag, FlagError, FlagKind, FlagValue, parse
+from server.cli.flags import Flag, FlagError, FlagValue, parse
 from server.cli.printing import EXIT_FAILED, fail, print_output
+from server.config.option import FlagKind
 from server.config.units import quote
 from server.errors import ServerError
 from server.runtime.standard_streams import prepare_streams

@@ -8,8 +8,9 @@ import ssl
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from server.cli.flags import Flag, FlagKind
+from server.cli.flags import Flag
 from server.commands.client.errors import CONNECT_TIMEOUT, ClientError
+from server.config.option import FlagKind
 from server.config.option_error import OptionError
 from server.config.units import quote
 from server.errors import ServerError

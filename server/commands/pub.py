@@ -5,8 +5,9 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-from server.cli.flags import Flag, FlagKind
+from server.cli.flags import Flag
 from server.commands.client.errors import ClientError
+from server.config.option import FlagKind
 
 from .command_line import Command, Values, print_stderr, run
 from .connecting import Connector, connection_flags, disconnect

@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Final
 
-from server.cli.flags import Flag, FlagKind
+from server.cli.flags import Flag
 from server.cli.printing import print_output
 from server.clock import now_ns
 from server.commands.client.errors import ClientError
+from server.config.option import FlagKind
 from server.config.units import parse_duration
 from server.protocol.stan_pb2 import First, LastReceived, MsgProto, NewOnly, SequenceStart, TimeDeltaStart
 

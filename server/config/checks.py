@@ -6,7 +6,7 @@ from typing import Final
 from pydantic import BaseModel, ConfigDict
 
 from .option_error import OptionError
-from .units import format_duration, quote
+from .units import quote
 
 SUBJECT_ALLOWED: Final = "a name without spaces, wildcards or empty tokens between dots"
 """The rules that `check_subject` enforces, worded for error messages (B67)."""
@@ -30,21 +30,6 @@ def check_subject(name: str, kind: str, option: str) -> None:
     raise OptionError(f"invalid {kind} {quote(name)}: it must be {SUBJECT_ALLOWED}", option=option)
 
 
-def check_count(option: str, value: int, minimum: int) -> None:
-    """Raise OptionError if `value` is less than `minimum`."""
-    _check(option, value, minimum, str(value), f"{minimum} or more")
-
-
-def check_positive_duration(option: str, value_ns: int) -> None:
-    """Raise OptionError if the duration is zero or negative."""
-    _check(option, value_ns, 1, format_duration(value_ns), "positive")
-
-
 def is_utf8(text: str) -> bool:
     """Return whether `text` has no surrogates, which Python uses for command line bytes that are not valid UTF-8."""
     return not any(0xD800 <= ord(char) <= 0xDFFF for char in text)
-
-
-def _check(option: str, value: int, minimum: int, shown: str, allowed: str) -> None:
-    if value < minimum:
-        raise OptionError(f"option {option} must be {allowed}, got {shown}", option=option)

@@ -9,6 +9,7 @@ from pydantic import model_validator
 
 from .checks import Frozen, is_utf8
 from .option_error import OptionError
+from .option_table import default
 from .units import quote
 
 CERT_OPTION: Final = "--tls_client_cert"
@@ -27,16 +28,16 @@ class ClientTls(Frozen):
     Construction raises OptionError if the settings are invalid.
     """
 
-    secure: bool = False
-    cert: str = ""
+    secure: bool = default("client_tls.secure")
+    cert: str = default("client_tls.cert")
     """Path of the client certificate, or empty to present none."""
-    key: str = ""
+    key: str = default("client_tls.key")
     """Path of the private key of the client certificate."""
-    ca: str = ""
+    ca: str = default("client_tls.ca")
     """Path of the CA certificates that verify NATS servers, or empty to use the system's CAs."""
-    server_name: str = ""
+    server_name: str = default("client_tls.server_name")
     """The name expected in the NATS server's certificate, or empty to use the host in its URL."""
-    skip_verify: bool = False
+    skip_verify: bool = default("client_tls.skip_verify")
     """Whether to accept the NATS server's certificate without verifying it."""
 
     @property

@@ -11,15 +11,13 @@ from pydantic import SecretStr, field_validator, model_validator
 
 from raft.constants import MEMBERS_MAX
 
-from .checks import Frozen, check_count, check_positive_duration, check_subject, is_utf8
+from .checks import Frozen, check_subject, is_utf8
 from .option_error import OptionError
+from .option_table import check_ranges, default
 from .units import MILLISECOND_NS, SECOND_NS, format_duration, quote
 
 if TYPE_CHECKING:
     from raft.engine import Timing
-
-LOG_CACHE_SIZE_DEFAULT: Final = 512
-LOG_SNAPSHOTS_DEFAULT: Final = 2
 
 NAME_MAX_BYTES: Final = 255
 """Maximum length of a clustered server's cluster ID or node ID in UTF-8 bytes. Both are directory names (O416)."""
@@ -56,34 +54,34 @@ _NAME_ALLOWED: Final = f"at most {NAME_MAX_BYTES} bytes without slashes"
 class ClusterOptions(Frozen):
     """The clustering options. Construction raises OptionError if a value is invalid."""
 
-    group: str = ""
+    group: str = default("cluster.group")
     """The name of this Raft cluster among several that share one cluster ID and partition the channels (O474). Empty if
     no other Raft cluster shares the cluster ID."""
-    node_id: str = ""
+    node_id: str = default("cluster.node_id")
     """The node ID to use if none is stored yet, or empty to generate a random one (O405)."""
-    bootstrap: bool = False
-    peers: tuple[str, ...] = ()
+    bootstrap: bool = default("cluster.bootstrap")
+    peers: tuple[str, ...] = default("cluster.peers")
     """The configured node IDs, without duplicates. They may include this node's own ID (see `peers_of`)."""
-    log_path: str = ""
+    log_path: str = default("cluster.log_path")
     """Directory of the Raft log, or empty for the default (see `log_path_of`)."""
-    log_cache_size: int = LOG_CACHE_SIZE_DEFAULT
-    log_snapshots: int = LOG_SNAPSHOTS_DEFAULT
-    trailing_logs: int = 10240
+    log_cache_size: int = default("cluster.log_cache_size")
+    log_snapshots: int = default("cluster.log_snapshots")
+    trailing_logs: int = default("cluster.trailing_logs")
     """Number of log entries to retain after they are durable in the store (O419).
 
     They let a slightly lagging follower catch up without a snapshot.
     """
-    sync: bool = True
+    sync: bool = default("cluster.sync")
     """Whether the journal is fsynced before an entry is acknowledged (O418)."""
-    raft_logging: bool = False
-    allow_add_remove_node: bool = False
-    proceed_on_restore_failure: bool = False
+    raft_logging: bool = default("cluster.raft_logging")
+    allow_add_remove_node: bool = default("cluster.allow_add_remove_node")
+    proceed_on_restore_failure: bool = default("cluster.proceed_on_restore_failure")
     secret: SecretStr = SecretStr("")
     """The shared secret with which nodes authenticate each other, or empty if none is configured."""
-    raft_heartbeat_timeout_ns: int = 600 * MILLISECOND_NS
-    raft_election_timeout_ns: int = 800 * MILLISECOND_NS
-    raft_lease_timeout_ns: int = 500 * MILLISECOND_NS
-    raft_commit_timeout_ns: int = 150 * MILLISECOND_NS
+    raft_heartbeat_timeout_ns: int = default("cluster.raft_heartbeat_timeout_ns")
+    raft_election_timeout_ns: int = default("cluster.raft_election_timeout_ns")
+    raft_lease_timeout_ns: int = default("cluster.raft_lease_timeout_ns")
+    raft_commit_timeout_ns: int = default("cluster.raft_commit_timeout_ns")
 
     @model_validator(mode="before")
     @classmethod
@@ -117,8 +115,7 @@ class ClusterOptions(Frozen):
         if others >= MEMBERS_MAX:
             allowed = f"at most {MEMBERS_MAX - 1} besides this node"
             raise OptionError(f"option --cluster_peers must be {allowed}, got {others}", option="--cluster_peers")
-        check_count("--cluster_log_snapshots", self.log_snapshots, 1)
-        check_count("--cluster_trailing_logs", self.trailing_logs, 0)
+        check_ranges(self, "cluster")
         secret = self.secret.get_secret_value()
         if not is_utf8(secret) or len(secret.encode()) > SECRET_MAX_BYTES:
             allowed = f"at most {SECRET_MAX_BYTES} bytes of UTF-8"
@@ -133,13 +130,6 @@ class ClusterOptions(Frozen):
         """
         heartbeat, election = self.raft_heartbeat_timeout_ns, self.raft_election_timeout_ns
         lease, commit = self.raft_lease_timeout_ns, self.raft_commit_timeout_ns
-        for key, value_ns in (
-            ("raft_heartbeat_timeout", heartbeat),
-            ("raft_election_timeout", election),
-            ("raft_lease_timeout", lease),
-            ("raft_commit_timeout", commit),
-        ):
-            check_positive_duration(key, value_ns)
         election_min = min(heartbeat, election)
         shorter = f"the shorter of raft_heartbeat_timeout and raft_election_timeout, {format_duration(election_min)}"
         if 3 * commit >= election_min:
@@ -199,8 +189,8 @@ class ClusterOptions(Frozen):
     def warnings(self) -> tuple[str, ...]:
         """Return the startup warnings about options that are risky, look mistaken or have no effect."""
         no_effect = (
-            ("--cluster_log_cache_size", self.log_cache_size != LOG_CACHE_SIZE_DEFAULT, _CACHE_REASON),
-            ("--cluster_log_snapshots", self.log_snapshots != LOG_SNAPSHOTS_DEFAULT, _SNAPSHOTS_REASON),
+            ("--cluster_log_cache_size", self.log_cache_size != default("cluster.log_cache_size"), _CACHE_REASON),
+            ("--cluster_log_snapshots", self.log_snapshots != default("cluster.log_snapshots"), _SNAPSHOTS_REASON),
             ("--cluster_proceed_on_restore_failure", self.proceed_on_restore_failure, _PROCEED_REASON),
         )
         commas = [_COMMA_WARNING] if any("," in peer for peer in self.peers) else []

@@ -13,6 +13,7 @@ from store.encryption.payloads import PayloadCipher
 
 from .checks import Frozen
 from .option_error import OptionError
+from .option_table import default
 
 KEY_VARIABLE: Final = "NATS_STREAMING_ENCRYPTION_KEY"
 """The environment variable that holds the encryption key. It takes precedence over the option (O38)."""
@@ -75,7 +76,7 @@ class EncryptionOptions(Frozen):
 
     If None, a key option enables encryption (O38). An explicit false disables it even with a key (O578).
     """
-    cipher: str = ""
+    cipher: str = default("encryption.cipher")
     key: KeyText = KeyText()
     """The current key, from the environment or else from the options (O571), followed by any previous keys."""
     given_digest: str = ""

@@ -11,14 +11,8 @@ from store.archive.slices import SliceBounds
 
 from .channel_limits import EffectiveLimits
 from .checks import Frozen
-from .option_error import OptionError
-from .units import MINUTE_NS, SECOND_NS
-
-CRC_IEEE: Final = 3988292384
-"""The CRC-32 IEEE polynomial in reversed form, which is the default of `--file_crc_poly` (O57)."""
-
-_CRC_POLY_MAX: Final = 4294967295
-_MEBIBYTE: Final = 1024 * 1024
+from .option_table import check_ranges, default
+from .units import SECOND_NS
 
 
 class FileOptions(Frozen):
@@ -27,58 +21,31 @@ class FileOptions(Frozen):
     The values are validated by `check`, which is called only if the store type is FILE (O67).
     """
 
-    compact_enabled: bool = True
-    compact_frag: int = 50
+    compact_enabled: bool = default("file.compact_enabled")
+    compact_frag: int = default("file.compact_frag")
     """Percentage of free pages at which the store file is compacted (O541)."""
-    compact_interval_s: int = 300
-    compact_min_size: int = _MEBIBYTE
-    buffer_size: int = 2 * _MEBIBYTE
-    crc: bool = True
-    crc_poly: int = CRC_IEEE
-    sync: bool = True
+    compact_interval_s: int = default("file.compact_interval_s")
+    compact_min_size: int = default("file.compact_min_size")
+    buffer_size: int = default("file.buffer_size")
+    crc: bool = default("file.crc")
+    crc_poly: int = default("file.crc_poly")
+    sync: bool = default("file.sync")
     """Whether a message is fsynced before it is acknowledged (O548)."""
-    slice_max_msgs: int = 0
-    slice_max_bytes: int = 64 * _MEBIBYTE
-    slice_max_age_ns: int = 0
-    slice_archive_script: str = ""
-    fds_limit: int = 0
-    parallel_recovery: int = 1
-    truncate_bad_eof: bool = False
-    read_buffer_size: int = 2 * _MEBIBYTE
+    slice_max_msgs: int = default("file.slice_max_msgs")
+    slice_max_bytes: int = default("file.slice_max_bytes")
+    slice_max_age_ns: int = default("file.slice_max_age_ns")
+    slice_archive_script: str = default("file.slice_archive_script")
+    fds_limit: int = default("file.fds_limit")
+    parallel_recovery: int = default("file.parallel_recovery")
+    truncate_bad_eof: bool = default("file.truncate_bad_eof")
+    read_buffer_size: int = default("file.read_buffer_size")
     """Maximum number of bytes to read at once for delivery. 0 means one message at a time (O545)."""
-    auto_sync_ns: int = MINUTE_NS
+    auto_sync_ns: int = default("file.auto_sync_ns")
     """Interval between fsyncs when `sync` is off, in nanoseconds. 0 or less means never (O549)."""
 
     def check(self) -> None:
         """Raise OptionError, with the original Go server's message, if a value is out of range (O52-O66)."""
-        slices = "slice max values must be positive numbers"
-        checks = (
-            ("compact_frag", self.compact_frag, 1, "compact fragmentation value must at least be 1"),
-            ("compact_interval", self.compact_interval_s, 1, "compact interval value must at least be 1 seconds"),
-            (
-                "compact_min_size",
-                self.compact_min_size,
-                0,
-                "compact minimum file size value must be a positive number",
-            ),
-            ("buffer_size", self.buffer_size, 0, "buffer size value must be a positive number"),
-            ("slice_max_msgs", self.slice_max_msgs, 0, slices),
-            ("slice_max_bytes", self.slice_max_bytes, 0, slices),
-            ("slice_max_age", self.slice_max_age_ns, 0, slices),
-            ("fds_limit", self.fds_limit, 0, "file descriptor limit must be a positive number"),
-            ("parallel_recovery", self.parallel_recovery, 1, "parallel recovery value must be at least 1"),
-            (
-                "read_buffer_size",
-                self.read_buffer_size,
-                0,
-                "read buffer size value must be a positive number",
-            ),
-        )
-        for name, value, minimum, text in checks:
-            if value < minimum:
-                raise OptionError(text, option=f"--file_{name}")
-        if not 1 <= self.crc_poly <= _CRC_POLY_MAX:
-            raise OptionError(f"crc polynomial should be between 1 and {_CRC_POLY_MAX}", option="--file_crc_poly")
+        check_ranges(self, "file")
 
     def unit_bounds(self, limits: EffectiveLimits) -> SliceBounds:
         """Return the maximum count, size and age of the messages in one archive file (a slice) of a channel (O550).

@@ -8,6 +8,7 @@ from .channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
 from .checks import Frozen, check_subject
 from .nats_urls import complete
 from .option_error import OptionError
+from .option_table import default
 from .units import quote
 
 REPLICAS_MAX = 5
@@ -20,21 +21,21 @@ _INVALID_STREAM_CHARACTERS = set(" .*>/\\")
 class JetStreamOptions(Frozen):
     """The options of the `streaming.jetstream` section. Construction raises OptionError if a value is invalid."""
 
-    mirror: tuple[str, ...] = ()
+    mirror: tuple[str, ...] = default("jetstream.mirror")
     """Names or patterns of the channels to copy to JetStream streams.
 
     Patterns do not match channels that are themselves filled from a stream.
     """
-    source: tuple[str, ...] = ()
+    source: tuple[str, ...] = default("jetstream.source")
     """The streams to copy into channels, each written as `channel=STREAM`."""
     url: str = Field(default="", repr=False)
     """URL of the NATS server with JetStream, including any credentials. Empty means this server's NATS server."""
-    credentials: str = ""
+    credentials: str = default("jetstream.credentials")
     """Path of the NATS credentials file for JetStream, or empty to use this server's credentials."""
-    prefix: str = ""
+    prefix: str = default("jetstream.prefix")
     """Prefix that is added to a channel name to form the subject of its mirror stream."""
-    replicas: int = 1
-    domain: str = ""
+    replicas: int = default("jetstream.replicas")
+    domain: str = default("jetstream.domain")
     """The JetStream domain, or empty for the account's default domain."""
 
     @field_validator("url", mode="after")

@@ -10,8 +10,6 @@ from typing import Final, Literal, Self
 
 from pydantic import Field, SecretStr, field_validator, model_validator
 
-from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX
-
 from .channel_limits import (
     ChannelLimits,
     EffectiveLimits,
@@ -21,17 +19,18 @@ from .channel_limits import (
     is_literal,
     is_pattern,
 )
-from .checks import Frozen, check_count, check_positive_duration, check_subject, is_utf8
+from .checks import Frozen, check_subject, is_utf8
 from .client_tls import ClientTls
 from .cluster import ClusterOptions, check_cluster_id
 from .encryption import EncryptionOptions
 from .file_store import FileOptions
 from .jetstream import JetStreamOptions
 from .nats_checks import check_nats_settings, max_payload
-from .nats_urls import ANY_HOST, DEFAULT_PORT, PORT_MAX, PORT_RANDOM, complete
+from .nats_urls import ANY_HOST, DEFAULT_PORT, complete
 from .option_error import OptionError
+from .option_table import check_ranges, default
 from .sql import SqlOptions
-from .units import SECOND_NS, format_duration, quote
+from .units import quote
 
 StoreType = Literal["FILE", "MEMORY", "SQL"]
 
@@ -41,15 +40,15 @@ _CHANNELS: Final = "store_limits.channels"
 class StoreLimits(Frozen):
     """The store limits (O23-O28, O174-O177, O500). 0 means unlimited. All but `max_channels` apply per channel."""
 
-    max_channels: int = 100
-    max_subs: int = 1000
-    max_msgs: int = 1_000_000
-    max_bytes: int = 1_024_000_000
-    max_age_ns: int = 0
-    max_inactivity_ns: int = 0
-    max_deliveries: int = 0
-    dead_letters: str = ""
-    redelivery_backoff_ns: tuple[int, ...] = ()
+    max_channels: int = default("limits.max_channels")
+    max_subs: int = default("limits.max_subs")
+    max_msgs: int = default("limits.max_msgs")
+    max_bytes: int = default("limits.max_bytes")
+    max_age_ns: int = default("limits.max_age_ns")
+    max_inactivity_ns: int = default("limits.max_inactivity_ns")
+    max_deliveries: int = default("limits.max_deliveries")
+    dead_letters: str = default("limits.dead_letters")
+    redelivery_backoff_ns: tuple[int, ...] = default("limits.redelivery_backoff_ns")
     channels: Mapping[str, ChannelLimits] = Field(default_factory=dict)
     """Per-channel overrides of the limits, keyed by channel name or wildcard pattern (O176)."""
 
@@ -70,19 +69,8 @@ class StoreLimits(Frozen):
         return channels
 
     @model_validator(mode="after")
-    def _not_negative(self) -> Self:
-        checks = (
-            ("max_channels", "max channels", self.max_channels, str(self.max_channels)),
-            ("max_subs", "max subscriptions", self.max_subs, str(self.max_subs)),
-            ("max_msgs", "max messages", self.max_msgs, str(self.max_msgs)),
-            ("max_bytes", "max bytes", self.max_bytes, str(self.max_bytes)),
-            ("max_age", "max age", self.max_age_ns, format_duration(self.max_age_ns)),
-            ("max_inactivity", "max inactivity", self.max_inactivity_ns, format_duration(self.max_inactivity_ns)),
-            ("max_deliveries", "max deliveries", self.max_deliveries, str(self.max_deliveries)),
-        )
-        for name, label, value, shown in checks:
-            if value < 0:
-                raise OptionError(f"{label} limit cannot be negative ({shown})", option=f"--{name}")
+    def _validate(self) -> Self:
+        check_ranges(self, "limits")
         if self.dead_letters:
             check_dead_letters(self.dead_letters)
         check_backoff(self.redelivery_backoff_ns)
@@ -106,74 +94,74 @@ class Options(Frozen):
     Construction raises OptionError, a ConfigError, if a value is invalid.
     """
 
-    cluster_id: str = "test-cluster"
-    discover_prefix: str = DEFAULT_DISCOVER_PREFIX
+    cluster_id: str = default("cluster_id")
+    discover_prefix: str = default("discover_prefix")
     """Prefix of the subject of connect requests. The cluster ID is appended to it (B11, O155)."""
-    store: StoreType = "MEMORY"
-    dir: str = ""
-    host: str = ANY_HOST
-    port: int = DEFAULT_PORT
+    store: StoreType = default("store")
+    dir: str = default("dir")
+    host: str = default("host")
+    port: int = default("port")
     nats_urls: tuple[str, ...] = Field(default=(), repr=False)
     """Full URLs of the external NATS servers, including any credentials. Empty if the embedded server is used."""
     http_host: str = ""
     """The listen address of the monitoring port, or empty to use `host`."""
-    http_port: int = 0
+    http_port: int = default("http_port")
     """The HTTP monitoring port. 0 disables it, and -1 selects a random port."""
-    https_port: int = 0
+    https_port: int = default("https_port")
     """The HTTPS monitoring port, an alternative to `http_port`. 0 disables it, and -1 selects a random port."""
-    http_base_path: str = ""
+    http_base_path: str = default("http_base_path")
     """The URL path prefix of the NATS server's monitoring endpoints (O303)."""
     https_cert: str = ""
     https_key: str = ""
-    ports_file_dir: str = ""
+    ports_file_dir: str = default("ports_file_dir")
     """Directory in which to write the file that lists the ports in use (O121), or empty for no such file."""
     nats_settings: Mapping[str, object] = Field(default_factory=dict, repr=False)
     """Further settings for the embedded NATS server, structured like its configuration file. May contain secrets."""
     limits: StoreLimits = StoreLimits()
-    partitioning: bool = False
+    partitioning: bool = default("partitioning")
     """Whether the server serves only the channels that are listed in `limits.channels` (O465)."""
-    hb_interval_ns: int = 30 * SECOND_NS
-    hb_timeout_ns: int = 10 * SECOND_NS
-    hb_fail_count: int = 10
-    stan_debug: bool = False
-    stan_trace: bool = False
-    nats_debug: bool = False
-    nats_trace: bool = False
+    hb_interval_ns: int = default("hb_interval_ns")
+    hb_timeout_ns: int = default("hb_timeout_ns")
+    hb_fail_count: int = default("hb_fail_count")
+    stan_debug: bool = default("stan_debug")
+    stan_trace: bool = default("stan_trace")
+    nats_debug: bool = default("nats_debug")
+    nats_trace: bool = default("nats_trace")
     nats_trace_verbose: bool = False
-    log_file: str = ""
-    log_size_limit: int = 0
+    log_file: str = default("log_file")
+    log_size_limit: int = default("log_size_limit")
     """Size in bytes at which the log file is rotated. 0 disables rotation (O194)."""
-    log_files_max: int = 0
+    log_files_max: int = default("log_files_max")
     """Maximum number of log files to keep, including the current one. 0 keeps all."""
-    logtime: bool = True
-    logtime_utc: bool = False
-    log_json: bool = False
-    syslog: bool = False
-    remote_syslog: str = ""
-    pid_file: str = ""
+    logtime: bool = default("logtime")
+    logtime_utc: bool = default("logtime_utc")
+    log_json: bool = default("log_json")
+    syslog: bool = default("syslog")
+    remote_syslog: str = default("remote_syslog")
+    pid_file: str = default("pid_file")
     file: FileOptions = FileOptions()
     client_tls: ClientTls = ClientTls()
     encryption: EncryptionOptions = EncryptionOptions()
-    credentials: str = ""
+    credentials: str = default("credentials")
     """Path of the credentials file with which this server authenticates to NATS (O160)."""
-    nkey_seed_file: str = ""
+    nkey_seed_file: str = default("nkey_seed_file")
     demands_login: bool = True
     """Whether the embedded NATS server is set to require `user` and `password`, or `token`, from all clients.
 
     False if the credentials come from a configuration file, or if that file defines NATS users (O115).
     """
-    user: str = ""
+    user: str = default("login.user")
     password: SecretStr = SecretStr("")
     token: SecretStr = SecretStr("")
     sql: SqlOptions = SqlOptions()
     jetstream: JetStreamOptions = JetStreamOptions()
-    replace_durable: bool = False
-    allow_data_requests: bool = False
+    replace_durable: bool = default("replace_durable")
+    allow_data_requests: bool = default("allow_data_requests")
     """Whether the data API is enabled, so that NATS requests can read, change and delete stored data."""
     nats_server_binary: str | None = None
     cluster: ClusterOptions | None = None
     """The clustering options, or None for a standalone server. Not allowed with the MEMORY store (O40, O400)."""
-    ft_group: str = ""
+    ft_group: str = default("ft_group")
     """Name of the fault tolerance group: servers that share one store, with one active at a time (O34).
 
     It is empty if fault tolerance is not used.
@@ -229,7 +217,7 @@ class Options(Frozen):
             raise OptionError("stan: no configured channel", option="partitioning")
         if self.store == "FILE" and not self.dir:
             raise OptionError("for FILE stores, root directory must be specified", option="--dir")
-        _check_port("--port", self.port)
+        check_ranges(self)
         if self.store == "FILE":
             self.file.check()
         if self.store == "SQL":
@@ -237,9 +225,6 @@ class Options(Frozen):
         self._check_monitoring()
         self._check_log()
         self._check_utf8()
-        check_positive_duration("--hb_interval", self.hb_interval_ns)
-        check_positive_duration("--hb_timeout", self.hb_timeout_ns)
-        check_count("--hb_fail_count", self.hb_fail_count, 0)
         self._check_credentials()
         if not self.nats_urls:
             self._check_embedded_nats()
@@ -256,9 +241,7 @@ class Options(Frozen):
         check_nats_settings(self.nats_settings)
 
     def _check_monitoring(self) -> None:
-        """Raise OptionError for invalid or conflicting monitoring ports, or HTTPS without a certificate (O86, O302)."""
-        _check_port("--http_port", self.http_port)
-        _check_port("--https_port", self.https_port)
+        """Raise OptionError for conflicting monitoring ports, or HTTPS without a certificate (O86, O302)."""
         if self.http_port and self.https_port:
             raise OptionError(
                 f"Can't start monitoring: can't specify both HTTP ({self.http_port}) "
@@ -269,9 +252,7 @@ class Options(Frozen):
             raise OptionError("Can't start monitoring: TLS cert and key required for HTTPS", option="--https_port")
 
     def _check_log(self) -> None:
-        """Raise OptionError if the logging options are out of range or conflict."""
-        check_count("--log_size_limit", self.log_size_limit, 0)
-        check_count("logfile_max_num", self.log_files_max, 0)
+        """Raise OptionError if the logging options conflict."""
         if self.log_json and not self.log_file and (self.syslog or self.remote_syslog):
             raise OptionError("option --log_json cannot be combined with syslog", option="--log_json")
 
@@ -336,9 +317,3 @@ class Evaluation:
 
     A reload refuses an empty file, because an editor may be about to write it.
     """
-
-
-def _check_port(option: str, port: int) -> None:
-    if not PORT_RANDOM <= port <= PORT_MAX:
-        allowed = f"{PORT_RANDOM} (random) to {PORT_MAX}"
-        raise OptionError(f"option {option} must be {allowed}, got {port}", option=option)

@@ -2,34 +2,9 @@
 
 from typing import Final
 
-from .file_keys import Key, KeyType
+from .file_keys import keys_of
 
-
-def _keys(*rows: tuple[str, KeyType, str, str]) -> tuple[Key, ...]:
-    return tuple(Key(tuple(names.split()), kind, target, meaning) for names, kind, target, meaning in rows)
-
-
-OWN_KEYS: Final = _keys(
-    ("debug", KeyType.BOOL, "nats_debug", "Enable NATS debug logging"),
-    ("trace", KeyType.BOOL, "nats_trace", "Enable NATS trace logging"),
-    ("logtime", KeyType.BOOL, "logtime", "Include timestamps in the log"),
-    ("logtime_utc", KeyType.BOOL, "logtime_utc", "Use UTC for log timestamps"),
-    ("logfile log_file", KeyType.STRING, "log_file", "Write the log to this file"),
-    ("logfile_size_limit log_size_limit", KeyType.INTEGER, "log_size_limit",
-     "Size in bytes at which the log file is rotated"),
-    ("logfile_max_num log_max_num", KeyType.INTEGER, "log_files_max",
-     "Max number of log files to keep, including the current one"),
-    ("syslog", KeyType.BOOL, "syslog", "Log to the local syslog"),
-    ("remote_syslog", KeyType.STRING, "remote_syslog", "Log to a syslog server"),
-    ("pid_file pidfile", KeyType.STRING, "pid_file", "File to write the process ID to"),
-    ("ports_file_dir", KeyType.STRING, "ports_file_dir",
-     "Directory in which to write a file that lists the ports in use"),
-    ("http_port monitor_port", KeyType.INTEGER, "http_port", "Port for HTTP monitoring"),
-    ("https_port", KeyType.INTEGER, "https_port", "Port for HTTPS monitoring"),
-    ("http_base_path", KeyType.STRING, "http_base_path", "URL path prefix of the NATS monitoring endpoints"),
-    ("host net", KeyType.STRING, "host", "Address to listen on"),
-    ("port", KeyType.INTEGER, "port", "Port for clients"),
-)  # fmt: skip
+OWN_KEYS: Final = keys_of("nats")
 """The top-level NATS keys that this server interprets itself (O114, O180)."""
 
 ADDRESS_KEYS: Final = {

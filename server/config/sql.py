@@ -9,6 +9,7 @@ from store.sql.source import DRIVERS, Source, parse_source
 
 from .checks import Frozen
 from .option_error import OptionError
+from .option_table import default
 
 SOURCE_VARIABLE: Final = "STAN_SQL_SOURCE"
 """The environment variable that passes the SQL data source to tools, keeping its password out of the process list."""
@@ -23,13 +24,13 @@ BULK_INSERT_LIMIT_MIN: Final = 5
 class SqlOptions(Frozen):
     """The options of the SQL store. They are validated by `check`, which is called only if the store type is SQL."""
 
-    driver: str = ""
+    driver: str = default("sql.driver")
     source: SecretStr = SecretStr("")
     """The data source name (connection string), which may contain a password."""
-    no_caching: bool = False
-    max_open_conns: int = 0
+    no_caching: bool = default("sql.no_caching")
+    max_open_conns: int = default("sql.max_open_conns")
     """Maximum number of database connections. Operations wait when all are in use. 0 or less means unlimited."""
-    bulk_insert_limit: int = 0
+    bulk_insert_limit: int = default("sql.bulk_insert_limit")
     """The configured maximum number of rows per INSERT. `insert_rows_max` is the effective value."""
 
     @field_validator("driver", mode="after")

@@ -17,7 +17,6 @@ from .file_keys import (
     CHANNELS_NAMES,
     CHANNELS_TARGET,
     CLUSTER,
-    CLUSTERED_TARGET,
     JETSTREAM,
     KEYS,
     LIMITS,
@@ -32,6 +31,7 @@ from .file_keys import (
 from .grammar import ConfigBlock, ConfigValue, Position
 from .lexer import BOOLEANS
 from .option_error import OptionError
+from .option_table import CLUSTERED_TARGET
 from .units import DURATION_ALLOWED, parse_duration, parse_size, quote
 
 _TYPES: Final[Mapping[type, str]] = {

@@ -5,12 +5,9 @@ from typing import Final
 
 from server.cli.flag_table import FLAGS
 from server.config import grammar, nats_keys
-from server.config.client_tls import ClientTls
-from server.config.cluster import ClusterOptions
 from server.config.file_keys import CHANNEL_KEYS, CHANNELS_NAMES, CLUSTER, KEYS, SECTIONS, Key, KeyType, Section
-from server.config.jetstream import JetStreamOptions
-from server.config.model import Options, StoreLimits
-from server.config.units import format_duration
+from server.config.model import Options
+from server.config.option_table import BY_TARGET
 from server.node.reload_plan import plan
 
 from .markdown import block, check_described, code, codes, head, table
@@ -243,7 +240,7 @@ def _keys(keys: Iterable[Key], *, has_default: bool = True) -> str:
             code(key.names[0]),
             codes(key.names[1:]),
             _TYPES[key.type],
-            *((code(_default(key)),) if has_default else ()),
+            *((code(BY_TARGET[key.target].default if key.target else ""),) if has_default else ()),
             key.meaning,
             *((_option(key.target),) if has_default else ()),
         )
@@ -252,25 +249,6 @@ def _keys(keys: Iterable[Key], *, has_default: bool = True) -> str:
     if has_default:
         return table(("key", "aliases", "type", "default", "meaning", "option"), rows)
     return table(("key", "aliases", "type", "meaning"), rows)
-
-
-def _default(key: Key) -> str:
-    """Return a key's default, taken from the equivalent command line option if there is one."""
-    for flag in FLAGS:
-        if key.target and flag.target == key.target:
-            return flag.default
-    group, _, name = key.target.rpartition(".")
-    fields = {
-        "": Options,
-        "client_tls": ClientTls,
-        "cluster": ClusterOptions,
-        "limits": StoreLimits,
-        "jetstream": JetStreamOptions,
-    }[group].model_fields
-    value = fields[name].default if name in fields else ""
-    if value == ():
-        return ""
-    return format_duration(value) if name.endswith("_ns") else str(value).lower()
 
 
 def _option(target: str) -> str:

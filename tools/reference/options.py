@@ -4,9 +4,10 @@ from collections import Counter
 from typing import Final
 
 from server import version
-from server.cli.flag_table import FLAGS, SECTIONS
+from server.cli.flag_table import FLAGS
 from server.cli.flags import Flag
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
+from server.config.option_table import SECTIONS
 from server.nats.embedded import binary
 from server.runtime import systemd
 

@@ -5,11 +5,12 @@ from pathlib import Path
 import pytest
 
 from server.cli.evaluate import evaluate
-from server.cli.flag_table import FLAGS, HELP_TARGET, is_enabled
+from server.cli.flag_table import FLAGS, is_enabled
 from server.cli.flags import FlagError, parse
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.config.option_error import OptionError
+from server.config.option_table import HELP_TARGET
 
 
 def options(words: str, **environ: str) -> Options:

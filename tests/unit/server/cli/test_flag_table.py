@@ -5,10 +5,22 @@ from collections import Counter
 import pytest
 from pydantic import SecretStr
 
-from server.cli.flag_table import (
+from server.cli.flag_table import FLAGS
+from server.cli.flags import Flag
+from server.config.client_tls import ClientTls
+from server.config.cluster import ClusterOptions
+from server.config.encryption import EncryptionOptions
+from server.config.file_keys import CHANNELS_TARGET, KEYS
+from server.config.file_keys import SECTIONS as FILE_SECTIONS
+from server.config.file_store import FileOptions
+from server.config.jetstream import JetStreamOptions
+from server.config.model import Options, StoreLimits
+from server.config.nats_keys import OWN_KEYS
+from server.config.option import FlagKind
+from server.config.option_table import (
     CHILD_PREFIX,
+    CLUSTERED_TARGET,
     CONFIG_TARGET,
-    FLAGS,
     HELP_TARGET,
     HELP_TLS_TARGET,
     JSON_TARGET,
@@ -16,6 +28,7 @@ from server.cli.flag_table import (
     NATS_DEBUG_AND_TRACE_VERBOSE_TARGET,
     NATS_TRACE_VERBOSE_TARGET,
     NO_TARGET,
+    SECRET_FILE_TARGET,
     SECTIONS,
     SIGNAL_TARGET,
     STAN_CONFIG_TARGET,
@@ -24,18 +37,9 @@ from server.cli.flag_table import (
     TLS_TARGET,
     VERSION_TARGET,
 )
-from server.cli.flags import Flag, FlagKind
-from server.config.client_tls import ClientTls
-from server.config.cluster import ClusterOptions
-from server.config.encryption import EncryptionOptions
-from server.config.file_keys import CHANNELS_TARGET, CLUSTERED_TARGET, KEYS, SECRET_FILE_TARGET
-from server.config.file_keys import SECTIONS as FILE_SECTIONS
-from server.config.file_store import FileOptions
-from server.config.jetstream import JetStreamOptions
-from server.config.model import Options, StoreLimits
-from server.config.nats_keys import OWN_KEYS
 from server.config.sql import SqlOptions
 from server.config.units import parse_duration, parse_integer, parse_size
+from tools.reference.options import NEW_NAMES
 
 NO_FIELD = {
     CLUSTERED_TARGET,
@@ -82,16 +86,6 @@ OPTIONS_OF_THE_ORIGINAL = """
     log_size_limit max_traced_msg_len profile t js jetstream sd store_dir io_batch_size io_sleep_time
     cluster_proceed_on_restore_failure
 """
-OURS = [
-    "allow_data_requests",
-    "cluster_group",
-    "cluster_secret_file",
-    "json",
-    "log_json",
-    "max_deliveries",
-    "dead_letters",
-    "redelivery_backoff",
-]
 NEITHER = {
     "limits",
     "cluster",
@@ -122,7 +116,7 @@ def fields() -> dict[str, object]:
 def test_every_option_of_the_original_is_known() -> None:
     """Each option name of the original is in the table once, and the only other names are this server's own."""
     names = Counter(name for flag in FLAGS for name in flag.names)
-    assert names == Counter([*OPTIONS_OF_THE_ORIGINAL.split(), *OURS])
+    assert names == Counter([*OPTIONS_OF_THE_ORIGINAL.split(), *NEW_NAMES])
 
 
 def test_every_value_has_its_place() -> None:
@@ -135,9 +129,7 @@ def test_every_value_has_its_place() -> None:
 
 def test_sections_are_known() -> None:
     """Every option stands below a heading of the help text, in their order (O11)."""
-    sections = [flag.section for flag in FLAGS]
-    assert sections == sorted(sections, key=SECTIONS.index)
-    assert set(sections) == set(SECTIONS)
+    assert list(dict.fromkeys(flag.section for flag in FLAGS)) == list(SECTIONS)
 
 
 def test_what_has_no_effect_says_so() -> None:

@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from server.cli.flags import Flag, FlagError, FlagKind, parse
+from server.cli.flags import Flag, FlagError, parse
+from server.config.option import FlagKind
 
 FLAGS = (
     Flag(("D", "debug"), FlagKind.BOOL),

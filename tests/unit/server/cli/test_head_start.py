@@ -6,8 +6,9 @@ from hypothesis import strategies as st
 
 from server.cli.evaluate import evaluate
 from server.cli.flag_table import BY_NAME, FLAGS
-from server.cli.flags import FlagKind, FlagValue, parse
+from server.cli.flags import FlagValue, parse
 from server.cli.head_start import plan
+from server.config.option import FlagKind
 from server.node.component_options import child_config
 
 VALUES: dict[FlagKind, list[FlagValue]] = {

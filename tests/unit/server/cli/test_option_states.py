@@ -3,8 +3,10 @@
 import pytest
 
 from server.cli.evaluate import evaluate
-from server.cli.flag_table import FLAGS, JSON_TARGET
-from server.cli.flags import Flag, FlagKind, FlagValue
+from server.cli.flag_table import FLAGS
+from server.cli.flags import Flag, FlagValue
+from server.config.option import FlagKind
+from server.config.option_table import JSON_TARGET
 from server.errors import ConfigError
 from tools.reference.options import NO_EFFECT, state
 

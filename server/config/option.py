@@ -1,0 +1,83 @@
+"""The form in which `option_table` declares an option. Pure, and free of pydantic so that startup can read it early."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from .option_error import OptionError
+from .units import format_duration, parse_duration, parse_integer, parse_size
+
+
+class FlagKind(StrEnum):
+    """The type of an option's value."""
+
+    BOOL = "bool"
+    INTEGER = "int"
+    STRING = "string"
+    DURATION = "duration"
+    SIZE = "size"
+    """A size in bytes, which the command line parser leaves as a string.
+
+    The original Go server reports an invalid size only when it evaluates the options, after parsing (O5, O10).
+    """
+    LIST = "list"
+    DURATIONS = "list of durations"
+
+
+@dataclass(frozen=True, slots=True)
+class Range:
+    """The valid values of a number or duration, and the error message for any other."""
+
+    minimum: int
+    error: str = "option {option} must be {minimum} or more, got {value}"
+    maximum: float = float("inf")
+
+    def __contains__(self, value: int) -> bool:
+        return self.minimum <= value <= self.maximum
+
+
+@dataclass(frozen=True, slots=True)
+class Option:
+    """One setting, with its flag, its configuration key, or both."""
+
+    target: str
+    """Where the value is stored: a field of `Options`, `group.field` for a nested model, or `nats:` followed by a path
+    in the embedded NATS server's configuration. It is empty if the option has no effect."""
+    kind: FlagKind
+    meaning: str
+    flag: str = ""
+    """The names on the command line, separated by spaces."""
+    key: str = ""
+    """The names in a configuration file, separated by spaces. A prefix such as `cluster.` selects a block inside
+    `streaming`, and `nats.` selects the top level of the file."""
+    default: str = ""
+    """The default value, written as on the command line."""
+    valid: Range | None = None
+    key_meaning: str = ""
+    """The description of the key, if it differs from `meaning`."""
+    placeholder: str | None = None
+    """The name of the value in the help text, if it differs from `kind`."""
+
+    @property
+    def default_value(self) -> object:
+        """The default, parsed."""
+        match self.kind:
+            case FlagKind.BOOL:
+                return self.default == "true"
+            case FlagKind.INTEGER:
+                return parse_integer(self.default)
+            case FlagKind.SIZE:
+                return parse_size(self.default)
+            case FlagKind.DURATION:
+                return parse_duration(self.default)
+            case FlagKind.STRING:
+                return self.default
+            case _:
+                return ()
+
+    def check(self, value: int) -> None:
+        """Raise OptionError if `value` is out of range."""
+        if self.valid is not None and value not in self.valid:
+            name = f"--{self.flag.split()[-1]}" if self.flag else self.key.split()[0].rpartition(".")[2]
+            shown = format_duration(value) if self.kind is FlagKind.DURATION else value
+            text = self.valid.error.format(option=name, value=shown, minimum=self.valid.minimum)
+            raise OptionError(text, option=name)
