@@ -14,6 +14,7 @@ import typer
 from typer.core import TyperArgument, TyperGroup, TyperOption
 
 from server.admin.output import clean, fail
+from server.errors import RequestError
 
 CHANGE_OPTIONS: Final = frozenset(("--yes", "--dry-run"))
 """A command that accepts one of these options modifies something, so its arguments are checked more strictly."""
@@ -76,6 +77,13 @@ class CheckedGroup(TyperGroup):
             if any(CHANGE_OPTIONS.intersection(one.opts) for one in parameters):
                 _check(parameters, get_type_hints(command.callback), words)
         return super().resolve_command(ctx, args)
+
+    def invoke(self, ctx: Any) -> Any:
+        """Run the command, and report an argument that the model of a data API request rejects."""
+        try:
+            return super().invoke(ctx)
+        except RequestError as error:
+            fail(error.wire_text)
 
 
 def _check(parameters: list[Parameter], types: dict[str, Any], words: list[str]) -> None:

@@ -18,6 +18,7 @@ from server.admin.view_commands import channels_app, clients_app
 if TYPE_CHECKING:
     from server.admin.columns import Columns
     from server.admin.data_requests import DataLink
+    from server.protocol.data_requests import MoveStatus
 
 Names = Annotated[
     list[str],
@@ -40,7 +41,7 @@ def delete_channels(
     found = run_requests(address, lambda data: find(data, names))
     if dry_run:
         fields = ("name", "messages", "first", "last", "subscriptions", "online")
-        planned = [{name: one[name] for name in fields} for one in found.channels]
+        planned = [{name: getattr(one, name) for name in fields} for one in found.channels]
         _finish_dry_run_with_table(deletion_table(found.channels), found.deletion_effect, planned, as_json=as_json)
     _confirm_with_table(lambda: deletion_table(found.channels), found.deletion_effect, yes=yes)
     results = run_requests(address, lambda data: delete(data, found.channels, only_as_shown=not yes))
@@ -73,27 +74,18 @@ def purge_channels(
     from server.admin.data_requests import run_requests  # noqa: PLC0415
     from server.admin.time_options import past_time_ns  # noqa: PLC0415
 
-    given: dict[str, int] = {}
-    if keep is not None:
-        given["keep"] = keep
-    if before is not None:
-        given["before"] = past_time_ns(address, names[0], "--before", before)
-    if len(given) + (to_seq is not None) > 1:
+    before_ns = None if before is None else past_time_ns(address, names[0], "--before", before)
+    if sum(one is not None for one in (keep, before, to_seq)) > 1:
         fail("--keep, --before and --to-seq are mutually exclusive: pass only one")
-    found = run_requests(address, lambda data: find(data, names, **given))
+    found = run_requests(address, lambda data: find(data, names, keep=keep, before=before_ns))
     if to_seq is not None:
         for one in found.channels:
-            check_sequence("--to-seq", to_seq, one["name"], one["first"], one["last"])
-            one["first_kept"] = max(one["first"], min(one["first_kept"], to_seq + 1))
-    wanted = [one for one in found.channels if one["first_kept"] > one["first"]]
+            check_sequence("--to-seq", to_seq, one.name, one.first, one.last)
+            one.first_kept = max(one.first, min(one.first_kept, to_seq + 1))
+    wanted = [one for one in found.channels if one.first_kept > one.first]
     if dry_run:
         planned = [
-            {
-                "name": one["name"],
-                "messages": one["first_kept"] - one["first"],
-                "first": one["first"],
-                "last": one["first_kept"] - 1,
-            }
+            {"name": one.name, "messages": one.first_kept - one.first, "first": one.first, "last": one.first_kept - 1}
             for one in wanted
         ]
         _finish_dry_run_with_table(purge_table(found.channels), found.purge_effect, planned, as_json=as_json)
@@ -131,9 +123,9 @@ def move_channels(
     with Console(stderr=True).status("") as status:
         for name in names:
 
-            def report(found: dict[str, Any], name: str = name) -> None:
-                done, total = found.get("copied", 0) + 1 - found["first"], found["last"] + 1 - found["first"]
-                error_suffix = f": {found['trouble']}" if "trouble" in found else ""
+            def report(found: "MoveStatus", name: str = name) -> None:
+                done, total = (found.copied or 0) + 1 - (found.first or 1), (found.last or 0) + 1 - (found.first or 1)
+                error_suffix = f": {found.trouble}" if found.trouble else ""
                 status.update(f"{name}: {max(done, 0)} of {total} messages{error_suffix}")
 
             run_requests(address, lambda data, name=name, report=report: move(data, name, to, report))  # type: ignore[misc]
@@ -158,6 +150,7 @@ def close_client(
     The client library notices within seconds, and most applications then reconnect.
     """
     from server.admin.data_requests import run_requests, send_request  # noqa: PLC0415
+    from server.protocol.data_requests import CloseClient  # noqa: PLC0415
 
     if dry_run or not yes:
         count = run_requests(address, lambda data: _count_subscriptions(data, client))
@@ -170,20 +163,19 @@ def close_client(
         if dry_run:
             finish_dry_run(effect, {"client": client, "subscriptions": count}, as_json=as_json)
         confirm(f"{effect}. Continue?", yes=yes)
-    found = send_request(address, "change.clients.close", client=client)
-    show_result({"client": client} | found, f'client "{client}" closed', as_json=as_json)
+    found = send_request(address, CloseClient(client=client))
+    show_result({"client": client} | found.document(), f'client "{client}" closed', as_json=as_json)
 
 
 async def _count_subscriptions(data: "DataLink", client: str) -> int | None:
     """Return the number of a client's subscriptions, or None if the server (release 0.2.0) lacks the request."""
-    from server.errors import ServerError  # noqa: PLC0415
+    from server.protocol.data_api import UnknownRequestError  # noqa: PLC0415
+    from server.protocol.data_requests import ReadClient  # noqa: PLC0415
 
     try:
-        return int((await data.request("read.clients", client=client))["subscriptions"])
-    except ServerError as error:
-        if str(error).startswith("unknown request "):
-            return None
-        raise
+        return (await data.request(ReadClient(client=client))).subscriptions
+    except UnknownRequestError:
+        return None
 
 
 def _finish_dry_run_with_table(

@@ -12,9 +12,10 @@ from server.admin.retries import UnknownOutcomeError
 from server.config.channel_limits import TAIL_WILDCARD
 from server.config.units import quote
 from server.errors import ServerError
+from server.protocol.data_requests import ChannelInfo, DeleteChannel, PurgeChannel, ReadChannels
 
-Entry = dict[str, Any]
-"""A channel as the `read.channels` request describes it, or the result of changing one."""
+Outcome = dict[str, Any]
+"""The result of changing one channel, as `--json` prints it."""
 
 CONCURRENT_CHANGES_MAX: Final = 50
 """Maximum number of change requests in flight. Concurrent requests can share a log entry."""
@@ -24,7 +25,7 @@ CONCURRENT_CHANGES_MAX: Final = 50
 class MatchedChannels:
     """The channels that match a command's arguments, as returned by the `read.channels` request."""
 
-    channels: Sequence[Entry]
+    channels: Sequence[ChannelInfo]
     is_all: bool
     """Whether the arguments include the pattern `>`, which matches every channel."""
 
@@ -32,14 +33,15 @@ class MatchedChannels:
     def text(self) -> str:
         """The channel's name, or the number of channels if there are several, for use in a prompt."""
         count = len(self.channels)
-        one = f'channel "{self.channels[0]["name"]}"'
+        one = f'channel "{self.channels[0].name}"'
         return one if count == 1 else f"{'ALL ' if self.is_all else ''}{count:,} channels"
 
     @property
     def deletion_effect(self) -> str:
         """A sentence that states what deleting the channels removes."""
-        subscriptions, online = (sum(one[name] for one in self.channels) for name in ("subscriptions", "online"))
-        messages = _messages([(one["first"], one["last"]) for one in self.channels])
+        subscriptions = sum(one.subscriptions for one in self.channels)
+        online = sum(one.online for one in self.channels)
+        messages = _messages([(one.first, one.last) for one in self.channels])
         return (
             f"Deleting {self.text} removes {messages}, and {counted(subscriptions, 'subscription')} ({online:,} online)"
         )
@@ -47,8 +49,8 @@ class MatchedChannels:
     @property
     def purge_effect(self) -> str:
         """A sentence that states what purging the channels removes."""
-        messages = _messages([(one["first"], one["first_kept"] - 1) for one in self.channels])
-        kept = sum(one["last"] + 1 - one["first_kept"] for one in self.channels)
+        messages = _messages([(one.first, one.first_kept - 1) for one in self.channels])
+        kept = sum(one.last + 1 - one.first_kept for one in self.channels)
         return f"Purging {self.text} removes {messages}, and keeps {kept:,}"
 
 
@@ -59,77 +61,83 @@ def _messages(ranges: Sequence[tuple[int, int]]) -> str:
     return counted(sum(last + 1 - first for first, last in ranges), "message")
 
 
-async def find(data: DataLink, names: Iterable[str], **purge: int) -> MatchedChannels:
+async def find(
+    data: DataLink, names: Iterable[str], *, keep: int | None = None, before: int | None = None
+) -> MatchedChannels:
     """Return the channels that match any of the names or patterns. Raises ServerError if one matches nothing.
 
-    To preview a purge, pass its `keep` or `before` field in `purge`. The server then reports the oldest sequence that
-    would remain in each channel, as `first_kept`.
+    To preview a purge, pass its `keep` or `before`. The server then reports the oldest sequence that would remain in
+    each channel, as `first_kept`.
     """
-    found: dict[str, Entry] = {}
+    found: dict[str, ChannelInfo] = {}
     wanted = dict.fromkeys(names)
     for name in wanted:
         after, is_cut, count = 0, True, 0
         while is_cut:
-            reply = await data.request("read.channels", channel=name, after=after, **purge)
-            found |= {one["name"]: one for one in reply["channels"]}
-            count += len(reply["channels"])
-            is_cut = reply["is_cut"]
-            after = reply["channels"][-1]["id"] if is_cut else 0
+            reply = await data.request(ReadChannels(channel=name, after=after, keep=keep, before=before))
+            found |= {one.name: one for one in reply.channels}
+            count += len(reply.channels)
+            is_cut = reply.is_cut
+            after = reply.channels[-1].id if is_cut else 0
         if not count:
             raise ServerError(f"no channel matches {quote(name)}")
     return MatchedChannels(tuple(found.values()), TAIL_WILDCARD in wanted)
 
 
-async def delete(data: DataLink, channels: Iterable[Entry], *, only_as_shown: bool) -> list[Entry]:
+async def delete(data: DataLink, channels: Iterable[ChannelInfo], *, only_as_shown: bool) -> list[Outcome]:
     """Delete the channels, and return the number of messages and subscriptions that each held.
 
     With `only_as_shown`, a channel that has received messages since `find` is not deleted.
     """
 
-    async def one(channel: Entry) -> Entry:
-        end = {"last": channel["last"]} if only_as_shown else {}
-        removed = await data.request("change.channels.delete", channel=channel["name"], id=channel["id"], **end)
-        counters = ("messages", "subscriptions")
+    async def one(channel: ChannelInfo) -> Outcome:
+        last = channel.last if only_as_shown else None
+        removed = await data.request(DeleteChannel(channel=channel.name, id=channel.id, last=last))
         # The counters are 0 if an earlier attempt, whose reply was lost, has already deleted the channel.
-        return {name: removed[name] or channel[name] for name in counters}
+        return {
+            "messages": removed.messages or channel.messages,
+            "subscriptions": removed.subscriptions or channel.subscriptions,
+        }
 
     return await _change_each(channels, one)
 
 
-async def purge(data: DataLink, channels: Iterable[Entry]) -> list[Entry]:
+async def purge(data: DataLink, channels: Iterable[ChannelInfo]) -> list[Outcome]:
     """Purge the channels, and return the number of messages removed from each.
 
     A channel's `first_kept` field is the sequence of the oldest message to keep.
     """
 
-    async def one(channel: Entry) -> Entry:
-        wanted, first = channel["first_kept"], 0
+    async def one(channel: ChannelInfo) -> Outcome:
+        wanted, first = channel.first_kept, 0
         while first < wanted:  # each request removes only as much as fits in its time limit
-            reply = await data.request("change.channels.purge", channel=channel["name"], id=channel["id"], first=wanted)
-            if reply.get("is_deleted"):
+            reply = await data.request(PurgeChannel(channel=channel.name, id=channel.id, first=wanted))
+            if reply.is_deleted:
                 raise ServerError("the channel was deleted in the meantime; a new channel of that name is not purged")
-            first = reply["first"]
-        return {"messages": wanted - channel["first"]}
+            first = reply.first
+        return {"messages": wanted - channel.first}
 
     return await _change_each(channels, one)
 
 
-async def _change_each(channels: Iterable[Entry], change: Callable[[Entry], Awaitable[Entry]]) -> list[Entry]:
+async def _change_each(
+    channels: Iterable[ChannelInfo], change: Callable[[ChannelInfo], Awaitable[Outcome]]
+) -> list[Outcome]:
     """Apply `change` to the channels concurrently. A failure is recorded in that channel's result as `error`."""
     semaphore = asyncio.Semaphore(CONCURRENT_CHANGES_MAX)
 
-    async def one(channel: Entry) -> Entry:
+    async def one(channel: ChannelInfo) -> Outcome:
         async with semaphore:
             try:
-                return {"name": channel["name"]} | await change(channel)
+                return {"name": channel.name} | await change(channel)
             except ServerError as error:
                 outcome = {"outcome": "unknown"} if isinstance(error, UnknownOutcomeError) else {}
-                return {"name": channel["name"], "error": str(error)} | outcome
+                return {"name": channel.name, "error": str(error)} | outcome
 
     return await asyncio.gather(*map(one, channels))
 
 
-def deletion_table(channels: Iterable[Entry]) -> Columns:
+def deletion_table(channels: Iterable[ChannelInfo]) -> Columns:
     """Return a table of the messages and subscriptions that deleting each channel would remove."""
     columns = (
         Column("CHANNEL"),
@@ -137,11 +145,11 @@ def deletion_table(channels: Iterable[Entry]) -> Columns:
         Column("SUBS", is_number=True),
         Column("ONLINE", is_number=True),
     )
-    names = ("name", "messages", "subscriptions", "online")
-    return Columns(columns, [tuple(str(one[name]) for name in names) for one in channels])
+    rows = [(one.name, str(one.messages), str(one.subscriptions), str(one.online)) for one in channels]
+    return Columns(columns, rows)
 
 
-def purge_table(channels: Iterable[Entry]) -> Columns:
+def purge_table(channels: Iterable[ChannelInfo]) -> Columns:
     """Return a table of the number of messages that a purge would remove from and keep in each channel."""
     columns = (
         Column("CHANNEL"),
@@ -150,12 +158,7 @@ def purge_table(channels: Iterable[Entry]) -> Columns:
         Column("SUBS", is_number=True),
     )
     rows = [
-        (
-            one["name"],
-            str(one["first_kept"] - one["first"]),
-            str(one["last"] + 1 - one["first_kept"]),
-            str(one["subscriptions"]),
-        )
+        (one.name, str(one.first_kept - one.first), str(one.last + 1 - one.first_kept), str(one.subscriptions))
         for one in channels
     ]
     return Columns(columns, rows)

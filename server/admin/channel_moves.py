@@ -4,34 +4,35 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from server.admin.channel_changes import Entry, MatchedChannels, find
+from server.admin.channel_changes import MatchedChannels, find
 from server.admin.confirmation import counted
 from server.admin.data_requests import DataLink
 from server.admin.retries import RETRY_INTERVAL_S
 from server.config.units import quote
 from server.errors import ServerError
+from server.protocol.data_requests import MoveChannel, MoveStatus
 
 NO_REPLY_TIMEOUT_S: Final = 15.0
 """Seconds without a reply after which waiting for a channel move fails. Both Raft clusters may be holding elections."""
 
 
-async def plan(data: DataLink, names: Iterable[str], group: str) -> tuple[str, list[Entry]]:
+async def plan(data: DataLink, names: Iterable[str], group: str) -> tuple[str, list[dict[str, Any]]]:
     """Return the effect of moving channels to `group`, as a sentence and as JSON objects. Raises ServerError."""
     channels = (await find(data, names)).channels
-    if any(one.get("group", "") is None for one in channels):  # release 0.2.0 does not report the group
+    if any(one.group is None for one in channels):
         raise ServerError("channel moves require partitioning with cluster groups")
     planned = [
-        {"name": one["name"], "group": group, "from": one.get("group")}
-        | {name: 0 if one.get("group") == group else one[name] for name in ("messages", "subscriptions")}
+        {"name": one.name, "group": group, "from": one.group or None}
+        | {name: 0 if one.group == group else getattr(one, name) for name in ("messages", "subscriptions")}
         for one in channels
     ]
-    moving = [one for one in channels if one.get("group") != group]
+    moving = [one for one in channels if one.group != group]
     if not moving:
         return (
             f"Group {quote(group)} keeps {MatchedChannels(channels, is_all=False).text};"
             " any move in progress is cancelled"
         ), planned
-    messages, subscriptions = (sum(one[name] for one in moving) for name in ("messages", "subscriptions"))
+    messages, subscriptions = sum(one.messages for one in moving), sum(one.subscriptions for one in moving)
     return (
         f"Moving {MatchedChannels(moving, is_all=False).text} to group {quote(group)} transfers"
         f" {counted(messages, 'message')}, {counted(subscriptions, 'subscription')},"
@@ -39,7 +40,7 @@ async def plan(data: DataLink, names: Iterable[str], group: str) -> tuple[str, l
     ), planned
 
 
-async def move(data: DataLink, name: str, group: str, on_progress: Callable[[dict[str, Any]], None]) -> None:
+async def move(data: DataLink, name: str, group: str, on_progress: Callable[[MoveStatus], None]) -> None:
     """Move a channel to the Raft cluster named `group`, and wait until it is there. Raises ServerError.
 
     `on_progress` is called with each progress report of the server.
@@ -47,9 +48,9 @@ async def move(data: DataLink, name: str, group: str, on_progress: Callable[[dic
     loop = asyncio.get_running_loop()
     answered_s = loop.time()
     while True:
-        found = await data.poll("change.channels.move", channel=name, to=group)
+        found = await data.poll(MoveChannel(channel=name, to=group))
         if found is not None:
-            if found["state"] == "here":
+            if found.state == "here":
                 return
             answered_s = loop.time()
             on_progress(found)

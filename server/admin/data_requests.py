@@ -5,38 +5,20 @@ import getpass
 import json
 import socket
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from server.admin.cluster_requests import connected, request_once
 from server.admin.connection_options import ClusterAddress
 from server.admin.output import fail
 from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, Retries
 from server.errors import NatsUnavailableError, ServerError
-from server.extensions.data_api.subjects import subject
 from server.nats.link import Link
 from server.protocol import responses
-
-Result = TypeVar("Result")
+from server.protocol.data_api import Request, Result, UnknownRequestError, subject
+from server.protocol.data_requests import ReadLeader
 
 POLL_TIMEOUT_S: Final = 1.0
 """Timeout in seconds of a request that the caller repeats in a polling loop."""
-
-IDEMPOTENT: Final = frozenset(
-    (
-        "change.channels.delete",
-        "change.channels.purge",
-        "change.dead_letters.replay",
-        "change.durables.remove",
-        "change.durables.reset",
-    )
-)
-"""The data API change requests that are safe to retry.
-
-They name their object by a unique ID, or remove the messages that they process, so a repeat has no further effect.
-
-Other changes are not safe to retry: messages would be copied twice, a closed client may have reconnected, and a
-JetStream consumer may already be in use.
-"""
 
 
 class DataLink:
@@ -53,10 +35,12 @@ class DataLink:
         With partitioning, channels may have different leaders.
         """
 
-    async def request(self, verb: str, **fields: object) -> Any:
+    async def request(self, request: Request[Result]) -> Result:
         """Send a request and return its result. If the leader is lost, retry with the next one where that is safe."""
-        effect = Effect.READ if verb.startswith("read.") else Effect.IDEMPOTENT if verb in IDEMPOTENT else Effect.ONCE
-        channel = fields.get("channel")
+        effect = Effect.IDEMPOTENT if request.is_idempotent else Effect.ONCE
+        if request.verb.startswith("read."):
+            effect = Effect.READ
+        channel = getattr(request, "channel", None)
         if channel not in self._retries:
             self._retries[channel] = Retries(
                 lambda: self._probe(channel),
@@ -64,22 +48,22 @@ class DataLink:
                 " or servers started without -allow_data_requests",
             )
 
-        async def send(_leader: object) -> Any:
-            found = await self._exchange(verb, fields)
+        async def send(_leader: object) -> Result:
+            found = await self._exchange(request)
             error = found.get("error")
             if error in responses.LOST or (error == responses.CHANNEL_IS_BEING_DELETED and effect is Effect.IDEMPOTENT):
                 raise AttemptFailedError(error, is_uncertain=error == responses.OUTCOME_UNKNOWN)
-            return _result_of(found)
+            return _result_of(request, found)
 
         return await self._retries[channel].request(send, effect)
 
-    async def poll(self, verb: str, **fields: object) -> Any:
+    async def poll(self, request: Request[Result]) -> Result | None:
         """Send a request once and return its result, or None if no leader replies within `POLL_TIMEOUT_S`."""
         try:
-            found = await self._exchange(verb, fields, POLL_TIMEOUT_S)
+            found = await self._exchange(request, POLL_TIMEOUT_S)
         except (TimeoutError, NatsUnavailableError):
             return None
-        return None if found.get("error") in responses.LOST else _result_of(found)
+        return None if found.get("error") in responses.LOST else _result_of(request, found)
 
     async def _probe(self, channel: object) -> object:
         """Request the identity of the leader that serves `channel`, so that a leader change can be detected.
@@ -87,7 +71,7 @@ class DataLink:
         Returns None if the server does not report it, as with release 0.2.0, or if this user may not request it.
         """
         try:
-            found = await self._exchange("read.leader", {"channel": channel}) if self._may_probe else {}
+            found = await self._exchange(ReadLeader(channel=channel)) if self._may_probe else {}
         except NatsUnavailableError:
             raise
         except ServerError:  # NATS permissions may allow this user the request but not the probe
@@ -95,19 +79,17 @@ class DataLink:
             return None
         return found.get("result")
 
-    async def _exchange(
-        self, verb: str, fields: dict[str, object], timeout_s: float = REQUEST_TIMEOUT_S
-    ) -> dict[str, Any]:
-        request = json.dumps(fields | {"from": f"{self._operator} {self._link.connection.client}"}).encode()
+    async def _exchange(self, request: Request[Any], timeout_s: float = REQUEST_TIMEOUT_S) -> dict[str, Any]:
+        payload = json.dumps(request.document() | {"from": f"{self._operator} {self._link.connection.client}"}).encode()
         found: dict[str, Any] = json.loads(
-            await request_once(self._link, subject(self._cluster_id, verb), request, timeout_s)
+            await request_once(self._link, subject(self._cluster_id, request.verb), payload, timeout_s)
         )
         return found
 
 
-def send_request(address: ClusterAddress, verb: str, **fields: object) -> Any:
+def send_request(address: ClusterAddress, request: Request[Result]) -> Result:
     """Connect, send one data API request and return its result. Any ServerError exits the command."""
-    return run_requests(address, lambda data: data.request(verb, **fields))
+    return run_requests(address, lambda data: data.request(request))
 
 
 def run_requests(address: ClusterAddress, requests: Callable[[DataLink], Awaitable[Result]]) -> Result:
@@ -123,10 +105,11 @@ def run_requests(address: ClusterAddress, requests: Callable[[DataLink], Awaitab
         fail(str(error))
 
 
-def _result_of(reply: dict[str, Any]) -> Any:
+def _result_of(request: Request[Result], reply: dict[str, Any]) -> Result:
     if "error" in reply:
-        raise ServerError(reply["error"])
-    return reply["result"]
+        is_unknown = reply["error"].startswith(UnknownRequestError.PREFIX)
+        raise (UnknownRequestError if is_unknown else ServerError)(reply["error"])
+    return request.parse_result(reply["result"])
 
 
 def _user() -> str:

@@ -76,6 +76,7 @@ def replay(
     They are replayed oldest first, and removed from the dead-letter channel.
     """
     from server.admin.republishing import republish, stored_range  # noqa: PLC0415  only when it runs
+    from server.protocol.data_requests import ReplayDeadLetters  # noqa: PLC0415
 
     def describe_progress(count: int, _next_sequence: int, *, is_certain: bool) -> str:
         return f"{count} sent back{'' if is_certain else ', possibly more'}, the rest remain in the dead-letter channel"
@@ -87,9 +88,7 @@ def replay(
         finish_dry_run(effect, {"sent_back": last + 1 - first, "first": first, "last": last}, as_json=as_json)
     count = 0
     if first <= last:
-        count, _ = republish(
-            address, "change.dead_letters.replay", describe_progress, is_repeatable=True, channel=channel, last=last
-        )
+        count, _ = republish(address, ReplayDeadLetters(channel=channel, last=last), describe_progress)
     show_result({"sent_back": count}, f"{count} sent back", as_json=as_json)
 
 

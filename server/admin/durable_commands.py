@@ -3,7 +3,7 @@
 Their dependencies are imported only when a command runs, so that `--help` is fast.
 """
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -14,6 +14,7 @@ from server.admin.output import AsJson, fail, show_result
 
 if TYPE_CHECKING:
     from server.admin.data_requests import DataLink
+    from server.protocol.data_requests import DurableInfo
 
 
 Channel = Annotated[str, typer.Argument(metavar="CHANNEL", help="Name of the channel.")]
@@ -65,10 +66,10 @@ def remove_durable(  # noqa: PLR0913, PLR0917  options of a command
         return
     found = run_requests(address, lambda data: find_durable(data, channel, durable, client, group))
     if dry_run:
-        finish_dry_run(f"This removes {describe_durable(found, channel)}", found, as_json=as_json)
+        finish_dry_run(f"This removes {describe_durable(found, channel)}", found.document("refused"), as_json=as_json)
     confirm(f"Remove {describe_durable(found, channel)}?", yes=yes)
-    send_request(address, "change.durables.remove", channel=channel, **durable_removal.identity(found))
-    show_result(found, f"removed: {_full_name(found, channel)}", as_json=as_json)
+    send_request(address, durable_removal.removal(channel, found))
+    show_result(found.document("refused"), f"removed: {_full_name(found, channel)}", as_json=as_json)
 
 
 @durables_app.command("reset")
@@ -94,59 +95,61 @@ def reset_durable(  # noqa: PLR0913, PLR0917  options of a command
     """Set the message at which an offline durable resumes. Its earlier unacknowledged messages are skipped."""
     from server.admin.data_requests import run_requests, send_request  # noqa: PLC0415
     from server.admin.durable_positions import effect_text, parse_position, resolve  # noqa: PLC0415
-    from server.admin.durable_removal import identity  # noqa: PLC0415
+    from server.protocol.data_requests import ResetDurable  # noqa: PLC0415
 
     position = parse_position(address, channel, to)
 
-    async def read_durable(data: "DataLink") -> dict[str, Any]:
-        next_sequence = await resolve(data, channel, position)
-        return await find_durable(data, channel, durable, client, group, next=next_sequence) | {"next": next_sequence}
+    async def read_durable(data: "DataLink") -> "tuple[DurableInfo, int]":
+        sequence = await resolve(data, channel, position)
+        return await find_durable(data, channel, durable, client, group, sequence), sequence
 
-    found = run_requests(address, read_durable)
-    effect = f"Resetting {_full_name(found, channel)} to message {found['next']} {effect_text(found)}"
+    found, sequence = run_requests(address, read_durable)
+    document = found.document("refused") | {"next": sequence}
+    effect = f"Resetting {_full_name(found, channel)} to message {sequence} {effect_text(found)}"
     if dry_run:
-        finish_dry_run(effect, found, as_json=as_json)
+        finish_dry_run(effect, document, as_json=as_json)
     confirm(f"{effect}. Continue?", yes=yes)
     # Sending the resolved sequence keeps messages that arrive during the prompt from being skipped too.
-    done = send_request(
-        address, "change.durables.reset", channel=channel, **identity(found), to="sequence", value=found["next"]
+    request = ResetDurable(
+        channel=channel, id=found.id, offline_since_ns=found.offline_since_ns, to="sequence", value=sequence
     )
-    show_result(found | done, f"reset: {_full_name(found, channel)} resumes at message {done['next']}", as_json=as_json)
+    done = send_request(address, request)
+    text = f"reset: {_full_name(found, channel)} resumes at message {done.next}"
+    show_result(document | done.document(), text, as_json=as_json)
 
 
 async def find_durable(
-    data: "DataLink", channel: str, durable: str, client: str, group: str, **extra_fields: int
-) -> dict[str, Any]:
-    """Return the one durable that the arguments identify.
+    data: "DataLink", channel: str, durable: str, client: str, group: str, reset_to: int | None = None
+) -> "DurableInfo":
+    """Return the one durable that the arguments identify, with the effect of a reset to the sequence `reset_to`.
 
     Raises ServerError if there is none, if there are several, or if the server would refuse to change it.
     """
     from server.config.units import quote  # noqa: PLC0415
     from server.errors import ServerError  # noqa: PLC0415
+    from server.protocol.data_requests import ReadDurables  # noqa: PLC0415
 
     if client and group:
         raise ServerError("--client and --group are mutually exclusive: a durable queue group belongs to no client")
-    filters = {name: value for name, value in (("client", client), ("group", group)) if value}
-    found: list[dict[str, Any]] = await data.request(
-        "read.durables", channel=channel, durable=durable, **filters, **extra_fields
+    found = await data.request(
+        ReadDurables(channel=channel, durable=durable, client=client or None, group=group or None, next=reset_to)
     )
     if not found:
-        owner = "".join(f" of {name} {quote(value)}" for name, value in filters.items())
+        owner = "".join(f" of {name} {quote(value)}" for name, value in (("client", client), ("group", group)) if value)
         raise ServerError(f"channel {quote(channel)} has no durable {quote(durable)}{owner}")
     if len(found) > 1:
-        options = [f"--group {one['group']}" if one["group"] else f"--client {one['client']}" for one in found]
+        options = [f"--group {one.group}" if one.group else f"--client {one.client}" for one in found]
         raise ServerError(f"{len(found)} durables are named {quote(durable)}: pass {' or '.join(options[:5])}")
-    refused = found[0].pop("refused")
-    if refused:  # fail before prompting for a change that the server would refuse
-        raise ServerError(refused)
+    if found[0].refused:  # fail before prompting for a change that the server would refuse
+        raise ServerError(found[0].refused)
     return found[0]
 
 
-def _full_name(found: dict[str, Any], channel: str) -> str:
-    owner = f'queue group "{found["group"]}"' if found["group"] else f'client "{found["client"]}"'
-    return f'durable "{found["durable"]}" of {owner} on channel "{channel}"'
+def _full_name(found: "DurableInfo", channel: str) -> str:
+    owner = f'queue group "{found.group}"' if found.group else f'client "{found.client}"'
+    return f'durable "{found.durable}" of {owner} on channel "{channel}"'
 
 
-def describe_durable(found: dict[str, Any], channel: str) -> str:
+def describe_durable(found: "DurableInfo", channel: str) -> str:
     """Describe a durable and its backlog for a confirmation prompt."""
-    return f"{_full_name(found, channel)} (not acknowledged: {found['unacked']}, not sent: {found['unsent']})"
+    return f"{_full_name(found, channel)} (not acknowledged: {found.unacked}, not sent: {found.unsent})"

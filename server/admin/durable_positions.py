@@ -2,7 +2,7 @@
 
 import sys
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from server.admin.confirmation import counted
 from server.admin.connection_options import ClusterAddress
@@ -11,6 +11,7 @@ from server.admin.output import fail
 from server.admin.time_options import past_time_ns
 from server.admin.times import ALLOWED, AmbiguousError, parse_sequence
 from server.errors import ServerError
+from server.protocol.data_requests import DurableInfo, ReadMessages
 
 OTHER_FORMS: Final = "first, last, new, a sequence, "
 
@@ -40,9 +41,9 @@ def parse_position(address: ClusterAddress, channel: str, text: str) -> Position
 async def resolve(data: DataLink, channel: str, position: Position) -> int:
     """Return the sequence at which the durable should resume. Raises ServerError if it is beyond the channel's end."""
 
-    async def read_range(**start: int) -> tuple[int, int]:
-        reply = await data.request("read.messages", channel=channel, count=0, **start)
-        return reply["first"], reply["end"]
+    async def read_range(since: int | None = None) -> tuple[int, int]:
+        reply = await data.request(ReadMessages(channel=channel, count=0, since=since))
+        return reply.first, reply.end
 
     if position.time_ns:
         (first, _), (later, _) = await read_range(since=position.time_ns), await read_range(since=position.time_ns + 1)
@@ -63,13 +64,13 @@ async def resolve(data: DataLink, channel: str, position: Position) -> int:
     return max(position.sequence, first)
 
 
-def effect_text(found: dict[str, Any]) -> str:
+def effect_text(found: DurableInfo) -> str:
     """Describe how many messages a reset skips or redelivers, from the counts in the `read.durables` reply."""
-    if "skipped" not in found:
+    if found.skipped is None:
         return (
             "has an effect that this server version cannot count"
-            f" (not acknowledged: {found['unacked']}, not sent: {found['unsent']})"
+            f" (not acknowledged: {found.unacked}, not sent: {found.unsent})"
         )
-    skips = [f"skips {counted(found['skipped'], 'message')}"] if found["skipped"] else []
-    repeats = [f"delivers {counted(found['repeated'], 'message')} again"] if found["repeated"] else []
+    skips = [f"skips {counted(found.skipped, 'message')}"] if found.skipped else []
+    repeats = [f"delivers {counted(found.repeated, 'message')} again"] if found.repeated else []
     return " and ".join(skips + repeats) or "skips no messages and delivers none again"

@@ -20,9 +20,11 @@ from server.config.channel_limits import is_literal
 from server.config.units import quote
 from server.errors import ServerError
 from server.monitoring.endpoints.json_times import rfc3339
+from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import DurableInfo, DurablePage, ReadAllDurables, ReadDurables, RemoveDurable
 
-Entry = dict[str, Any]
-"""A durable as the server describes it, with its `channel`."""
+Entry = tuple[str, DurableInfo]
+"""The name of a channel, and one of its durables."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,35 +46,32 @@ class Selection:
     kept: dict[str, int]
 
 
-def identity(found: Entry) -> dict[str, int]:
-    """Return the fields that identify the durable `found` in a change request: its ID and when it went offline.
-
-    The server refuses the change if a client has used the durable since it was looked up.
-    """
-    return {name: found[name] for name in ("id", "offline_since_ns") if name in found}
+def removal(channel: str, found: DurableInfo) -> RemoveDurable:
+    """Return the request to remove `found`. The server refuses it if a client has used the durable since the lookup."""
+    return RemoveDurable(channel=channel, id=found.id, offline_since_ns=found.offline_since_ns)
 
 
 async def select(data: DataLink, criteria: Criteria) -> Selection | None:
     """Return the matching durables, or None if the arguments name one durable literally. Raises ServerError."""
     channels = [criteria.channel]
     if not is_literal(criteria.channel):
-        channels = [one["name"] for one in (await find(data, channels)).channels]
-    may_be_single = channels == [criteria.channel] and not criteria.age_ns and "*" not in criteria.client
-    if may_be_single and (
-        "*" not in criteria.durable
-        or await data.request("read.durables", channel=criteria.channel, durable=criteria.durable)
-    ):
-        return None
+        channels = [one.name for one in (await find(data, channels)).channels]
+    if channels == [criteria.channel] and not criteria.age_ns and "*" not in criteria.client:
+        if "*" not in criteria.durable:
+            return None
+        named = await data.request(ReadDurables(channel=criteria.channel, durable=criteria.durable))
+        if named:
+            return None
     durables: list[Entry] = []
     times_ns = []
     for channel in channels:
         after, is_cut = 0, True
         while is_cut:
             page = await _page(data, channel, after)
-            durables += [{"channel": channel} | one for one in page["durables"]]
-            times_ns.append(page["now_ns"])
-            is_cut = page["is_cut"]
-            after = durables[-1]["id"] if is_cut else 0
+            durables += [(channel, one) for one in page.durables]
+            times_ns.append(page.now_ns)
+            is_cut = page.is_cut
+            after = page.durables[-1].id if is_cut else 0
     selection = choose(durables, criteria, min(times_ns))
     if not selection.removed and not selection.kept:
         raise ServerError(
@@ -86,40 +85,38 @@ async def select(data: DataLink, criteria: Criteria) -> Selection | None:
     return selection
 
 
-async def _page(data: DataLink, channel: str, after: int) -> Any:
+async def _page(data: DataLink, channel: str, after: int) -> DurablePage:
     try:
-        return await data.request("read.durables.all", channel=channel, after=after)
-    except ServerError as error:
-        if str(error).startswith("unknown request"):
-            raise ServerError(
-                "name patterns and --offline-for need a newer server: remove each durable by its exact name"
-            ) from error
-        raise
+        return await data.request(ReadAllDurables(channel=channel, after=after))
+    except UnknownRequestError as error:
+        raise ServerError(
+            "name patterns and --offline-for need a newer server: remove each durable by its exact name"
+        ) from error
 
 
 def choose(durables: Sequence[Entry], criteria: Criteria, now_ns: int) -> Selection:
     """Decide which of `durables` to remove. A name may contain `*`, so an existing name is never read as a pattern."""
-    named = [one for one in durables if _name(one, criteria) == criteria.durable or one["durable"] == criteria.durable]
+    named = [(channel, one) for channel, one in durables if criteria.durable in (_name(one, criteria), one.durable)]
     removed: list[Entry] = []
     kept: dict[str, int] = {}
-    for one in named or [one for one in durables if _matches(_name(one, criteria), criteria.durable)]:
-        if criteria.client and (one["group"] or not _matches(one["client"], criteria.client)):
+    for channel, one in named or [entry for entry in durables if _matches(_name(entry[1], criteria), criteria.durable)]:
+        if criteria.client and (one.group or not _matches(one.client, criteria.client)):
             continue
-        if criteria.group and one["group"] != criteria.group:
+        if criteria.group and one.group != criteria.group:
             continue
         if reason := _reason_to_keep(one, criteria.age_ns, now_ns):
             kept[reason] = kept.get(reason, 0) + 1
         else:
-            removed.append({name: value for name, value in one.items() if name != "refused"})
+            removed.append((channel, one))
     return Selection(removed, kept)
 
 
-def _name(one: Entry, criteria: Criteria) -> str:
+def _name(one: DurableInfo, criteria: Criteria) -> str:
     """Return the name of the durable `one` that is compared with the user's pattern.
 
     It is `durable:group` for a queue group if the pattern contains a colon, and otherwise just the durable name.
     """
-    return f"{one['durable']}:{one['group']}" if one["group"] and ":" in criteria.durable else str(one["durable"])
+    return f"{one.durable}:{one.group}" if one.group and ":" in criteria.durable else one.durable
 
 
 def _matches(name: str, pattern: str) -> bool:
@@ -127,12 +124,12 @@ def _matches(name: str, pattern: str) -> bool:
     return fnmatchcase(name, re.sub(r"[?\[]", r"[\g<0>]", pattern))
 
 
-def _reason_to_keep(one: Entry, age_ns: int, now_ns: int) -> str:
-    if one["refused"]:
+def _reason_to_keep(one: DurableInfo, age_ns: int, now_ns: int) -> str:
+    if one.refused:
         return "online"
-    if age_ns and not one["offline_since_ns"]:
+    if age_ns and not one.offline_since_ns:
         return "offline since an unknown time (remove without --offline-for)"
-    if age_ns and now_ns - one["offline_since_ns"] < age_ns:
+    if age_ns and now_ns - (one.offline_since_ns or 0) < age_ns:
         return "offline for less than --offline-for"
     return ""
 
@@ -146,27 +143,31 @@ def remove_all(address: ClusterAddress, selection: Selection, *, yes: bool, dry_
         Console(stderr=True).print(_table(chosen))
     for reason, count in selection.kept.items():
         print(f"stan-admin: keeping {counted(count, 'durable')}: {reason}", file=sys.stderr)
-    messages = counted(sum(one["unacked"] + one["unsent"] for one in chosen), "unacknowledged or unsent message")
+    messages = counted(sum(one.unacked + one.unsent for _, one in chosen), "unacknowledged or unsent message")
     effect = f"{counted(len(chosen), 'durable')} with {messages}"
     if dry_run:
-        finish_dry_run(f"This removes {effect}", list(chosen), as_json=as_json)
+        finish_dry_run(f"This removes {effect}", _documents(chosen), as_json=as_json)
     if chosen:
         confirm(f"Remove {effect}?", yes=yes)
     done: list[Entry] = []
 
     async def remove(data: DataLink) -> str:
-        for one in chosen:
+        for channel, one in chosen:
             try:
-                await data.request("change.durables.remove", channel=one["channel"], **identity(one))
+                await data.request(removal(channel, one))
             except ServerError as error:
-                return f"stopped at durable {quote(one['durable'])} on channel {quote(one['channel'])}: {error}"
-            done.append(one)
+                return f"stopped at durable {quote(one.durable)} on channel {quote(channel)}: {error}"
+            done.append((channel, one))
         return ""
 
     problem = run_requests(address, remove)
-    show_result(done, f"removed: {counted(len(done), 'durable')}", as_json=as_json)
+    show_result(_documents(done), f"removed: {counted(len(done), 'durable')}", as_json=as_json)
     if problem:
         fail(problem)
+
+
+def _documents(durables: Sequence[Entry]) -> list[dict[str, Any]]:
+    return [{"channel": channel} | one.document("refused") for channel, one in durables]
 
 
 def _table(durables: Sequence[Entry]) -> Columns:
@@ -179,11 +180,11 @@ def _table(durables: Sequence[Entry]) -> Columns:
     )
     rows = [
         (
-            *(one[name] or "-" for name in texts),
-            str(one["unacked"]),
-            str(one["unsent"]),
-            rfc3339(one["offline_since_ns"] // 10**9 * 10**9, UTC) if one["offline_since_ns"] else "unknown",
+            *(name or "-" for name in (channel, one.durable, one.client, one.group)),
+            str(one.unacked),
+            str(one.unsent),
+            rfc3339(one.offline_since_ns // 10**9 * 10**9, UTC) if one.offline_since_ns else "unknown",
         )
-        for one in durables
+        for channel, one in durables
     ]
     return Columns(columns, rows)

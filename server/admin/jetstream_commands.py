@@ -32,19 +32,20 @@ def status(address: ClusterAddress, as_json: AsJson = False) -> None:
     from server.admin.columns import Column, Columns  # noqa: PLC0415  only when a command runs
     from server.admin.data_requests import send_request  # noqa: PLC0415
     from server.admin.numbers import short  # noqa: PLC0415
+    from server.protocol.data_requests import ReadJetStream  # noqa: PLC0415
 
-    mirrors = send_request(address, "read.jetstream")
+    mirrors = send_request(address, ReadJetStream())
 
     def render() -> "Columns":
-        lags = ["-" if one["lag"] is None else short(one["lag"]) for one in mirrors]
+        lags = ["-" if one.lag is None else short(one.lag) for one in mirrors]
         rows = [
-            (one["channel"], f"{one['direction']} {one['stream']}", lag, one["trouble"])
+            (one.channel, f"{one.direction} {one.stream}", lag, one.trouble)
             for one, lag in zip(mirrors, lags, strict=True)
         ]
         return Columns((Column("CHANNEL"), Column("STREAM"), Column("LAG", is_number=True), Column("ERROR")), rows)
 
-    show(mirrors, as_json=as_json, render=render)
-    if any(one["trouble"] for one in mirrors):
+    show([one.document() for one in mirrors], as_json=as_json, render=render)
+    if any(one.trouble for one in mirrors):
         raise typer.Exit(1)
 
 
@@ -82,13 +83,14 @@ def move_durable(  # noqa: PLR0913, PLR0917  options of a command
     application that uses the durable first.
     """
     from server.admin.data_requests import run_requests, send_request  # noqa: PLC0415  only when a command runs
+    from server.protocol.data_requests import MoveDurable, ReadJetStream  # noqa: PLC0415
 
     found = run_requests(address, lambda data: find_durable(data, channel, durable, client, group))
     if dry_run or not (yes or keep):
         streams = [
-            one["stream"]
-            for one in send_request(address, "read.jetstream")
-            if one["channel"] == channel and one["direction"] == "to"
+            one.stream
+            for one in send_request(address, ReadJetStream())
+            if one.channel == channel and one.direction == "to"
         ]
         if not streams:
             fail(f'channel "{channel}" is not mirrored to a stream: see stan-admin jetstream status')
@@ -97,8 +99,8 @@ def move_durable(  # noqa: PLR0913, PLR0917  options of a command
             f" and {'keeps' if keep else 'removes'} the durable"
         )
         if dry_run:
-            finish_dry_run(effect, found | {"stream": streams[0], "keep": keep}, as_json=as_json)
+            finish_dry_run(effect, found.document("refused") | {"stream": streams[0], "keep": keep}, as_json=as_json)
         confirm(f"{effect}. Continue?", yes=yes)
-    moved = send_request(address, "change.jetstream.move", channel=channel, id=found["id"], keep=keep)
-    text = f'consumer "{moved["consumer"]}" of stream "{moved["stream"]}" resumes at message {moved["next"]}'
-    show_result(moved, text, as_json=as_json)
+    moved = send_request(address, MoveDurable(channel=channel, id=found.id, keep=keep))
+    text = f'consumer "{moved.consumer}" of stream "{moved.stream}" resumes at message {moved.next}'
+    show_result(moved.document(), text, as_json=as_json)

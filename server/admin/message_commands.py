@@ -163,6 +163,7 @@ def copy_messages(
 ) -> None:
     """Copy stored messages to a channel. The copies keep their order, but get new sequences and timestamps."""
     from server.admin.republishing import republish, stored_range  # noqa: PLC0415  only when it runs
+    from server.protocol.data_requests import CopyMessages  # noqa: PLC0415
 
     def describe_progress(count: int, next_sequence: int, *, is_certain: bool) -> str:
         if is_certain:
@@ -179,16 +180,8 @@ def copy_messages(
         finish_dry_run(effect, {"copied": last + 1 - first, "first": first, "last": last}, as_json=as_json)
     count, is_complete = 0, True
     if first <= last:
-        count, is_complete = republish(
-            address,
-            "change.messages.copy",
-            describe_progress,
-            is_repeatable=False,
-            channel=source,
-            target=target,
-            first=first,
-            last=last,
-        )
+        request = CopyMessages(channel=source, target=target, first=first, last=last)
+        count, is_complete = republish(address, request, describe_progress)
     show_result({"copied": count}, f"{count} copied", as_json=as_json)
     if not is_complete:
         raise typer.Exit(1)
@@ -198,11 +191,12 @@ def _check_target(address: ClusterAddress, target: str) -> None:
     """Exit with an error if `target` is an invalid channel name, unless an imported channel already has that name."""
     from server.admin.data_requests import run_requests  # noqa: PLC0415  only when it runs
     from server.errors import ServerError  # noqa: PLC0415
+    from server.protocol.data_requests import ReadMessages  # noqa: PLC0415
     from server.protocol.names import NAME_MAX_BYTES, is_channel  # noqa: PLC0415
 
     async def check_exists(data: "DataLink") -> None:
         try:
-            await data.request("read.messages", channel=target, count=0)
+            await data.request(ReadMessages(channel=target, count=0))
         except ServerError as error:
             if not str(error).startswith("there is no channel"):
                 raise

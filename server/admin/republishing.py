@@ -15,12 +15,13 @@ from server.admin.output import clean, fail, progress
 from server.admin.retries import UnknownOutcomeError
 from server.errors import ServerError
 from server.protocol import responses
+from server.protocol.data_requests import CopyMessages, ReadMessages, ReplayDeadLetters
 
 
 def stored_range(address: ClusterAddress, channel: str, first: int | None, last: int | None) -> tuple[int, int]:
     """Resolve --from and --to to the first and last stored sequence. The range is empty if the first is greater."""
-    found = send_request(address, "read.messages", channel=channel, count=0)
-    oldest, newest = found["first"], found["end"]
+    found = send_request(address, ReadMessages(channel=channel, count=0))
+    oldest, newest = found.first, found.end
     check_sequence("--from", first, channel, oldest, newest)
     check_sequence("--to", last, channel, oldest, newest)
     if first is not None and last is not None and first > last:
@@ -30,14 +31,14 @@ def stored_range(address: ClusterAddress, channel: str, first: int | None, last:
 
 
 def republish(
-    address: ClusterAddress, verb: str, describe_progress: Callable[..., str], *, is_repeatable: bool, **fields: object
+    address: ClusterAddress, request: CopyMessages | ReplayDeadLetters, describe_progress: Callable[..., str]
 ) -> tuple[int, bool]:
-    """Repeat the copy or replay request `verb` until the server has republished the whole range of messages.
+    """Repeat `request` until the server has republished the whole range of messages.
 
     Returns the number of messages published, and whether all were readable.
 
-    `is_repeatable` means that sending a request twice is harmless. After a leader change, such a request continues with
-    the new leader, as does any request whose position is certain.
+    After a leader change, an idempotent request continues with the new leader, as does any request whose position is
+    certain.
 
     If the command stops early, its error includes `describe_progress(count, next_sequence, is_certain=...)`: `count`
     messages before `next_sequence` were published, and possibly more if `is_certain` is false.
@@ -45,15 +46,15 @@ def republish(
     count, next_sequence, is_complete = 0, 0, True
 
     async def run(data: DataLink) -> None:
-        nonlocal count, next_sequence, is_complete
+        nonlocal request, count, next_sequence, is_complete
         begin = 0
-        if is_repeatable:
+        if request.is_idempotent:
             # The count is derived from sequences, so that it includes messages whose reply was lost.
-            begin = (await data.request("read.messages", channel=fields["channel"], count=0))["first"]
+            begin = (await data.request(ReadMessages(channel=request.channel, count=0))).first
         with _interruptible() as is_interrupted, progress() as report:
             while True:
                 try:
-                    reply = await data.request(verb, **fields)
+                    reply = await data.request(request)
                 except ServerError as error:
                     is_certain = not isinstance(error, UnknownOutcomeError)
                     raise ServerError(
@@ -61,23 +62,23 @@ def republish(
                         if next_sequence
                         else str(error)
                     ) from error
-                next_sequence, last = reply["next"], reply["last"]
-                count = next_sequence - begin if is_repeatable else count + reply["count"]
-                for first, end, text in reply["damage"]:
+                next_sequence, last = reply.next, reply.last
+                count = next_sequence - begin if request.is_idempotent else count + reply.count
+                for first, end, text in reply.damage:
                     print(f"stan-admin: skipped unreadable messages {first} to {end}: {clean(text)}", file=sys.stderr)
                     is_complete = False
-                reason = reply.get("stopped", "")
-                if reason in responses.LOST and (is_repeatable or "uncertain" not in reply):
+                reason = reply.stopped
+                if reason in responses.LOST and (request.is_idempotent or not reply.uncertain):
                     reason = ""
                 if not reason and next_sequence > last:
                     return
                 if reason or is_interrupted():
-                    is_certain = "uncertain" not in reply
+                    is_certain = not reply.uncertain
                     raise ServerError(
                         f"{reason or 'interrupted'}; {describe_progress(count, next_sequence, is_certain=is_certain)}"
                     )
                 report(count, count + last - next_sequence + 1)
-                fields.update(first=next_sequence, last=last)
+                request = request.model_copy(update={"first": next_sequence, "last": last})
 
     run_requests(address, run)
     return count, is_complete

@@ -5,12 +5,13 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC
-from typing import Any, Final
+from typing import Final
 
 from server.admin.connection_options import ClusterAddress
 from server.admin.data_requests import send_request
 from server.admin.output import clean, fail
 from server.monitoring.endpoints.json_times import rfc3339
+from server.protocol.data_requests import MessagePage, ReadMessages
 from server.protocol.stan_pb2 import MsgProto
 
 HEX_LINE_BYTES: Final = 16
@@ -39,31 +40,30 @@ def fetch(address: ClusterAddress, channel: str, *, count: int | None, **start: 
     """
     expected = start.get("first", 0)
     while True:
-        limit = {} if count is None else {"count": count}
-        reply = send_request(address, "read.messages", channel=channel, **start, **limit)
-        first, next_sequence = reply["first"], reply["next"]
+        reply = send_request(address, ReadMessages.model_validate({"channel": channel, "count": count} | start))
+        first, next_sequence = reply.first, reply.next
         if 0 < expected < first:
             yield Gap(expected, first - 1, "")
-        if "damage" in reply:
-            yield Gap(first, next_sequence - 1, reply["damage"])
+        if reply.damage is not None:
+            yield Gap(first, next_sequence - 1, reply.damage)
         for message in _complete_messages(address, channel, reply):
             yield MsgProto.FromString(message)
         if count is not None:
-            count -= len(reply["messages"])
-        if next_sequence > reply["end"] or count == 0:
+            count -= len(reply.messages)
+        if next_sequence > reply.end or count == 0:
             return
-        expected, start = next_sequence, {"first": next_sequence, "to": reply["end"]}
+        expected, start = next_sequence, {"first": next_sequence, "to": reply.end}
 
 
-def _complete_messages(address: ClusterAddress, channel: str, reply: dict[str, Any]) -> list[bytes]:
+def _complete_messages(address: ClusterAddress, channel: str, reply: MessagePage) -> list[bytes]:
     """Return the serialised messages in a reply. If it holds only part of a large message, fetch the remainder."""
-    messages = [b64decode(one) for one in reply["messages"]]
-    while messages and len(messages[0]) < reply.get("size", 0):
-        sequence = reply["first"]
-        more = send_request(address, "read.messages", channel=channel, first=sequence, count=1, offset=len(messages[0]))
-        if more["first"] != sequence or not more["messages"]:
+    messages = [b64decode(one) for one in reply.messages]
+    while messages and len(messages[0]) < reply.size:
+        sequence = reply.first
+        more = send_request(address, ReadMessages(channel=channel, first=sequence, count=1, offset=len(messages[0])))
+        if more.first != sequence or not more.messages:
             fail(f"message {sequence} was removed from the channel while it was being read")
-        messages[0] += b64decode(more["messages"][0])
+        messages[0] += b64decode(more.messages[0])
     return messages
 
 

@@ -11,6 +11,7 @@ from server.admin.stored_messages import Gap, fetch
 from server.errors import ServerError
 from server.extensions.jetstream.api import JetStream
 from server.extensions.jetstream.reading import read_stream
+from server.protocol.data_requests import ReadJetStream
 
 SHOWN_MAX: Final = 20
 """Maximum number of differences between a channel and its JetStream stream that a comparison reports."""
@@ -21,11 +22,11 @@ def compare(address: ClusterAddress, channel: str) -> dict[str, Any]:
 
     Messages after the last one in the stream are ignored, so the channel may receive messages during the comparison.
     """
-    mirrors = {one["channel"]: one for one in send_request(address, "read.jetstream") if one["direction"] == "to"}
+    mirrors = {one.channel: one for one in send_request(address, ReadJetStream()) if one.direction == "to"}
     if channel not in mirrors:
         fail(f'channel "{channel}" is not mirrored to a JetStream stream, so there is nothing to compare')
     try:
-        stored = asyncio.run(_stored(address, mirrors[channel]["stream"]))
+        stored = asyncio.run(_stored(address, mirrors[channel].stream))
     except ServerError as error:
         fail(str(error))
     equal = 0

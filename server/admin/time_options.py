@@ -5,7 +5,8 @@ from server.admin.data_requests import DataLink, run_requests
 from server.admin.output import fail
 from server.admin.times import ALLOWED, AmbiguousError, parse_time_ns
 from server.clock import now_ns
-from server.errors import ServerError
+from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import ReadLogTime
 
 
 def past_time_ns(address: ClusterAddress, channel: str, option: str, text: str, other_forms: str = "") -> int:
@@ -17,14 +18,11 @@ def past_time_ns(address: ClusterAddress, channel: str, option: str, text: str, 
 
     async def query_log_zone(data: DataLink, reading_s: int) -> list[int]:
         try:
-            found: list[int] = await data.request("read.log_time", channel=channel, reading=reading_s)
-        except ServerError as error:
-            if not str(error).startswith("unknown request"):
-                raise
+            return await data.request(ReadLogTime(channel=channel, reading=reading_s))
+        except UnknownRequestError as error:
             raise AmbiguousError(
                 "this server version does not report the time zone of its log: append the offset, such as Z or +01:00"
             ) from error
-        return found
 
     now = now_ns()
     try:

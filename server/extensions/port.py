@@ -7,21 +7,38 @@ knows them only as a `BrokerPort`.
 import asyncio
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from typing import Any, TypeAlias, TypeVar
 
 from server.broker.ingest.batches import Batches, Done
 from server.broker.ingest.core import Core
 from server.broker.outgoing_requests import Requests
+from server.broker.requests.administration import Administration
 from server.broker.requests.channels import Channels
 from server.broker.requests.partition import Partition
 from server.broker.requests.publish import PublishGate
+from server.broker.shell import Shell
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import Options
 from server.nats.message import Message
 from server.nats.outbox import Outbox
+from server.protocol.data_api import Request
 from server.protocol.stan_pb2 import PubMsg
 from store.entries.operations import Operation
-from store.machine.state import Result
+from store.machine.state import Refusal, Result
 from store.store import Store
+
+T = TypeVar("T")
+
+Respond: TypeAlias = Callable[[T | Refusal], None]
+"""The callback that replies to a data API request with its result."""
+
+Handlers: TypeAlias = dict[type[Request[Any]], Callable[[Any, Respond[Any]], None]]
+"""The handler for each type of data API request. It calls `Respond` once, now or later, or raises RequestError."""
+
+
+def replying(done: Respond[T], reply: Callable[[], T]) -> Done:
+    """Return a callback for the result of an operation, which passes on a refusal, and otherwise `reply()`."""
+    return lambda result: done(result if isinstance(result, Refusal) else reply())
 
 
 class Extension:
@@ -30,6 +47,10 @@ class Extension:
     The leadership can end at any point, so `stop` may follow any of the others, or none. The methods that return steps
     are run in time slices.
     """
+
+    def data_handlers(self, _port: "BrokerPort", /) -> Handlers:
+        """Return the handlers of the extension's own data API requests. This is called only if the API is enabled."""
+        return {}
 
     def recover(self) -> Iterator[None]:
         """Restore whatever must be in place before the first client request arrives."""
@@ -53,6 +74,9 @@ class BrokerPort:
     options: Options
     store: Store
     """The replicated state and the stored messages. Extensions only read it, and change it with `propose`."""
+    shell: Shell
+    admin: Administration
+    """The changes that involve more than a log entry, such as deleting a channel or closing a client."""
     _core: Core
     _batches: Batches
     _channels: Channels

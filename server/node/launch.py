@@ -65,6 +65,8 @@ def _load(options: Options) -> "type[Server]":
     from server.node.app import Server  # noqa: PLC0415  see the module's docstring
 
     if options.http_port or options.https_port:
-        import server.monitoring.service  # noqa: F401, PLC0415  `Server.start` would import it too late
+        import server.monitoring.service  # noqa: PLC0415  `Server.start` would import it too late
+    if options.allow_data_requests:
+        import server.extensions.data_api.service  # noqa: F401, PLC0415  a new leader would stall while importing it
 
     return Server

@@ -4,32 +4,14 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from server.extensions.data_api.subjects import subject
+from server.protocol import data_requests
+from server.protocol.data_api import Number, Request, subject
 from server.protocol.dead_letter import DeadLetter
 from tests.support.data_requests import answers, send
 from tests.support.leader_harness import CLUSTER_ID, Leader, leading
 
-VERBS = {
-    "read.channels": ("channel", "after keep before to"),
-    "read.clients": ("client", ""),
-    "read.durables": ("channel durable", "client group next"),
-    "read.durables.all": ("channel", "after"),
-    "read.log_time": ("reading", "channel"),
-    "read.messages": ("channel", "first last to count since offset"),
-    "change.channels.delete": ("channel id", "last"),
-    "change.channels.purge": ("channel id first", ""),
-    "change.clients.close": ("client", ""),
-    "change.dead_letters.replay": ("channel", "first last"),
-    "change.durables.remove": ("channel id", "offline_since_ns"),
-    "change.durables.reset": ("channel id to", "value offline_since_ns"),
-    "change.messages.copy": ("channel target", "first last"),
-}
-"""The required and the optional fields of each verb."""
-
-NAMES = (
-    "channel", "target", "client", "durable", "group", "id", "first", "last", "to", "count", "since",
-    "offset", "keep", "before", "after", "value",
-)  # fmt: skip
+KINDS = [one for one in vars(data_requests).values() if isinstance(one, type) and hasattr(one, "verb")]
+NAMES = sorted({name for kind in KINDS for name in kind.model_fields})
 
 texts = st.sampled_from(
     ["a", "b", "dead", "A", "new", "*", ">", "a.*", "me", "d", "g", "first", "time", "sequence", "\ud800", ""]
@@ -38,17 +20,18 @@ numbers = st.one_of(st.integers(-1, 12), st.sampled_from([2**31, 2**63 - 1, 2**6
 values = st.one_of(texts, numbers, st.sampled_from([None, True, 1.5, [], {}]))
 
 
-def requests(verb: str) -> st.SearchStrategy[tuple[str, dict[str, Any]]]:
-    """Generate the fields of `verb`, so that the request is valid and reaches its handler, or arbitrary fields."""
-    required, optional = VERBS[verb]
-    likely = st.fixed_dictionaries(
-        {name: numbers if name in ("id", "first") else texts for name in required.split()},
-        optional={name: texts if name in ("client", "group") else numbers for name in optional.split()},
-    )
-    return st.tuples(st.just(verb), st.one_of(likely, st.dictionaries(st.sampled_from(NAMES), values)))
+def requests(kind: type[Request]) -> st.SearchStrategy[tuple[str, dict[str, Any]]]:
+    """Generate the fields of `kind`, so that the request is valid and reaches its handler, or arbitrary fields."""
+    required, optional = {}, {}
+    for name, field in kind.model_fields.items():
+        if name != "sender":
+            is_number = field.annotation in (int, Number | None)
+            (required if field.is_required() else optional)[name] = numbers if is_number else texts
+    likely = st.fixed_dictionaries(required, optional=optional)
+    return st.tuples(st.just(kind.verb), st.one_of(likely, st.dictionaries(st.sampled_from(NAMES), values)))
 
 
-inputs = st.lists(st.one_of(*map(requests, VERBS)), max_size=12)
+inputs = st.lists(st.one_of(*map(requests, KINDS)), max_size=12)
 
 
 def prepare(leader: Leader) -> None:

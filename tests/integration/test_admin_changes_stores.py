@@ -8,6 +8,7 @@ from server.admin.cluster_requests import connected
 from server.admin.data_requests import DataLink
 from server.nats.dial import Security
 from server.protocol import stan_pb2 as pb
+from server.protocol.data_requests import ReadChannels
 from tests.conformance.cluster_steps import publish_again
 from tests.support.admin_process import in_process
 from tests.support.client_builds import python_client
@@ -40,7 +41,7 @@ async def test_leader_dies_during_a_purge():
             purging = asyncio.create_task(asyncio.to_thread(run, "channels", "purge", "orders", "--keep", "3"))
             async with connected((nodes.url,), Security()) as link:
                 data = DataLink(link, nodes.cluster_id)
-                while (await data.request("read.channels", channel="orders"))["channels"][0]["first"] == 1:
+                while (await data.request(ReadChannels(channel="orders"))).channels[0].first == 1:
                     pass
             await asyncio.to_thread(nodes.wait_leader().kill)
             assert await purging == (0, f"purged: 1 channel, {COUNT - 3} messages\n", "")

@@ -12,6 +12,7 @@ from server.admin.cluster_requests import connected
 from server.admin.data_requests import DataLink
 from server.admin.retries import UnknownOutcomeError
 from server.nats.dial import Security
+from server.protocol.data_requests import CloseClient, DeleteChannel, ReadChannels
 from tests.conformance.cluster_steps import publish_again
 from tests.support.admin_process import in_process, stan_admin
 from tests.support.raw_client import RawClient
@@ -56,7 +57,7 @@ async def test_leader_hangs_with_requests(nodes):
     ):
         await publish_again(client, "doomed", b"one")
         data = DataLink(link, nodes.cluster_id)
-        (channel,) = (await data.request("read.channels", channel="doomed"))["channels"]
+        (channel,) = (await data.request(ReadChannels(channel="doomed"))).channels
         leader = await asyncio.to_thread(nodes.wait_leader)
         ask, arrived, changes = link.request_or_raise, asyncio.Barrier(2), []
 
@@ -71,13 +72,13 @@ async def test_leader_hangs_with_requests(nodes):
         link.request_or_raise = pause_before_the_changes
         try:
             deleted, closed = await asyncio.gather(
-                data.request("change.channels.delete", channel="doomed", id=channel["id"]),
-                data.request("change.clients.close", client="stays"),
+                data.request(DeleteChannel(channel="doomed", id=channel.id)),
+                data.request(CloseClient(client="stays")),
                 return_exceptions=True,
             )
         finally:
             leader.resume()
-        assert deleted == {"messages": channel["messages"], "subscriptions": 0}
+        assert deleted.document() == {"messages": channel.messages, "subscriptions": 0}
         assert isinstance(closed, UnknownOutcomeError)
         assert str(closed).endswith("the leader changed before it replied")
         assert changes.count("close") == 1

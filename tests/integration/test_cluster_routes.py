@@ -17,6 +17,7 @@ from server.admin.cluster_requests import connected
 from server.admin.data_requests import DataLink
 from server.nats.dial import Security
 from server.protocol import stan_pb2 as pb
+from server.protocol.data_requests import DeleteChannel, ReadChannels
 from tests.conformance.steps import until
 from tests.support.admin_process import in_process
 from tests.support.compose_file import read_nodes
@@ -209,13 +210,13 @@ async def test_operators_go_on_at_the_next_leader(nodes: RoutedNodes) -> None:
         await publish(client, [b"x"])
     async with connected((dying.url,), Security()) as link:
         data = DataLink(link, "test-cluster")
-        (channel,) = (await data.request("read.channels", channel="orders"))["channels"]
+        (channel,) = (await data.request(ReadChannels(channel="orders"))).channels
         os.kill(dying.pid, signal.SIGSTOP)  # so that the request dies with it
-        changing = asyncio.create_task(data.request("change.channels.delete", channel="orders", id=channel["id"]))
+        changing = asyncio.create_task(data.request(DeleteChannel(channel="orders", id=channel.id)))
         await asyncio.sleep(0)  # the task writes
         await link.connection.barrier()
         await asyncio.to_thread(dying.kill)
-        assert await changing == {"messages": 1, "subscriptions": 0}
+        assert (await changing).document() == {"messages": 1, "subscriptions": 0}
 
         async def is_logged() -> bool:  # the answer may overtake the line on its way through the pipe
             return f'{link.connection.client}" request=' in other.log + third.log

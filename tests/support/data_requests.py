@@ -3,7 +3,7 @@
 import json
 from typing import Any
 
-from server.extensions.data_api.subjects import subject
+from server.protocol.data_api import subject
 from tests.support.leader_harness import CLUSTER_ID, Leader
 
 REPLY = "r.data"

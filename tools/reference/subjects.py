@@ -8,7 +8,7 @@ from typing import Final
 from server.cluster.ft.link import group_subject
 from server.cluster.partitioning.lists import PREFIX
 from server.cluster.subjects import RaftSubjects, move_subject
-from server.extensions.data_api.subjects import subject as data_subject
+from server.protocol.data_api import subject as data_subject
 from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
 
 from .markdown import block, check_described, code, head, table

@@ -1,31 +1,18 @@
-"""Data API request handlers with which an operator looks up a connected client or closes its connection."""
+"""Handles the data API's requests that look up a connected client or close its connection."""
 
-from server.errors import RequestError
-from server.extensions.data_api.context import DataContext, Done, Request, Verb
-from server.extensions.data_api.fields import format_value, text, with_fields
-from store.machine.state import Refusal, Result
+from server.extensions.port import BrokerPort, Handlers, Respond, replying
+from server.protocol.data_requests import ClientInfo, CloseClient, ReadClient
 
 
-def verbs(context: DataContext) -> dict[str, Verb]:
-    """Return the data API's request handlers for client connections, keyed by request name."""
+def handlers(port: BrokerPort) -> Handlers:
+    """Return the handlers of the requests for clients."""
 
-    def describe(request: Request) -> dict[str, int]:
-        client_id = text(request, "client")
-        client = context.unapplied.client(client_id)
-        if client is None:
-            raise RequestError(f"client {format_value(client_id)} is not connected", field="client", value=client_id)
-        return {"subscriptions": len(client.subscription_ids)}
+    def read(request: ReadClient, done: Respond[ClientInfo]) -> None:
+        done(ClientInfo(subscriptions=len(port.admin.client(request.client).subscription_ids)))
 
-    def close(request: Request, done: Done) -> None:
-        """Disconnect a client as if it had missed its heartbeats (B341). The client notices at its next ping (B71)."""
-        outcome = describe(request)
-        context.disconnects.begin(text(request, "client"), lambda result: done(_reply(result, outcome)))
+    def close(request: CloseClient, done: Respond[ClientInfo]) -> None:
+        client = port.admin.client(request.client)
+        closed = ClientInfo(subscriptions=len(client.subscription_ids))
+        port.admin.close_client(client, replying(done, lambda: closed))
 
-    return {
-        "read.clients": with_fields(lambda request, done: done(describe(request)), client=text),
-        "change.clients.close": with_fields(close, client=text),
-    }
-
-
-def _reply(result: Result, outcome: dict[str, int]) -> object:
-    return result if isinstance(result, Refusal) else outcome
+    return {ReadClient: read, CloseClient: close}

@@ -7,8 +7,9 @@ from base64 import b64encode
 from typing import Final
 
 from server.errors import RequestError
-from server.extensions.data_api.context import DataContext, Request, Verb
-from server.extensions.data_api.fields import INTEGER_MAX, format_value, number, text
+from server.extensions.port import BrokerPort, Handlers
+from server.protocol.data_api import INTEGER_MAX, InvalidValueError, allowed_sequences, format_value
+from server.protocol.data_requests import MessagePage, ReadMessages
 from store.errors import CorruptionError, UnreadableError
 from store.machine.state import Channel
 
@@ -19,53 +20,48 @@ ENCODING_FACTOR: Final = 2
 """Upper bound on the ratio between the size of an encoded reply and the size of the messages in it."""
 
 
-def verbs(context: DataContext) -> dict[str, Verb]:
-    """Return the data API's handler for `read.messages` requests, keyed by that name."""
-    return {"read.messages": lambda request, done: done(_read(context, request))}
+def handlers(port: BrokerPort) -> Handlers:
+    """Return the handler of the request for stored messages."""
+    return {ReadMessages: lambda request, done: done(_read(port, request))}
 
 
-def find_channel(context: DataContext, name: str) -> Channel:
-    """Return the channel called `name`, or raise RequestError if it does not exist."""
-    channel = context.store.state.channels.get(name)
-    if channel is None:
-        raise RequestError(f"there is no channel {format_value(name)}", field="channel", value=name)
-    return channel
+def sequence(name: str, value: int | None, channel: Channel) -> int:
+    """Return the value of the field `name`, a sequence that `channel` has assigned, or its last sequence for None.
 
-
-def _read(context: DataContext, request: Request) -> dict[str, object]:
-    """Return at most `count` messages of `channel`, up to sequence `to`, in their stored encoding.
-
-    The range starts at sequence `first`, or at the first message not older than `since` (Unix nanoseconds), or covers
-    the newest `last` messages. If the messages from `first` to just before `next` are corrupted, the reply has `damage`
-    instead. A message too large for one reply is returned in fragments: the reply holds the bytes from `offset` on, and
-    the total `size`.
+    A sequence beyond the end raises RequestError, because it is more likely a mistake than a request for everything.
     """
-    channel = find_channel(context, text(request, "channel"))
-    end = min(number(request, "to", default=INTEGER_MAX), channel.deliverable_seq)
-    count, offset = number(request, "count", default=INTEGER_MAX), number(request, "offset", default=0)
-    max_bytes = min(REPLY_MAX_BYTES, context.core.max_payload // ENCODING_FACTOR)
-    first, found = _start(context, channel, request), list[bytes]()
-    reply: dict[str, object] = {"end": end}
+    if value is not None and not 1 <= value <= channel.last_seq:
+        raise InvalidValueError(name, value, allowed_sequences(channel.name, channel.first_seq, channel.last_seq))
+    return value or channel.last_seq
+
+
+def _read(port: BrokerPort, request: ReadMessages) -> MessagePage:
+    channel = port.admin.channel(request.channel)
+    end = min(request.to, channel.deliverable_seq)
+    count = INTEGER_MAX if request.count is None else request.count
+    max_bytes = min(REPLY_MAX_BYTES, port.max_payload // ENCODING_FACTOR)
+    first, found, size = _start(port, channel, request), list[bytes](), 0
     try:
         if count and first <= end:
-            first, found = context.store.read_messages(channel, first, min(count, end - first + 1), max_bytes)
+            first, found = port.store.read_messages(channel, first, min(count, end - first + 1), max_bytes)
     except UnreadableError as error:
         raise RequestError(str(error), field="channel", value=channel.name) from error
     except CorruptionError as error:
-        next_seq = min(context.store.next_block(channel, first), end + 1)
-        return reply | {"first": first, "next": next_seq, "messages": [], "damage": str(error)}
+        next_seq = min(port.store.next_block(channel, first), end + 1)
+        return MessagePage(end=end, first=first, next=next_seq, messages=[], damage=str(error))
     first = min(first, end + 1)
     found = found[: end + 1 - first]
     if found and len(found[0]) > max_bytes:
-        reply["size"] = len(found[0])
-        found = [found[0][offset : offset + max_bytes]]
-    return reply | {"first": first, "next": first + len(found), "messages": [b64encode(one).decode() for one in found]}
+        size = len(found[0])
+        found = [found[0][request.offset : request.offset + max_bytes]]
+    messages = [b64encode(one).decode() for one in found]
+    return MessagePage(end=end, size=size, first=first, next=first + len(found), messages=messages)
 
 
-def _start(context: DataContext, channel: Channel, request: Request) -> int:
+def _start(port: BrokerPort, channel: Channel, request: ReadMessages) -> int:
     last = channel.deliverable_seq
-    if "first" in request:
-        first = number(request, "first")
+    if request.first is not None:
+        first = request.first
         if first > last:
             available = f"messages {channel.first_seq} to {last}" if channel.first_seq <= last else "no messages"
             raise RequestError(
@@ -73,11 +69,11 @@ def _start(context: DataContext, channel: Channel, request: Request) -> int:
                 field="first",
                 value=first,
             )
-    elif "since" in request:
+    elif request.since is not None:
         try:
-            first = context.store.first_message_at_or_after(channel, number(request, "since"))
+            first = port.store.first_message_at_or_after(channel, request.since)
         except CorruptionError as error:
             raise RequestError(f"cannot search the channel by time: {error}", field="since", value=0) from error
     else:
-        first = last + 1 - number(request, "last", default=INTEGER_MAX)
+        first = last + 1 - request.last
     return max(first, channel.first_seq)

@@ -5,17 +5,18 @@ of chunks awaiting commit is bounded. A request runs for at most REQUEST_BUDGET_
 that the caller can continue with another request.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
 from server.errors import RequestError
-from server.extensions.data_api.context import DataContext, Done
-from server.extensions.data_api.fields import format_value
+from server.extensions.data_api.messages import sequence
+from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol import names, responses
-from server.protocol.stan_pb2 import MsgProto, PubMsg
+from server.protocol.data_api import InvalidValueError, format_value
+from server.protocol.data_requests import CopyMessages, ReplayDeadLetters, Republished
+from server.protocol.dead_letter import DeadLetter
+from server.protocol.stan_pb2 import MsgProto
 from server.runtime.time_slices import TIME_SLICE_NS
-from store.entries.operations import Expire
 from store.errors import CorruptionError, UnreadableError
 from store.machine.state import Channel, Refusal, Result
 
@@ -39,22 +40,50 @@ CHANNEL_ALLOWED: Final = "1 to 255 bytes without whitespace, control characters,
 """The rules for a channel name, as stated in an error message."""
 
 
-@dataclass(slots=True)
+def handlers(port: BrokerPort) -> Handlers:
+    """Return the handlers of the requests that copy messages and replay dead letters."""
+    running: set[Republisher] = set()
+
+    def copy(request: CopyMessages, done: Respond[Republished]) -> None:
+        channel, first = port.admin.channel(request.channel), request.first
+        _check_target(port, request.target)
+        if first != 1:  # stan-admin 0.2.0 sends 1 by default, even for a channel that has never had a message
+            sequence("first", first, channel)
+        last = sequence("last", request.last, channel)
+        if request.last is not None and first > last:
+            raise InvalidValueError("first", first, f"1 to {last}, the value of last")
+        first, last = max(first, channel.first_seq), min(last, channel.deliverable_seq)
+        Republisher(port, running, channel, first, last, request.target, done).start()
+
+    def replay(request: ReplayDeadLetters, done: Respond[Republished]) -> None:
+        channel = port.admin.channel(request.channel)
+        last = min(sequence("last", request.last, channel), channel.deliverable_seq)
+        if any(one.source is channel and one.is_replay for one in running):  # it would republish messages twice
+            text = f"dead letters of {format_value(channel.name)} are already being replayed"
+            raise RequestError(text, field="channel", value=channel.name)
+        Republisher(port, running, channel, channel.first_seq, last, None, done).start()
+
+    def end() -> None:
+        for one in tuple(running):
+            one.advance()
+
+    port.shell.at_end(end)
+    return {CopyMessages: copy, ReplayDeadLetters: replay}
+
+
+@dataclass(slots=True, eq=False)
 class Republisher:
     """Republishes messages `next_seq` to `last_seq` of the channel `source` for one data API request."""
 
-    context: DataContext
+    port: BrokerPort
+    running: set["Republisher"]
+    """The requests of this leader that have not been answered yet."""
     source: Channel
     next_seq: int
     last_seq: int
-    destination: Callable[[MsgProto], tuple[str, str]]
-    """Returns a message's target channel and reply subject, or raises RequestError to stop before that message."""
-    done: Done
-    removes_originals: bool
-    """Whether the entry that republishes messages also removes them from the start of `source`.
-
-    If so, republishing stops at the first corrupted message. Otherwise it skips corrupted messages.
-    """
+    target: str | None
+    """The channel to copy to, or None to replay dead letters."""
+    done: Respond[Republished]
     _position: int = 0
     """The sequence at which the next chunk begins."""
     _chunks_in_flight: int = 0
@@ -70,17 +99,28 @@ class Republisher:
     """Whether the last chunk of this request has been proposed."""
     _deadline_ns: int = 0
 
+    @property
+    def is_replay(self) -> bool:
+        """Whether the messages return to their original channels, and the same entry removes them from `source`.
+
+        A replay stops at the first corrupted message, whereas a copy skips it.
+        """
+        return self.target is None
+
     def start(self) -> None:
         """Start republishing. On success or failure, `done` receives a reply with the count and where to continue."""
-        self._deadline_ns = self.context.monotonic_ns() + REQUEST_BUDGET_NS
+        self._deadline_ns = self.port.shell.monotonic_ns() + REQUEST_BUDGET_NS
         self._position = self.next_seq
-        self._advance()
+        self.running.add(self)
+        self.advance()
 
-    def _advance(self) -> None:
+    def advance(self) -> None:
         """Add the next chunk of messages to the pending log entry, or finish the request if none are left."""
-        batches, begin = self.context.batches, self._position
+        if self._is_ended:
+            return
+        shell, begin = self.port.shell, self._position
         self._reason = self._reason or self._stop_reason()
-        is_budget_spent = self.context.monotonic_ns() >= self._deadline_ns or len(self._damage) >= DAMAGE_MAX
+        is_budget_spent = self.port.shell.monotonic_ns() >= self._deadline_ns or len(self._damage) >= DAMAGE_MAX
         count = 0 if self._reason or is_budget_spent or begin > self.last_seq else self._add_chunk()
         next_position = self._position
         if next_position == begin:
@@ -95,25 +135,22 @@ class Republisher:
             else:
                 self.next_seq = next_position
                 self._count += count
-                if self.removes_originals:
-                    self.context.sweeper.limit_warnings.note_first_seq(self.source)
             if self._chunks_in_flight == CHUNKS_IN_FLIGHT_MAX - 1 and not self._is_ended:
-                batches.loop.call_soon(self._advance)
+                shell.call_soon(self.advance)
             self._reply_if_finished()
 
         self._chunks_in_flight += 1
-        # An Expire that removes nothing still provides a callback for when the chunk is applied.
-        batches.add(Expire(self.source.channel_id, next_position if self.removes_originals else 0), applied)
+        # Removing nothing still provides a callback for when the chunk is applied.
+        self.port.admin.remove_before(self.source, next_position if self.is_replay else 0, applied)
         if self._chunks_in_flight < CHUNKS_IN_FLIGHT_MAX:
-            batches.loop.call_soon(self._advance)
+            shell.call_soon(self.advance)
 
     def _stop_reason(self) -> str:
-        context, source = self.context, self.source
-        if context.batches.shell.is_stopping:
+        if self.port.shell.is_stopping:
             return responses.NOT_LEADER
-        if context.channels.get(source.name) is None or source.channel_id not in context.store.state.channels_by_id:
-            return f"channel {format_value(source.name)} is being deleted"
-        return ""
+        return (
+            "" if self.port.admin.is_open(self.source) else f"channel {format_value(self.source.name)} is being deleted"
+        )
 
     def _refused(self, text: str, next_position: int) -> None:
         """Record the error `text` of a chunk of republished messages that ends before source sequence `next_position`.
@@ -126,20 +163,20 @@ class Republisher:
 
     def _add_chunk(self) -> int:
         """Add one chunk of messages to the pending log entry, advance the position, and return their number."""
-        context = self.context
+        port = self.port
         limit = min(CHUNK_MAX_COUNT, self.last_seq - self._position + 1)
         try:
-            seq, found = context.store.read_messages(self.source, self._position, limit, CHUNK_MAX_BYTES)
+            seq, found = port.store.read_messages(self.source, self._position, limit, CHUNK_MAX_BYTES)
         except CorruptionError as error:
-            if isinstance(error, UnreadableError) or self.removes_originals:
+            if isinstance(error, UnreadableError) or self.is_replay:
                 self._reason = str(error)
             else:
-                next_position = min(context.store.next_block(self.source, self._position), self.last_seq + 1)
+                next_position = min(port.store.next_block(self.source, self._position), self.last_seq + 1)
                 self._damage.append((self._position, next_position - 1, str(error)))
                 self._position = next_position
             return 0
         self._position = min(seq, self.last_seq + 1)
-        pause_ns = context.monotonic_ns() + TIME_SLICE_NS
+        pause_ns = port.shell.monotonic_ns() + TIME_SLICE_NS
         count = 0
         for message in found[: max(self.last_seq + 1 - seq, 0)]:
             try:
@@ -149,45 +186,41 @@ class Republisher:
                 break
             self._position += 1
             count += 1
-            if context.monotonic_ns() >= pause_ns:
+            if port.shell.monotonic_ns() >= pause_ns:
                 break
         return count
 
     def _add(self, message: MsgProto) -> None:
         """Add one message to the pending log entry, with the same checks as a client's publish. Raises RequestError."""
-        context = self.context
-        name, reply = self.destination(message)
-        check_target(context, name)
-        channel = context.gate.storable(PubMsg(subject=name, reply=reply, data=message.data), name)
-        context.batches.publish(channel, reply, message.data)
+        if self.target is not None:
+            name, reply = self.target, message.reply
+        elif (letter := DeadLetter.decode(message.reply)) is not None:
+            name, reply = letter.channel, letter.reply
+        else:
+            raise RequestError("not a dead letter", field="reply", value=message.reply)
+        _check_target(self.port, name)
+        self.port.append(name, reply, message.data)
 
     def _reply_if_finished(self) -> None:
-        """Send the reply once the last chunk has been applied or refused.
-
-        `count` messages were republished, all with source sequences below `next`. `stopped` is the error that ended the
-        request early. It is unknown whether the messages from `next` to just before `uncertain` were also republished.
-        """
+        """Send the reply once the last chunk has been applied or refused."""
         if self._chunks_in_flight or not self._is_ended:
             return
-        answer: dict[str, object] = {
-            "count": self._count,
-            "next": self.next_seq,
-            "last": self.last_seq,
-            "damage": self._damage,
-        }
-        if self._reason:
-            answer["stopped"] = self._reason
-        if self._uncertain:
-            answer["uncertain"] = self._uncertain
-        self.done(answer)
-
-
-def check_target(context: DataContext, name: str) -> None:
-    """Raise RequestError if `name` is not a valid channel name, or if the channel belongs to another server."""
-    partition = context.subscriptions.partition
-    if not (names.is_channel(name) or name in context.store.state.channels):
-        raise RequestError(
-            f"channel cannot be {format_value(name)}, allowed: {CHANNEL_ALLOWED}", field="channel", value=name
+        self.running.remove(self)
+        self.done(
+            Republished(
+                count=self._count,
+                next=self.next_seq,
+                last=self.last_seq,
+                damage=self._damage,
+                stopped=self._reason,
+                uncertain=self._uncertain,
+            )
         )
-    if partition is not None and not partition.has(name):
+
+
+def _check_target(port: BrokerPort, name: str) -> None:
+    """Raise RequestError if `name` is not a valid channel name, or if the channel belongs to another server."""
+    if not (names.is_channel(name) or name in port.store.state.channels):
+        raise InvalidValueError("channel", name, CHANNEL_ALLOWED)
+    if not port.serves(name):
         raise RequestError(f"channel {format_value(name)} belongs to another server", field="channel", value=name)

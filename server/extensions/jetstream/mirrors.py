@@ -17,7 +17,7 @@ from server.extensions.jetstream.consumers import Progress, create_consumer
 from server.extensions.jetstream.mirror import Destination, Mirror
 from server.extensions.jetstream.source import POSITION_CHANNEL_PREFIX, Source
 from server.extensions.jetstream.status import MirrorOrSource
-from server.extensions.port import BrokerPort, Extension
+from server.extensions.port import BrokerPort, Extension, Handlers
 from server.nats.connection import ConnectOptions
 from server.nats.link import Link
 from server.protocol.stan_pb2 import PubMsg
@@ -119,6 +119,12 @@ class Mirrors(Extension):
         if mirror is not None:
             assert isinstance(mirror, Mirror)
             mirror.wake()
+
+    def data_handlers(self, port: BrokerPort) -> Handlers:
+        """Return the handlers of the operator's requests for JetStream."""
+        from server.extensions.jetstream.commands import handlers  # noqa: PLC0415  its models would slow every start
+
+        return handlers(port, self)
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
         """Return the running mirrors of existing channels, and all sources."""

@@ -13,7 +13,7 @@ from server.errors import RequestError
 from server.extensions.moves.context import ChannelNotOfferedError, Fields, MoveContext
 from server.extensions.moves.donor import Donor
 from server.extensions.moves.recipient import Recipient
-from server.extensions.port import Extension
+from server.extensions.port import BrokerPort, Extension, Handlers
 from server.nats.message import Message
 
 FORWARDED_PREFIX: Final = "passed."
@@ -33,6 +33,12 @@ class Moves(Extension):
 
     def __post_init__(self) -> None:
         self.donor, self.recipient = Donor(self.context), Recipient(self.context)
+
+    def data_handlers(self, port: BrokerPort) -> Handlers:
+        """Return the handler of the operator's request to move a channel."""
+        from server.extensions.moves.commands import handlers  # noqa: PLC0415  its models would slow every start
+
+        return handlers(port, self.donor)
 
     def recover(self) -> Iterator[None]:
         """Resume the outgoing moves, so that client requests for a released channel are buffered from the start."""

@@ -18,6 +18,7 @@ from server.broker.ingest.batches import Batches
 from server.broker.ingest.core import Core
 from server.broker.ingest.proposer import Proposer
 from server.broker.outgoing_requests import Requests
+from server.broker.requests.administration import Administration
 from server.broker.requests.awaiting_connect import EarlyRequests
 from server.broker.requests.channels import Channels
 from server.broker.requests.clients import Clients
@@ -199,8 +200,12 @@ class Components:
             on_backlog_changed=self.flow.update,
         )
         self.ports, self.listener, self.finish_iteration = ports, listener, shell.finish_iteration
+        admin = Administration(
+            state, shell, self.batches, self.channels, self.clients, self.departures, self.engine, self.subscriptions,
+            self.sweeper, self.unapplied,
+        )  # fmt: skip
         broker = BrokerPort(
-            options, store, core, self.batches, self.channels, self.gate, self.partition, outbox, self.requests,
-            listener.listen, self.applied.observers.append,
+            options, store, shell, admin, core, self.batches, self.channels, self.gate, self.partition, outbox,
+            self.requests, listener.listen, self.applied.observers.append,
         )  # fmt: skip
         self.extensions = ports.extensions(broker, self)

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from server.extensions.data_api.subjects import subject
 from server.protocol import stan_pb2 as pb
+from server.protocol.data_api import subject
 from store.entries.operations import Operation, ReleaseChannel
 from tests.simulation.moves.group import CLUSTER_ID, Ending
 from tests.simulation.moves.ledger import Publish

@@ -5,8 +5,8 @@ import json
 import math
 from typing import Final
 
-from server.extensions.data_api.subjects import subject
 from server.protocol import stan_pb2 as pb
+from server.protocol.data_api import subject
 from tests.simulation.moves.group import CLUSTER_ID
 from tests.simulation.moves.ledger import Publish, Reader
 from tests.simulation.moves.profile import CHANNELS, LISTS

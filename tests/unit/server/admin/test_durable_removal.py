@@ -3,13 +3,16 @@
 import pytest
 
 from server.admin.durable_removal import Criteria, choose
+from server.protocol.data_requests import DurableInfo
 
 NOW = 1000
 
 
 def durable(name, client="app", group="", *, since=1, refused=""):
     """An entry as the server sends it."""
-    return {"durable": name, "client": client, "group": group, "offline_since_ns": since, "refused": refused}
+    return "c", DurableInfo(
+        id=1, durable=name, client=client, group=group, unacked=0, unsent=0, offline_since_ns=since, refused=refused
+    )
 
 
 DURABLES = [durable("a"), durable("ab", "worker-1"), durable("a*"), durable("[a]?x"), durable("abc", "", "g")]
@@ -33,7 +36,7 @@ DURABLES = [durable("a"), durable("ab", "worker-1"), durable("a*"), durable("[a]
 )
 def test_patterns(wanted, names):
     """O653: only `*` is a wildcard, and a name that exists selects nothing else."""
-    assert [one["durable"] for one in choose(DURABLES, wanted, NOW).removed] == names
+    assert [one.durable for _, one in choose(DURABLES, wanted, NOW).removed] == names
 
 
 def test_only_durables_known_to_be_old_are_removed():
@@ -45,7 +48,7 @@ def test_only_durables_known_to_be_old_are_removed():
         durable("used", since=0, refused="is online"),
     ]
     selection = choose(durables, Criteria("c", "*", age_ns=100), NOW)
-    assert [one["durable"] for one in selection.removed] == ["old"]
+    assert [one.durable for _, one in selection.removed] == ["old"]
     assert selection.kept == {
         "offline for less than --offline-for": 1,
         "offline since an unknown time (remove without --offline-for)": 1,

@@ -13,6 +13,7 @@ from server.admin.republishing import republish
 from server.admin.retries import UnknownOutcomeError
 from server.errors import ServerError
 from server.protocol import responses
+from server.protocol.data_requests import CopyMessages, ReadMessages, ReplayDeadLetters
 
 
 def answer(count: int, behind: int, last: int, **more: object) -> dict[str, object]:
@@ -25,8 +26,8 @@ def asked(monkeypatch):
     script, requests = [], []
 
     class Data:
-        async def request(self, verb, **fields):
-            requests.append((verb, fields))
+        async def request(self, request):
+            requests.append(request)
             found = script.pop(0)
             while found == 0:
                 signal.raise_signal(signal.SIGINT)
@@ -35,7 +36,7 @@ def asked(monkeypatch):
                 raise found
             if isinstance(found, str):
                 raise ServerError(found)
-            return found
+            return request.parse_result(found)
 
     def run_requests(_place, run):
         try:
@@ -52,7 +53,8 @@ def describe_progress(count: int, behind: int, *, is_certain: bool) -> str:
 
 
 def run(*, is_repeatable: bool = False) -> tuple[int, bool]:
-    return republish(ClusterAddress(), "verb", describe_progress, is_repeatable=is_repeatable, channel="foo", first=1)
+    request = ReplayDeadLetters(channel="foo") if is_repeatable else CopyMessages(channel="foo", target="bar", first=1)
+    return republish(ClusterAddress(), request, describe_progress)
 
 
 def test_it_goes_on_where_the_last_request_ended(asked):
@@ -60,18 +62,16 @@ def test_it_goes_on_where_the_last_request_ended(asked):
     script, requests = asked
     script += [answer(4, 5, 9), answer(5, 10, 9)]
     assert run() == (9, True)
-    assert requests == [
-        ("verb", {"channel": "foo", "first": 1}),
-        ("verb", {"channel": "foo", "first": 5, "last": 9}),
-    ]
+    assert [(one.first, one.last) for one in requests] == [(1, None), (5, 9)]
 
 
 def test_what_does_no_harm_twice_goes_on_with_the_next_leader(asked):
     """The total includes the messages that the previous leader could not report."""
     script, requests = asked
-    script += [{"first": 3}, answer(2, 5, 9, stopped=responses.OUTCOME_UNKNOWN, uncertain=7), answer(2, 10, 9)]
+    script += [{"end": 9, "first": 3, "next": 3, "messages": []}]
+    script += [answer(2, 5, 9, stopped=responses.OUTCOME_UNKNOWN, uncertain=7), answer(2, 10, 9)]
     assert run(is_repeatable=True) == (7, True)
-    assert [verb for verb, _ in requests] == ["read.messages", "verb", "verb"]
+    assert [type(one) for one in requests] == [ReadMessages, ReplayDeadLetters, ReplayDeadLetters]
 
 
 def test_copy_continues_when_its_position_is_certain(asked):
@@ -79,7 +79,7 @@ def test_copy_continues_when_its_position_is_certain(asked):
     script, requests = asked
     script += [answer(4, 5, 9, stopped=responses.NOT_LEADER), answer(5, 10, 9)]
     assert run() == (9, True)
-    assert requests[1] == ("verb", {"channel": "foo", "first": 5, "last": 9})
+    assert requests[1].document() == {"channel": "foo", "target": "bar", "first": 5, "last": 9}
 
 
 def test_damage_is_named(asked, capsys):

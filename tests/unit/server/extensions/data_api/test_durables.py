@@ -3,7 +3,7 @@
 import pytest
 
 from raft.node.proposals import Applied
-from server.extensions.data_api import durables
+from server.extensions.data_api import durables, service
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.machine.state import FormerMember
@@ -303,7 +303,7 @@ def offline_since(leader):
 def test_the_time_of_going_offline_is_stored(leader, kind, is_connected):
     """It is the leader's time of the close, survives a restart, and is cleared when the durable is resumed."""
     me = left(leader, kind, is_connected=is_connected)
-    closed_ns = leader.leadership.components.extensions[-1].context.wall_ns()
+    closed_ns = ask(leader, "read.durables.all", channel="foo")["now_ns"]
     assert offline_since(leader) == closed_ns
     leader.loop.move(1)
     leader.stop()
@@ -375,8 +375,8 @@ def test_all_durables_are_listed_in_pages(leader, monkeypatch):
     assert names == [("d", "g"), ("d", ""), ("e", "")]
 
 
-def test_the_log_may_be_in_utc():
+def test_the_log_may_be_in_utc(monkeypatch):
     """O651: with `logtime_utc` the zone of the machine does not matter."""
+    monkeypatch.setattr(service, "local_to_unix_times", lambda reading_s: [reading_s + 3600])
     with leading(allow_data_requests=True, logtime_utc=True) as leader:
-        assert leader.leadership.components.extensions[-1].context.is_log_utc
         assert ask(leader, "read.log_time", reading=1_700_000_000) == [1_700_000_000]

@@ -59,6 +59,13 @@ def test_invalid_values_are_refused(leader):
                 assert error.startswith(f"{name} cannot be {json.dumps(value)}, allowed: "), verb
 
 
+def test_every_field_states_what_is_allowed(leader):
+    """O671: this includes the requests that are newer than the table above. `read.leader` accepts anything."""
+    for verb, (kind, _) in leader.leadership.components.extensions[-1].verbs.items():
+        for name in kind.model_fields.keys() - {"sender"} if verb != "read.leader" else ():
+            assert refusal(leader, verb, **{name: {}}).startswith(f"{name} cannot be {{}}, allowed: "), verb
+
+
 def test_duplicate_fields_are_refused(leader):
     """O671: JSON does not define which of the values applies."""
     for verb, fields in RELEASED.items():

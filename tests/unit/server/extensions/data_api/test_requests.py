@@ -4,6 +4,7 @@ import pytest
 
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
+from server.protocol.data_requests import MoveChannel, MoveStatus
 from tests.support.data_requests import answers, ask, refusal, send, send_bytes
 from tests.support.leader_harness import leading
 
@@ -67,7 +68,7 @@ def test_changes_are_logged(leader, caplog):
     fields = {"channel": "foo", "id": leader.channel("foo").channel_id}
     ask(leader, "change.channels.purge", **fields, first=3, **{"from": "ann@desk\nx"})
     refusal(leader, "change.channels.purge", channel="x" * 10**5, **{"from": "y" * 10**5})
-    first, second = [one.getMessage() for one in caplog.records if one.name == "server.extensions.data_api.requests"]
+    first, second = [one.getMessage() for one in caplog.records if one.name == "server.extensions.data_api.service"]
     assert first == (
         'data request: verb=change.channels.purge from="ann@desk\\nx"'
         ' request={"channel": "foo", "id": 1, "first": 3} result={"messages": 2, "first": 3}'
@@ -79,13 +80,12 @@ def test_changes_are_logged(leader, caplog):
 def test_waiting_is_logged_once_a_minute(leader, caplog):
     """O581: the tool that moves a channel polls for its progress."""
     caplog.set_level("INFO", "server.extensions.data_api")
-    leader.leadership.components.extensions[-1].verbs["change.slowly"] = lambda _request, done: done(
-        {"state": "moving"}
-    )
+    verbs = leader.leadership.components.extensions[-1].verbs
+    verbs[MoveChannel.verb] = MoveChannel, lambda _request, done: done(MoveStatus(state="moving"))
     for seconds in (0, 1, 58, 1):
         leader.loop.move(seconds)
-        ask(leader, "change.slowly", channel="foo")
-    assert [one.name for one in caplog.records].count("server.extensions.data_api.requests") == 2
+        ask(leader, "change.channels.move", channel="foo", to="eu")
+    assert [one.name for one in caplog.records].count("server.extensions.data_api.service") == 2
 
 
 def test_channels_are_divided_among_servers():

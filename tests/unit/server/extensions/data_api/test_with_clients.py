@@ -6,9 +6,9 @@ import random
 import pytest
 
 from server.config.model import StoreLimits
-from server.extensions.data_api.subjects import subject
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
+from server.protocol.data_api import subject
 from tests.support.leader_harness import CLUSTER_ID, Client, FakeLog, Leader, leading
 
 SEEDS = 60

@@ -22,7 +22,7 @@ import store
 from server.broker.delivery import engine, queue_group
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
-from server.extensions.data_api.subjects import subject
+from server.protocol.data_api import subject
 from server.runtime.time_slices import TIME_SLICE_NS
 from store.entries.operations import CloseClient
 from store.machine.state import Subscription

@@ -1,0 +1,267 @@
+"""The broker's operations that no client can request: delete or purge a channel, close a client, change a durable.
+
+Each either raises RequestError and changes nothing, or calls `done` with the result of its log entry.
+
+The log has no dedicated operations for durables, because nodes of earlier releases could not apply them. Each change is
+therefore composed of ordinary client operations in a single entry. If the durable's client is not connected, the same
+entry connects and closes a temporary client with its ID, so that client is never visible.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from server.broker.delivery.engine import Engine
+from server.broker.ingest.batches import Batches, Done
+from server.broker.requests.channels import Channels
+from server.broker.requests.clients import Clients
+from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST, Disconnects
+from server.broker.requests.subscriptions import Subscriptions
+from server.broker.requests.unapplied import Unapplied
+from server.broker.retention.sweeper import Sweeper
+from server.broker.shell import Shell
+from server.errors import RequestError
+from server.protocol import responses
+from server.protocol.data_api import format_value
+from server.protocol.stan_pb2 import SubscriptionRequest
+from server.protocol.tokens import new_token
+from store.entries.operations import (
+    CloseClient,
+    CloseSubscription,
+    ConnectClient,
+    Expire,
+    Operation,
+    Subscribe,
+    Unsubscribe,
+)
+from store.machine.state import Channel, Client, Group, Refusal, Result, State, Subscription, group_key
+
+NAMED_CLIENTS_MAX: Final = 5
+"""Maximum number of client IDs listed in the error that a durable queue group is online."""
+
+Durable = Subscription | Group
+
+
+@dataclass(slots=True)
+class Administration:
+    """Carries out an operator's changes, and keeps delivery, retention and client requests consistent with them."""
+
+    _state: State
+    _shell: Shell
+    _batches: Batches
+    _channels: Channels
+    _clients: Clients
+    _disconnects: Disconnects
+    _engine: Engine
+    _subscriptions: Subscriptions
+    _sweeper: Sweeper
+    _unapplied: Unapplied
+    _unproposed: dict[str, Done] = field(default_factory=dict)
+    """The callback of each channel deletion that is still stopping the channel's subscriptions."""
+
+    def __post_init__(self) -> None:
+        self._shell.at_end(self._refuse_unproposed)
+
+    def _refuse_unproposed(self) -> None:
+        while self._unproposed:
+            self._unproposed.popitem()[1](Refusal(responses.NOT_LEADER))
+
+    # ---- channels
+
+    def channel(self, name: str) -> Channel:
+        """Return the channel called `name`, or raise RequestError if it does not exist."""
+        channel = self._state.channels.get(name)
+        if channel is None:
+            raise RequestError(f"there is no channel {format_value(name)}", field="channel", value=name)
+        return channel
+
+    def channel_to_change(self, name: str, channel_id: int) -> Channel | None:
+        """Return the channel with this name and ID, or None. Raises RequestError while it is being deleted or moved."""
+        if name in self._channels.deleting:  # checked first: the store may show a deletion that is not durable yet
+            raise RequestError(responses.CHANNEL_IS_BEING_DELETED, field="channel", value=name)
+        channel = self._state.channels.get(name)
+        return channel if channel is not None and channel.channel_id == channel_id else None
+
+    def is_open(self, channel: Channel) -> bool:
+        """Return whether the channel still exists, and is not being deleted or moved."""
+        return self._channels.get(channel.name) is not None and channel.channel_id in self._state.channels_by_id
+
+    def delete_channel(self, channel: Channel, last: int | None, done: Done) -> None:
+        """Delete a channel with its messages and subscriptions (B336). Online subscribers receive nothing more.
+
+        If `last` is given, the deletion is refused unless the channel still ends at that sequence.
+        """
+        name = channel.name
+        live = self._channels.get(name)  # includes the messages that are not applied yet
+        now = channel.last_seq if live is None else live.seq
+        if last not in (None, now):
+            text = f"its last sequence is now {now}, not {last}: stop its publishers, or pass --yes"
+            raise RequestError(text, field="last", value=last)
+        self._channels.close(name)
+        self._unproposed[name] = done
+        cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
+        ending = self._unapplied.known_in(channel.channel_id)
+
+        def applied(result: Result) -> None:
+            self._engine.members_ended(dict.fromkeys(group_key(one) for one in ending if one.queue_group))
+            self._sweeper.deletion_decided(channel.channel_id)
+            done(result)
+
+        def steps() -> Iterator[None]:
+            for one in ending:
+                self._subscriptions.stop(one)
+                yield
+            del self._unproposed[name]
+            self._channels.delete(name, applied, cost=cost)
+
+        self._shell.schedule_in_slices(steps())
+
+    def purge(self, channel: Channel, ends: Iterator[int], done: Done) -> None:
+        """Remove a channel's oldest messages. `ends` yields its new first sequence for each log entry."""
+        self._sweeper.remove(channel, ends, done)
+
+    def remove_before(self, channel: Channel, first: int, done: Done) -> None:
+        """Remove a few messages, those below `first`, in the same log entry as whatever was just appended."""
+
+        def applied(result: Result) -> None:
+            if first and not isinstance(result, Refusal):
+                self._sweeper.limit_warnings.note_first_seq(channel)
+            done(result)
+
+        self._batches.add(Expire(channel.channel_id, first), applied)
+
+    # ---- clients
+
+    def client(self, client_id: str) -> Client:
+        """Return a connected client, or raise RequestError."""
+        client = self._unapplied.client(client_id)
+        if client is None:
+            raise RequestError(f"client {format_value(client_id)} is not connected", field="client", value=client_id)
+        return client
+
+    def close_client(self, client: Client, done: Done) -> None:
+        """Disconnect a client as if it had missed its heartbeats (B341)."""
+        self._disconnects.begin(client.client_id, done)
+
+    # ---- durables
+
+    def offline_durable(self, channel_name: str, key: int) -> Durable | None:
+        """Return the durable whose subscription or queue group ID is `key`, or None if it does not exist.
+
+        Raises RequestError if the durable is online.
+        """
+        channel, state, unapplied = self.channel(channel_name), self._state, self._unapplied
+        if key in channel.group_ids and state.groups[key].durable_name:
+            group = state.groups[key]
+            users = [one.client_id for one in group.members.values()]
+            if users or not unapplied.is_offline((channel.channel_id, group.durable_name, group.name)):
+                raise _in_use_error(f"{group.durable_name}:{group.name}", users)
+            return group
+        record = state.subscriptions.get(key) if key in channel.subscription_ids else None
+        if record is None or not record.durable_name or record.queue_group:
+            return None
+        current = unapplied.durable((record.client_id, channel.channel_id, record.durable_name))
+        if current is None:
+            return None
+        if isinstance(current, Subscribe) or current.is_online or unapplied.is_ending(current):
+            raise _in_use_error(record.durable_name, [record.client_id])
+        return record
+
+    def remove_durable(self, one: Durable, done: Done) -> None:
+        """Remove an offline durable permanently, as if its client had unsubscribed (B288)."""
+        self._propose(one, self._removal_operations(one, new_token()), done)
+
+    def reset_durable(self, one: Durable, start: SubscriptionRequest, done: Callable[[Refusal | int], None]) -> None:
+        """Recreate an offline durable at a new start position. `done` receives the sequence at which it resumes."""
+        name = self._state.channels_by_id[one.channel_id].name
+        live = self._channels.get(name)
+        if live is None:
+            raise RequestError(responses.CHANNEL_IS_BEING_DELETED, field="channel", value=name)
+        last_sent = self._subscriptions.resolve_start(start, live)
+        client_id = one.last_member.client_id or new_token() if isinstance(one, Group) else one.client_id
+        removal = self._removal_operations(one, client_id)
+        recreated = self._resubscribe(one, client_id, last_sent)
+        operations = [*removal, recreated, CloseSubscription(recreated.subscription_id)]
+        self._propose(one, operations, lambda result: done(result if isinstance(result, Refusal) else last_sent + 1))
+
+    def _removal_operations(self, one: Durable, client_id: str) -> list[Operation]:
+        """Return the operations that remove the durable `one`.
+
+        A queue group is removed when its last member unsubscribes, so `client_id` first joins the empty queue group.
+        """
+        if isinstance(one, Subscription):
+            return [Unsubscribe(one.subscription_id)]
+        member = self._resubscribe(one, client_id)
+        return [member, Unsubscribe(member.subscription_id)]
+
+    def _resubscribe(self, one: Durable, client_id: str, last_sent: int = 0) -> Subscribe:
+        """Build a Subscribe operation with the settings of the durable `one`, or of its last queue member."""
+        former = one.last_member if isinstance(one, Group) else one
+        return Subscribe(
+            subscription_id=self._unapplied.new_subscription_id(),
+            channel_id=one.channel_id,
+            client_id=client_id,
+            inbox=former.inbox,
+            ack_inbox=f"{self._subscriptions.ack_inbox_prefix}.{new_token()}",
+            durable_name=one.durable_name,
+            queue_group=one.name if isinstance(one, Group) else "",
+            max_in_flight=former.max_in_flight,
+            ack_wait_s=former.ack_wait_s,
+            last_sent=last_sent,
+        )
+
+    def _propose(self, one: Durable, operations: Sequence[Operation], done: Done) -> None:
+        """Replicate the `operations` that change a durable as one log entry.
+
+        Client requests that arrive in the meantime are validated as if the operations had already been applied.
+        """
+        unapplied, batches = self._unapplied, self._batches
+        created = [operation for operation in operations if isinstance(operation, Subscribe)]
+        temporary_client = self._temporary_client(created[0].client_id) if created else ""
+        endings = [member.ack_inbox for member in created]
+        for member in created:
+            unapplied.register(member)
+            unapplied.end(member.ack_inbox, is_removed=Unsubscribe(member.subscription_id) in operations)
+        if isinstance(one, Subscription):
+            unapplied.end(one.ack_inbox, is_removed=True)
+            endings.append(one.ack_inbox)
+
+        def applied(result: Result) -> None:
+            for member in created:
+                unapplied.registered(member)
+            for ack_inbox in endings:
+                unapplied.ended(ack_inbox)
+            if not isinstance(result, Refusal):
+                self._engine.forget(one.group_id if isinstance(one, Group) else one.subscription_id)
+            done(result)
+
+        # These operations share one entry, because a batch is not closed until the next loop iteration.
+        if temporary_client:
+            batches.add(ConnectClient(temporary_client, b"", "", 0, 0, 0))
+        for operation in operations[:-1]:
+            batches.add(operation)
+        batches.add(operations[-1], applied)
+        if temporary_client:
+            batches.add(CloseClient(temporary_client))
+
+    def _temporary_client(self, client_id: str) -> str:
+        """Return the ID of the client to connect temporarily so that its offline durable can be changed.
+
+        That is `client_id`, or "" if the client is already connected. Raises RequestError if the client is in the
+        middle of connecting or closing.
+        """
+        if self._unapplied.client(client_id) is not None:
+            return ""
+        if client_id in self._state.clients or client_id in self._clients.connecting:
+            text = f"client {format_value(client_id)} is connecting or closing: try again"
+            raise RequestError(text, field="client", value=client_id)
+        return client_id
+
+
+def _in_use_error(name: str, users: Sequence[str]) -> RequestError:
+    clients = ", ".join(map(format_value, users[:NAMED_CLIENTS_MAX])) + ", ..." * (len(users) > NAMED_CLIENTS_MAX)
+    return RequestError(
+        f"durable {format_value(name)} is online: used by {clients or 'a client that is joining now'}",
+        field="id",
+        value=name,
+    )

@@ -1,0 +1,144 @@
+"""Receives the data API's requests, validates each, passes it to its handler, and sends the reply."""
+
+import json
+import logging
+from collections.abc import Iterable, Mapping
+from functools import partial
+from typing import Any, Final, TypeGuard
+
+from server.clock import local_to_unix_times
+from server.config.channel_limits import is_literal
+from server.config.units import quote
+from server.errors import RequestError
+from server.extensions.data_api import channels, clients, durables, messages, republishing
+from server.extensions.port import BrokerPort, Extension, Handlers, Respond
+from server.nats.message import Message
+from server.protocol.data_api import Request, UnknownRequestError, format_value, subject
+from server.protocol.data_requests import (
+    MoveChannel,
+    MoveDurable,
+    MoveStatus,
+    ReadJetStream,
+    ReadLeader,
+    ReadLogTime,
+)
+from server.protocol.tokens import new_token
+from server.runtime.logs.output import RateLimit
+from store.machine.state import Refusal
+
+logger = logging.getLogger(__name__)
+
+CHANGE_PREFIX: Final = "change."
+"""The prefix of the verbs that modify data. Requests with these verbs are logged."""
+
+SENDER_MAX_CHARS: Final = 200
+"""Maximum number of characters of a request's `from` field that are logged."""
+
+MOVE_LOG_INTERVAL_NS: Final = 60_000_000_000
+"""Minimum interval between log lines about the same unfinished channel move, in nanoseconds.
+
+`stan-admin` polls a move several times a second.
+"""
+
+_NO_JETSTREAM: Final = "no JetStream mirror or source is configured: see `jetstream` in the configuration"
+
+UNAVAILABLE: Final[dict[type[Request[Any]], str]] = {
+    MoveChannel: "channel moves require partitioning with cluster groups",
+    ReadJetStream: _NO_JETSTREAM,
+    MoveDurable: _NO_JETSTREAM,
+}
+"""The refusal of each request that another extension handles, for a server that does not run that extension."""
+
+
+class DataApi(Extension):
+    """Serves `stan-admin`'s requests to read or change stored data, including those for the `others` extensions."""
+
+    def __init__(self, port: BrokerPort, others: Iterable[Extension]) -> None:
+        self._port = port
+        self._token = new_token()
+        self._move_log_limit = RateLimit(MOVE_LOG_INTERVAL_NS)
+        handlers: Handlers = {
+            ReadLeader: self._read_leader,
+            ReadLogTime: self._read_log_time,
+            **{kind: partial(_refuse, text) for kind, text in UNAVAILABLE.items()},
+        }
+        for module in (channels, clients, durables, messages, republishing):
+            handlers |= module.handlers(port)
+        for extension in others:
+            handlers |= extension.data_handlers(port)
+        self.verbs = {kind.verb: (kind, handler) for kind, handler in handlers.items()}
+
+    def listen(self) -> None:
+        """Receive every data API request for this cluster."""
+        self._port.listen(subject(self._port.options.cluster_id, ">"), self._handle)
+
+    def _handle(self, message: Message) -> None:
+        port = self._port
+        verb = message.subject.decode(errors="replace").removeprefix(subject(port.options.cluster_id, ""))
+        fields: dict[str, object] = {}
+
+        def done(result: object) -> None:
+            reply = {"error": result.text} if isinstance(result, Refusal) else {"result": request.dump_result(result)}
+            if verb.startswith(CHANGE_PREFIX):
+                self._log(verb, fields, reply, is_poll=isinstance(result, MoveStatus) and result.state == "moving")
+            payload = json.dumps(reply).encode()
+            if len(payload) > port.max_payload:  # NATS would close this server's connection
+                payload = json.dumps({"error": f"the reply exceeds NATS max_payload: {len(payload)} bytes"}).encode()
+            port.send(message.reply, payload)
+
+        try:
+            fields = _decode(message.payload)
+            if _is_one_channel(channel := fields.get("channel")) and not port.serves(channel):
+                return  # the server that has the channel replies
+            if verb not in self.verbs:
+                raise _bad_request(f"{UnknownRequestError.PREFIX}{quote(verb)}, allowed: {', '.join(self.verbs)}")
+            kind, handler = self.verbs[verb]
+            request = kind.parse(fields)
+            handler(request, done)
+        except RequestError as error:
+            done(Refusal(error.wire_text))
+
+    def _log(self, verb: str, fields: dict[str, object], reply: Mapping[str, object], *, is_poll: bool) -> None:
+        sender = str(fields.get("from", ""))[:SENDER_MAX_CHARS]
+        arguments = format_value({name: value for name, value in fields.items() if name != "from"})
+        if not is_poll or self._move_log_limit.admit(sender + arguments, self._port.shell.monotonic_ns()) is not None:
+            outcome = f"refused: {reply['error']}" if "error" in reply else format_value(reply["result"])
+            logger.info("data request: verb=%s from=%s request=%s result=%s", verb, quote(sender), arguments, outcome)
+
+    def _read_leader(self, request: ReadLeader, done: Respond[str | None]) -> None:
+        done(self._token if not self._port.options.partitioning or _is_one_channel(request.channel) else None)
+
+    def _read_log_time(self, request: ReadLogTime, done: Respond[list[int]]) -> None:
+        done([request.reading] if self._port.options.logtime_utc else local_to_unix_times(request.reading))
+
+
+def _is_one_channel(value: object) -> TypeGuard[str]:
+    return isinstance(value, str) and is_literal(value)
+
+
+def _refuse(text: str, _request: object, done: Respond[object]) -> None:
+    done(Refusal(text))
+
+
+def _decode(payload: bytes) -> dict[str, object]:
+    try:
+        request = json.loads(payload or b"{}", object_pairs_hook=_without_duplicates)
+    except (ValueError, RecursionError) as error:
+        raise _bad_request(f"request is not valid JSON: {error}") from error
+    if not isinstance(request, dict):
+        raise _bad_request("request is not a JSON object")
+    return request
+
+
+def _without_duplicates(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    """Build a JSON object, and reject a repeated key. By default the parser would silently keep its last value."""
+    fields: dict[str, object] = {}
+    for name, value in pairs:
+        if name in fields:
+            raise _bad_request(f"field {format_value(name)} is given twice, allowed: each field once")
+        fields[name] = value
+    return fields
+
+
+def _bad_request(text: str) -> RequestError:
+    return RequestError(text, field="request", value="")

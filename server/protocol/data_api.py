@@ -1,0 +1,175 @@
+"""The wire format of the data API, through which administration tools read and change stored data. Pure.
+
+A request is a JSON object on the subject of its verb. The reply is `{"result": …}` or `{"error": "text"}`. The server
+and `stan-admin` share one model for each request and result, in `server/protocol/data_requests.py`.
+"""
+
+import json
+from collections.abc import Callable, Mapping
+from functools import cache
+from typing import Annotated, Any, ClassVar, Final, Generic, Self, TypeAlias, TypeVar
+
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    ConfigDict,
+    Field,
+    TypeAdapter,
+    ValidationError,
+    WrapValidator,
+    model_validator,
+)
+
+from server.errors import RequestError, ServerError
+
+PREFIX: Final = "_STAN.data"
+
+VALUE_MAX_CHARS: Final = 200
+"""Maximum number of characters of a value that appear in an error message or log line."""
+
+INTEGER_MAX: Final = 2**63 - 1
+
+Result = TypeVar("Result")
+
+
+def subject(cluster_id: str, verb: str) -> str:
+    """Return the NATS subject on which the leader or a standalone server receives requests of the type `verb`."""
+    return f"{PREFIX}.{cluster_id}.{verb}"
+
+
+def format_value(value: object) -> str:
+    """Return `value` as JSON for an error message or log line, truncated to VALUE_MAX_CHARS characters."""
+    line = json.dumps(value)
+    return line if len(line) <= VALUE_MAX_CHARS else f"{line[:VALUE_MAX_CHARS]}..."
+
+
+def allowed_sequences(channel: str, first: int, last: int) -> str:
+    """Describe the valid sequences of a channel that stores `first` to `last`, for use in an error message."""
+    if first > last:
+        return f"none, since channel {format_value(channel)} is empty"
+    return f"{first} to {last}, the sequences in channel {format_value(channel)}"
+
+
+class InvalidValueError(RequestError):
+    """A field of a request is invalid. The message names the field, its value and the allowed values."""
+
+    def __init__(self, name: str, value: object, allowed: str) -> None:
+        super().__init__(f"{name} cannot be {format_value(value)}, allowed: {allowed}", field=name, value=value)
+
+    def __str__(self) -> str:
+        return self.wire_text
+
+
+class UnknownRequestError(ServerError):
+    """The server does not know a request, because it is older than the tool."""
+
+    PREFIX: Final = "unknown request "
+    """The start of that refusal in every release."""
+
+
+def allowed(description: str) -> WrapValidator:
+    """Return the annotation that describes a field's valid values, for the error when a value has another form."""
+
+    def check(value: object, validate: Callable[[object], object]) -> object:
+        try:
+            return validate(value)
+        except ValidationError:
+            raise ValueError(description) from None
+
+    return WrapValidator(check)
+
+
+def _not_blank(value: str) -> str:
+    if not value.strip():
+        raise ValueError("a string that is not empty or all whitespace")
+    return value
+
+
+Text: TypeAlias = Annotated[str, allowed("a string"), AfterValidator(_not_blank)]
+Number: TypeAlias = Annotated[int, Field(ge=0, le=INTEGER_MAX), allowed("a non-negative integer")]
+Flag: TypeAlias = Annotated[bool, allowed("true, false")]
+
+
+class Reply(BaseModel):
+    """Base class of the objects in a result. A field that has its default value is not sent.
+
+    A field that was added after a release needs a default, because older servers omit it. Unknown fields from a newer
+    server are kept, so that `--json` shows them.
+    """
+
+    model_config = ConfigDict(strict=True, extra="allow", defer_build=True)
+
+    def document(self, *omitted: str) -> dict[str, Any]:
+        """Return the JSON object as it is sent, without the fields named in `omitted`."""
+        return self.model_dump(exclude_defaults=True, exclude=set(omitted))
+
+
+class Request(BaseModel, Generic[Result]):
+    """Base class of the requests. The type argument is the type of the result.
+
+    The type of each field must have an `allowed` annotation, as `Text`, `Number` and `Flag` do. Constructing a request
+    with an invalid value raises InvalidValueError.
+    """
+
+    model_config = ConfigDict(frozen=True, strict=True, extra="forbid", defer_build=True)
+
+    verb: ClassVar[str]
+    """The end of the subject. It begins with `read.` or `change.`, so that NATS permissions can grant read access."""
+    is_idempotent: ClassVar[bool] = False
+    """Whether repeating the change has no further effect, so that it may be retried when its outcome is unknown."""
+
+    sender: Text | None = Field(default=None, validation_alias="from")
+    """The operator's name for the server's log, because NATS does not identify senders."""
+
+    @model_validator(mode="wrap")
+    @classmethod
+    def _explain(cls, fields: object, validate: Callable[[object], Self]) -> Self:
+        try:
+            return validate(fields)
+        except ValidationError as error:
+            first = min(error.errors(), key=lambda one: one["input"] is ...)  # a wrong value before a missing one
+            value = None if first["input"] is ... else first["input"]
+            raise InvalidValueError(str(first["loc"][0]), value, str(first["ctx"]["error"])) from None
+
+    @classmethod
+    def parse(cls, fields: Mapping[str, object]) -> Self:
+        """Validate the JSON object of a request, which is untrusted input (O671). Raises RequestError.
+
+        An unknown field or a null is refused, because the default that would apply instead may select more data.
+        """
+        names = [*(name for name in cls.model_fields if name != "sender"), "from"]
+        for name, value in fields.items():
+            if name not in names and cls.model_config["extra"] == "forbid":
+                text = f"unknown field {format_value(name)}, allowed: {', '.join(names)}"
+                raise RequestError(text, field=name, value=value)
+        # No type accepts the ellipsis, so a null or a missing field gets the same error as a value of the wrong type.
+        checked = [
+            name for name in names if name in fields or (name != "from" and cls.model_fields[name].is_required())
+        ]
+        return cls.model_validate({name: ... if fields.get(name) is None else fields[name] for name in checked})
+
+    def document(self) -> dict[str, Any]:
+        """Return the JSON object to send. It has only the fields that were set, since older servers lack newer ones."""
+        return self.model_dump(exclude_unset=True, exclude_none=True)
+
+    def dump_result(self, result: Result) -> object:
+        """Convert a result of this request to a JSON value."""
+        return _result_type(type(self)).dump_python(result, exclude_defaults=True)
+
+    def parse_result(self, value: object) -> Result:
+        """Convert the JSON value in a reply to this request's result. Raises ServerError if it has another form."""
+        try:
+            result: Result = _result_type(type(self)).validate_python(value)
+        except ValidationError as error:
+            first = error.errors()[0]
+            name = ".".join(map(str, ("result", *first["loc"])))
+            problem = "is missing" if first["type"] == "missing" else f"cannot be {format_value(first['input'])}"
+            raise ServerError(f"unrecognised reply to {self.verb}: {name} {problem}") from None
+        return result
+
+
+@cache
+def _result_type(request: type[BaseModel]) -> TypeAdapter[Any]:
+    (base,) = request.__bases__
+    assert issubclass(base, Request)
+    return TypeAdapter(base.__pydantic_generic_metadata__["args"][0])

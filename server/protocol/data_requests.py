@@ -1,0 +1,356 @@
+"""The requests of the data API and their results. Field names are JSON keys, and never change. Pure.
+
+Times are in Unix nanoseconds. With partitioning, only the server that has a request's `channel` replies.
+"""
+
+from typing import Annotated, Literal, get_args
+
+from pydantic import ConfigDict, Strict, StrictInt
+
+from server.protocol.data_api import INTEGER_MAX, Flag, Number, Reply, Request, Text, allowed
+
+# ---- the server
+
+
+class ReadLeader(Request[str | None]):
+    """Requests a random token that changes with every new leader, so that a tool can detect a leader change (O643).
+
+    The result is null if several servers reply, as they do with partitioning unless `channel` names a single channel.
+    """
+
+    verb = "read.leader"
+    model_config = ConfigDict(extra="ignore")
+    channel: object = None
+
+
+class ReadLogTime(Request[list[StrictInt]]):
+    """Requests the Unix times, in seconds, that a timestamp in the server's text log can denote (O651).
+
+    Log timestamps have no UTC offset. Around a daylight saving change, there may be no result or two.
+    """
+
+    verb = "read.log_time"
+    channel: Text | None = None
+    reading: Number
+    """The logged time, in seconds as if it were UTC."""
+
+
+# ---- channels
+
+
+class ChannelInfo(Reply):
+    """A channel, and the preview of a purge."""
+
+    name: str
+    id: int
+    messages: int
+    bytes: int
+    first: int
+    last: int
+    subscriptions: int
+    online: int
+    group: str | None = ""
+    """The cluster group that has the channel, None without cluster groups, or "" if the server does not report it."""
+    first_kept: int
+    """The first sequence that would remain after the purge."""
+
+
+class ChannelPage(Reply):
+    """Channels in the order of their IDs. If `is_cut` is set, more follow."""
+
+    channels: list[ChannelInfo]
+    is_cut: bool
+
+
+class ReadChannels(Request[ChannelPage]):
+    """Requests the channels that match `channel`, a name or a pattern, and whose IDs are above `after`.
+
+    At most one field selects the purge to preview: `keep` the newest messages, or remove those `before` a time or up
+    `to` a sequence.
+    """
+
+    verb = "read.channels"
+    channel: Text
+    after: Number = 0
+    keep: Number | None = None
+    before: Number | None = None
+    to: Number | None = None
+
+
+class Deleted(Reply):
+    """What a deleted channel held. Both numbers are 0 if it had already been deleted."""
+
+    messages: int
+    subscriptions: int
+
+
+class DeleteChannel(Request[Deleted]):
+    """Deletes a channel with its messages and subscriptions (B336), unless it was recreated and has another `id`."""
+
+    verb = "change.channels.delete"
+    is_idempotent = True
+    channel: Text
+    id: Number
+    last: Number | None = None
+    """The deletion is refused unless the channel still ends at this sequence."""
+
+
+class Purged(Reply):
+    """The number of messages removed, and the channel's new first sequence."""
+
+    messages: int
+    first: int
+    is_deleted: bool = False
+
+
+class PurgeChannel(Request[Purged]):
+    """Removes a channel's messages below the sequence `first`. A large purge takes several requests."""
+
+    verb = "change.channels.purge"
+    is_idempotent = True
+    channel: Text
+    id: Number
+    first: Number
+
+
+class MoveStatus(Reply):
+    """The progress of a channel move. Only `state` is sent once the channel is in the requested cluster group."""
+
+    state: str
+    """`moving` or `here`."""
+    first: int | None = None
+    last: int | None = None
+    copied: int | None = None
+    """The last sequence that the recipient has."""
+    trouble: str | None = None
+    """The error that currently delays the move."""
+
+
+class MoveChannel(Request[MoveStatus]):
+    """Starts moving a channel to the cluster group `to`, or polls that move. Naming its own group cancels a move."""
+
+    verb = "change.channels.move"
+    channel: Text
+    to: Text
+
+
+# ---- clients
+
+
+class ClientInfo(Reply):
+    """A connected client."""
+
+    subscriptions: int
+
+
+class ReadClient(Request[ClientInfo]):
+    """Looks up a connected client."""
+
+    verb = "read.clients"
+    client: Text
+
+
+class CloseClient(Request[ClientInfo]):
+    """Disconnects a client as if it had missed its heartbeats (B341). It notices at its next ping (B71)."""
+
+    verb = "change.clients.close"
+    client: Text
+
+
+# ---- messages
+
+
+class MessagePage(Reply):
+    """Messages `first` to just before `next`, of a range that ends at `end`."""
+
+    end: int
+    size: int = 0
+    """The total size of a message that is too large for one reply. `messages` then holds a fragment of it."""
+    first: int
+    next: int
+    messages: list[str]
+    """The stored encoding of each message, in base64."""
+    damage: str | None = None
+    """The error, if the messages are corrupted and therefore missing."""
+
+
+class ReadMessages(Request[MessagePage]):
+    """Requests at most `count` stored messages, up to the sequence `to`.
+
+    The range starts at the sequence `first`, or at the first message not older than `since`, or covers the newest
+    `last` messages.
+    """
+
+    verb = "read.messages"
+    model_config = ConfigDict(extra="ignore")
+    channel: Text
+    first: Number | None = None
+    since: Number | None = None
+    last: Number = INTEGER_MAX
+    to: Number = INTEGER_MAX
+    count: Number | None = None
+    offset: Number = 0
+    """The byte at which the fragment of a large message starts."""
+
+
+class Republished(Reply):
+    """The progress of a copy or replay: `count` messages were republished, all with sequences below `next`."""
+
+    count: int
+    next: int
+    last: int
+    damage: list[Annotated[tuple[int, int, str], Strict(False)]]
+    """The first and last sequence, and the error, of each corrupted range that was skipped."""
+    stopped: str = ""
+    """The error that ended the request early."""
+    uncertain: int = 0
+    """It is unknown whether the messages from `next` to just before this sequence were also republished."""
+
+
+class CopyMessages(Request[Republished]):
+    """Republishes messages `first` to `last` to `target`, which may be the same channel, for a limited time."""
+
+    verb = "change.messages.copy"
+    channel: Text
+    target: Text
+    first: Number = 1
+    last: Number | None = None
+
+
+class ReplayDeadLetters(Request[Republished]):
+    """Moves the dead letters up to the sequence `last` back to their original channels, for a limited time."""
+
+    verb = "change.dead_letters.replay"
+    is_idempotent = True
+    channel: Text
+    first: Number | None = None
+    """Ignored, because messages can be removed only from the start of a channel."""
+    last: Number | None = None
+
+
+# ---- durables
+
+
+class DurableInfo(Reply):
+    """A durable of a `client`, or a durable queue `group`. The other of the two names is empty."""
+
+    id: int
+    durable: str
+    client: str
+    group: str
+    unacked: int
+    unsent: int
+    offline_since_ns: int | None = None
+    """The time at which it went offline, or 0 if that is unknown."""
+    refused: str
+    """The error with which a change would be refused, or ""."""
+    skipped: int | None = None
+    """The number of unacknowledged or unsent messages that the previewed reset would skip."""
+    repeated: int | None = None
+    """The number of messages that the previewed reset would deliver again."""
+
+
+class ReadDurables(Request[list[DurableInfo]]):
+    """Requests the durables named `durable` or, as monitoring shows queue groups, `durable:group`."""
+
+    verb = "read.durables"
+    channel: Text
+    durable: Text
+    client: Text | None = None
+    group: Text | None = None
+    next: Number | None = None
+    """The sequence of a reset to preview."""
+
+
+class DurablePage(Reply):
+    """Durables in the order of their IDs, and the leader's current time. If `is_cut` is set, more may follow."""
+
+    durables: list[DurableInfo]
+    is_cut: bool
+    now_ns: int
+
+
+class ReadAllDurables(Request[DurablePage]):
+    """Requests a channel's durables whose IDs are above `after`."""
+
+    verb = "read.durables.all"
+    channel: Text
+    after: Number = 0
+
+
+class Removed(Reply):
+    """The number of durables removed: 0 if the durable did not exist."""
+
+    removed: int
+
+
+class RemoveDurable(Request[Removed]):
+    """Removes an offline durable, as if its client had unsubscribed (B288)."""
+
+    verb = "change.durables.remove"
+    is_idempotent = True
+    channel: Text
+    id: Number
+    offline_since_ns: Number | None = None
+    """The change is refused if the durable went offline at another time, because it was then used in the meantime."""
+
+
+class Repositioned(Reply):
+    """The sequence at which a durable resumes."""
+
+    next: int
+
+
+Position = Literal["first", "last", "new", "sequence", "time"]
+
+
+class ResetDurable(Request[Repositioned]):
+    """Recreates an offline durable at a new position, with a new ID and without its pending messages."""
+
+    verb = "change.durables.reset"
+    is_idempotent = True
+    channel: Text
+    id: Number
+    to: Annotated[Position, allowed(", ".join(get_args(Position)))]
+    value: Number | None = None
+    """The sequence or the time, if `to` names one of these."""
+    offline_since_ns: Number | None = None
+    """See RemoveDurable."""
+
+
+# ---- JetStream
+
+
+class CopyInfo(Reply):
+    """The status of one mirror or source. `server/extensions/jetstream/status.py` describes the fields."""
+
+    channel: str
+    stream: str
+    direction: str
+    last_sequence: int
+    lag: int | None
+    trouble: str
+
+
+class ReadJetStream(Request[list[CopyInfo]]):
+    """Requests the status of all mirrors and sources."""
+
+    verb = "read.jetstream"
+    model_config = ConfigDict(extra="ignore")
+
+
+class ConsumerInfo(Reply):
+    """A JetStream consumer, and the sequence at which it resumes."""
+
+    consumer: str
+    stream: str
+    next: int
+
+
+class MoveDurable(Request[ConsumerInfo]):
+    """Replaces an offline durable with a JetStream consumer at the same position. With `keep`, the durable stays."""
+
+    verb = "change.jetstream.move"
+    channel: Text
+    id: Number
+    keep: Flag = False

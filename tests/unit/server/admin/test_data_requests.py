@@ -1,0 +1,55 @@
+"""How `stan-admin` handles the replies of other releases, and arguments that no request can carry."""
+
+import json
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import pytest
+from typer.testing import CliRunner
+
+from server.admin import data_requests
+from server.admin.main import app
+
+DURABLE = {"id": 7, "durable": "d", "client": "me", "group": "", "unacked": 1, "unsent": 2}
+"""A durable as release 0.2.0 describes it, apart from `refused`."""
+
+
+@pytest.fixture
+def server(monkeypatch):
+    """A server that replies with `results[verb]`, does not know other verbs, and records the `requests`."""
+    server = SimpleNamespace(results={}, requests={})
+
+    async def request_once(_link, subject, payload, _timeout_s):
+        verb = subject.split(".", 3)[3]
+        server.requests[verb] = {name: value for name, value in json.loads(payload).items() if name != "from"}
+        return json.dumps({"result": server.results[verb]} if verb in server.results else {"error": "unknown request "})
+
+    link = SimpleNamespace(connection=SimpleNamespace(client=""))
+    monkeypatch.setattr(data_requests, "connected", lambda *_: nullcontext(link))
+    monkeypatch.setattr(data_requests, "request_once", request_once)
+    return server
+
+
+@pytest.mark.parametrize("newer", [{}, {"offline_since_ns": 0, "colour": ["red"]}])
+def test_older_and_newer_servers(server, newer):
+    """O705: `--json` shows what the server sent, and the change has only fields that the server knows."""
+    server.results = {"read.durables": [DURABLE | newer | {"refused": ""}], "change.durables.remove": {"removed": 1}}
+    done = CliRunner().invoke(app, ["durables", "rm", "foo", "d", "--yes", "--json"])
+    assert json.loads(done.stdout) == DURABLE | newer
+    known = {"offline_since_ns": 0} if newer else {}
+    assert server.requests["change.durables.remove"] == {"channel": "foo", "id": 7} | known
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        (["durables", "rm", "foo", "d"], 'unrecognised reply to read.durables: result.0.id cannot be "7"'),
+        (["jetstream", "status"], "unrecognised reply to read.jetstream: result.0.channel is missing"),
+        (["messages", "get", "foo", str(2**63)], f"first cannot be {2**63}, allowed: a non-negative integer"),
+    ],
+)
+def test_invalid_values_are_reported_on_one_line(server, words, error):
+    """O705: no value is converted to another type."""
+    server.results = {"read.durables": [DURABLE | {"id": "7", "refused": ""}], "read.jetstream": [{}]}
+    done = CliRunner().invoke(app, words)
+    assert (done.exit_code, done.stderr) == (1, f"stan-admin: {error}\n")
