@@ -31,6 +31,9 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     """The PySyncObj instance of one node. Only `Consensus` uses it."""
 
     _SyncObj__otherNodes: set[PeerNode]
+    _SyncObj__raftElectionDeadline: float
+    _SyncObj__newAppendEntriesTime: float
+    _SyncObj__transferInProgress: bool
 
     def __init__(
         self,
@@ -125,11 +128,11 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     def is_taking_over(self) -> bool:
         """Return whether the leader has asked this node to take over leadership."""
-        return cast("bool", self._SyncObj__transferInProgress)
+        return self._SyncObj__transferInProgress
 
     def next_heartbeat_s(self) -> float:
         """Return the clock time at which the leader must send its next heartbeats."""
-        return cast("float", self._SyncObj__newAppendEntriesTime)
+        return self._SyncObj__newAppendEntriesTime
 
     def _on_state_changed(self, old: int, new: int) -> None:
         self.role = _ROLES[new]
