@@ -1,18 +1,21 @@
-"""The invariants that are checked while the cluster runs. The numbers refer to the reliability specification.
+"""The invariants of one Raft cluster, which are checked while it runs. The numbers refer to the specification.
 
-- R1, R2, R5: checked at the end by comparing the proposals with the log (`proposals`).
-- R6: every node has the same hash chain at the same index, across restarts and snapshots.
+- R6: nodes apply the same entries, and their stores are equal at equal indexes, across restarts and snapshots.
 - R7: a term has at most one leader, and two nodes never serve with a quorum's confirmation at the same time.
 - R8: a vote or an acknowledgement leaves a node only when the state that it asserts is on that node's disk.
 - Raft: a new leader has every entry committed before its term. Committed entries are durable on a quorum and are never
-  revoked. Entries are applied once and in order (`machine`). The commit index never decreases.
+  revoked. The commit index never decreases.
+- R20: the log in memory and the data in flight are bounded.
 """
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from contextlib import closing
+from itertools import chain
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raft.consensus.sender import APPEND_BYTES, WINDOW_BYTES
 from raft.engine import Role
+from raft.engine.apply_feed import APPLY_ENTRIES_MAX
 from raft.errors import WireError
 from raft.journal.trailing import TRAILING_BYTES_MAX
 from raft.membership import Member
@@ -20,12 +23,19 @@ from raft.messages import AppendResponse, Message, VoteRequest, VoteResponse
 from raft.peers.frame import MAC_BYTES, Frame, FrameKind, decode_frame
 from raft.peers.wire import decode
 from raft.state_machine import CommittedEntry
+from server.protocol.stan_pb2 import MsgProto
+from store.entries import block
+from store.entries.operations import AdoptChannel, DeleteChannel, ReceiveChannel, ReleaseChannel
+from store.machine.state import Block
+from tests.support.store_digest import digest, digest_state
 
 from .disk import first_known_index
-from .host import Process, World
-from .proposals import Proposals
-from .sizes import HUGE_BYTES, OUTSTANDING_MAX_BYTES
+from .host import Process
+from .stores import offline_store
 from .violation import ViolationError
+
+if TYPE_CHECKING:
+    from .group import Group
 
 SMALL_BYTES: Final = 1024
 """Frames above this size carry neither votes nor acknowledgements, bytes."""
@@ -36,61 +46,57 @@ COMPARED_ENTRIES: Final = 50
 STATISTICS_EVERY: Final = 64
 """The number of callbacks between two checks of a process's statistics, which are expensive."""
 
+DIGEST_EVERY: Final = 16
+"""States are compared at multiples of this index, because a digest costs more than applying an entry."""
 
-MEMORY_MAX_BYTES: Final = TRAILING_BYTES_MAX + WINDOW_BYTES + 4 * OUTSTANDING_MAX_BYTES
+ENTRY_MAX_BYTES: Final = 3_000_000
+"""More than the largest entry that the simulated clients cause."""
+
+MEMORY_MAX_BYTES: Final = TRAILING_BYTES_MAX + WINDOW_BYTES + 32 * 1024 * 1024
 """The bound on a log's size: its tail, plus entries in flight or waiting to be committed, applied or written."""
+
+STEPS: Final = (ReceiveChannel, ReleaseChannel, AdoptChannel, DeleteChannel)
+"""The operations that record a channel move in the log."""
 
 
 class Canonical(NamedTuple):
     """The first entry applied at an index, and the term of the node that applied it."""
 
-    term: int
-    chain: int
+    entry: CommittedEntry
     committed_term: int
-    proposal: int | None
 
 
 class Checks:
-    """Observes every event of the simulation, and raises ViolationError if an invariant is broken."""
+    """Observes every event of a cluster group, and raises ViolationError if an invariant is broken."""
 
-    def __init__(self, world: World, proposals: Proposals) -> None:
-        self._world = world
-        self.proposals = proposals
-        self.log: list[Canonical | None] = [None]
-        """The applied entries by index. Element 0 is unused."""
-        self.leaders: dict[tuple[bytes, int], Member] = {}
-        self._seen: dict[Process, tuple[Role, int]] = {}
+    def __init__(self, group: "Group") -> None:
+        self._group = group
+        self.log: list[Canonical] = []
+        """The applied entries, from index 1."""
+        self._leaders: dict[tuple[bytes, int], Member] = {}
+        self._seen: dict[Process, tuple[Role, int, bool]] = {}
         self._commit: dict[Process, int] = {}
         self._calls = 0
-        self.election_count = 0
-        self.trace: list[str] | None = None
+        self._states: dict[int, str] = {}
+        """Digests of the state without the messages, by index."""
+        self._loaded: list[tuple[int, str, str]] = []
+        """The index, the complete digest and the node ID of each store that was read from a file."""
         self.watch: Callable[[Process, str, Message], None] = lambda process, destination, message: None
         """Called with every small outgoing message and its destination."""
 
-    # ---- Observer
+    # ---- outgoing messages
 
-    def note(self, text: str) -> None:
-        """A line for the trace."""
-        if self.trace is not None:
-            self.trace.append(f"{self._world.time.now:11.6f} {text}")
-
-    def failed(self, process: Process, error: BaseException) -> None:
-        """Fail the run: no simulated fault justifies a fatal error on a node."""
-        if isinstance(error, ViolationError):
-            raise error
-        raise ViolationError("node failed", f"{process.host.node_id}: {type(error).__name__}: {error}") from error
-
-    def leads(self, process: Process, term: int) -> None:
-        """Record that a node has started serving."""
-        self.after_call(process)
-        if process.node.role is not Role.LEADER or process.node.term != term:
-            raise ViolationError("R7", f"{process.host.node_id} serves in term {term} without leading it")
-
-    def sends(self, process: Process, data: bytes) -> None:
+    def sends(self, process: Process, subject: str, data: bytes) -> None:
         """R8: check that the state asserted by an outgoing message is on this node's disk."""
-        if len(data) > SMALL_BYTES:
-            return
-        frame = _frame_of(data, is_authenticated=self._world.secret is not None)
+        if len(data) <= SMALL_BYTES and subject.rpartition(".")[2] in self._group.hosts:
+            try:
+                self._check_frame(
+                    process, decode_frame(data[:-MAC_BYTES] if process.world.profile.has_secret else data)
+                )
+            except ViolationError as error:
+                process.world.time.fail(error)
+
+    def _check_frame(self, process: Process, frame: Frame) -> None:
         if frame.header.kind is not FrameKind.DATA or frame.header.fragment_count != 1:
             return
         try:
@@ -117,7 +123,7 @@ class Checks:
 
     def _key_of(self, node_id: str) -> set[str]:
         """The keys that a node has had."""
-        return {member.key for member in self._world.journals if member.node_id == node_id}
+        return {member.key for member in self._group.journals if member.node_id == node_id}
 
     def _check_acknowledgement(self, process: Process, message: AppendResponse) -> None:
         last = message.next_index - 1
@@ -146,21 +152,22 @@ class Checks:
     def after_call(self, process: Process) -> None:
         """Check the state that a callback can change: role, term, serving nodes and commit index."""
         node = process.node
-        seen = (node.role, node.term)
-        if self._seen.get(process) != seen:
+        seen, before = (node.role, node.term, node.is_serving), self._seen.get(process, ())
+        if before != seen:
             self._seen[process] = seen
-            if seen[0] is Role.LEADER:
-                self._elected(process, seen[1])
+            if node.role is Role.LEADER and before[:2] != seen[:2]:
+                self._elected(process, node.term)
+            if node.is_serving:
+                if node.role is not Role.LEADER:
+                    raise ViolationError("R7", f"{process.host.node_id} serves in term {node.term} without leading it")
+                process.moment("leading")
         if node.is_serving and not process.is_stopping and node.is_confirmed:
-            for host in self._world.hosts.values():
-                other = host.process
-                if other is None or other is process or other.is_stopping:
-                    continue
-                if other.node.is_serving and other.node.is_confirmed:
+            for other in self._group.running():
+                if other is not process and not other.is_stopping and other.node.is_serving and other.node.is_confirmed:
                     raise ViolationError(
                         "R7",
-                        f"{process.host.node_id} in term {node.term} and {host.node_id} in term {other.node.term}"
-                        " both serve",
+                        f"{process.host.node_id} in term {node.term} and {other.host.node_id} in term"
+                        f" {other.node.term} both serve",
                     )
         self._calls += 1
         if self._calls % STATISTICS_EVERY == 0:
@@ -180,33 +187,32 @@ class Checks:
                 f"{process.host.node_id} keeps {statistics.journal_bytes_in_memory} bytes; allowed: {MEMORY_MAX_BYTES}",
             )
         for peer in statistics.peers:
-            if peer.in_flight_bytes > WINDOW_BYTES + HUGE_BYTES + APPEND_BYTES:
+            if peer.in_flight_bytes > WINDOW_BYTES + ENTRY_MAX_BYTES + APPEND_BYTES:
                 raise ViolationError(
                     "R20", f"{process.host.node_id} has {peer.in_flight_bytes} bytes under way to {peer.node_id}"
                 )
 
     def _elected(self, process: Process, term: int) -> None:
         """Check that the term has one leader (R7), and that it has every entry committed in earlier terms."""
-        self.election_count += 1
-        self.note(f"{process.host.node_id}: leads term={term}")
+        process.world.counts["elections"] += 1
         member = process.host.member
         configuration = process.node.configuration
         genesis = b"" if configuration is None else configuration.genesis  # what was formed in vain is another cluster
-        other = self.leaders.setdefault((genesis, term), member)
+        other = self._leaders.setdefault((genesis, term), member)
         if other != member:
             raise ViolationError("R7", f"term {term} has two leaders: {other.key} and {member.key}")
         log, checked = process.log, 0
         first, last = log[0][1], log[-1][1]
-        for index in range(len(self.log) - 1, first_known_index(log[:2]) - 1, -1):
-            known = self.log[index]
-            if known is None or known.committed_term >= term:
+        for index in range(len(self.log), max(first_known_index(log[:2]), 1) - 1, -1):
+            known = self.log[index - 1]
+            if known.committed_term >= term:
                 continue
-            if index > last or log[index - first][2] != known.term:
+            if index > last or log[index - first][2] != known.entry.term:
                 found = "nothing" if index > last else f"an entry of term {log[index - first][2]}"
                 raise ViolationError(
                     "leader completeness",
                     f"{process.host.node_id} leads term {term} with {found} at {index}; committed in term"
-                    f" {known.committed_term}: an entry of term {known.term}",
+                    f" {known.committed_term}: an entry of term {known.entry.term}",
                 )
             checked += 1
             if checked == COMPARED_ENTRIES:
@@ -214,31 +220,40 @@ class Checks:
 
     # ---- what is applied
 
-    def applied(self, process: Process, entry: CommittedEntry, chain: int) -> None:
+    def applied(self, process: Process, entry: CommittedEntry) -> None:
         """Check R6. If a leader is the first to apply the entry, also check that it is durable on a quorum."""
-        index = entry.index
-        while len(self.log) <= index:
-            self.log.append(None)
-        known = self.log[index]
-        if known is not None:
-            if (known.term, known.chain) != (entry.term, chain):
-                raise ViolationError(
-                    "R6",
-                    f"{process.host.node_id} applies an entry of term {entry.term} at {index},"
-                    " applied before was one of"
-                    f" term {known.term}" + (" with the same chain" if known.chain == chain else ""),
-                )
-            return
-        node = process.node
-        self.log[index] = Canonical(entry.term, chain, node.term, self.proposals.number_of(entry))
-        if node.role is Role.LEADER:
-            self._check_majority(process, index, entry.term)
+        index, node_id = entry.index, process.host.node_id
+        if index > len(self.log):
+            self.log.append(Canonical(entry._replace(encoded_from=None), process.node.term))
+            if process.node.role is Role.LEADER and index > 1:  # every log begins with the same no-op
+                self._check_majority(process, index, entry.term)
+            for operation in entry.encoded_from or ():
+                if isinstance(operation, STEPS):
+                    process.note(type(operation).__name__)
+                    process.world.counts["moves"] += isinstance(operation, AdoptChannel)
+                    self._group.faults.stepped()
+        known = self.log[index - 1].entry
+        if known.term != entry.term or bytes(known.data) != bytes(entry.data):
+            raise ViolationError(
+                "R6", f"{node_id} applies another entry at {index}: term {entry.term}, not {known.term}"
+            )
+        if index % DIGEST_EVERY == 0:
+            state = digest_state(process.store.state)
+            if self._states.setdefault(index, state) != state:
+                raise ViolationError("R6", f"the state of {node_id} differs at entry {index}")
+
+    def loaded(self, process: Process) -> None:
+        """Record the contents of a store, and check that it ends with the last entry that was written."""
+        host, index = process.host, process.store.last_applied()[0]
+        if index != host.stored_index:
+            raise ViolationError("R1", f"the file of {host.node_id} ends at entry {index}, not {host.stored_index}")
+        self._loaded.append((index, digest(process.store), host.node_id))
 
     def _check_majority(self, process: Process, index: int, term: int) -> None:
         configuration = process.node.configuration
         if configuration is None:
             raise ViolationError("Raft", f"{process.host.node_id} leads and knows no members")
-        images = self._world.journals
+        images = self._group.journals
         having = [one for one in configuration.members if one in images and images[one].has(index, term)]
         if len(having) < configuration.majority:
             raise ViolationError(
@@ -249,10 +264,26 @@ class Checks:
 
     # ---- at the end
 
-    def check_log(self) -> None:
-        """R1, R2, R5: every successful proposal is in the log once, at the reported index, in real-time order."""
-        self.proposals.check([one.proposal if one is not None else None for one in self.log])
+    def finish(self) -> list[MsgProto]:
+        """Compare every recorded store with a replay of the log, and return all messages that were ever appended.
 
-
-def _frame_of(data: bytes, *, is_authenticated: bool) -> Frame:
-    return decode_frame(data[:-MAC_BYTES] if is_authenticated else data)
+        The cluster must have converged.
+        """
+        world = self._group.world
+        for process in self._group.running():
+            self.loaded(process)
+            allowed = process.entries_at_start + world.profile.trailing_entries + APPLY_ENTRIES_MAX
+            if process.store.copied_index is not None:
+                allowed += process.log[-1][1] - process.store.copied_index
+            if len(process.log) > allowed:
+                raise ViolationError("R20", f"{process.host.node_id} keeps {len(process.log)} entries, not {allowed}")
+        messages: list[MsgProto] = []
+        with closing(offline_store(world.new_directory(), process.host.identity)) as store:
+            for index, found, node_id in sorted(set(self._loaded)):
+                for result in chain(*store.apply(one.entry for one in self.log[store.last_applied()[0] : index])):
+                    if isinstance(result, Block):
+                        messages += map(MsgProto.FromString, block.split(result.data))
+                if found != digest(store):
+                    raise ViolationError("R6", f"the store of {node_id} differed from the log at entry {index}")
+        world.counts["entries"] += len(self.log)
+        return messages

@@ -3,6 +3,7 @@
 A defect replaces methods of production classes for one run, so production code needs no switches.
 """
 
+import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
@@ -21,9 +22,16 @@ from raft.peers.drops import DropReason
 from raft.peers.frame import Header
 from raft.peers.peers import Peers
 from raft.peers.session import LinkSession
+from server.broker.delivery.dead_letter_channels import DeadLetterChannels
+from server.broker.delivery.dead_lettering import DeadLettering
+from server.broker.requests.partition import ChannelRequest, Partition
+from server.extensions.moves.recipient import Recipient
+from server.extensions.moves.transit import IncomingTransit, OutgoingTransit
+from store.machine import subscribers
+from store.machine.state import Subscription
 
 from .disk import JournalImage
-from .faults import Faults
+from .group import Group
 from .host import Host
 
 Replacement = tuple[object, str, object]
@@ -37,7 +45,7 @@ class Defect:
     text: str
     replacements: Callable[[], list[Replacement]]
     scenario: str = ""
-    """The name of a scenario in `scenarios`. It is empty if random seeds find the defect."""
+    """The name of the scenario that finds it."""
     rules: tuple[str, ...] = ()
     """The rules that the violation may name."""
     harmless: str = ""
@@ -122,8 +130,11 @@ def _ask_nobody_first(core: RaftCore) -> None:
         core.consensus.elect()
 
 
-def _keep_incarnation(_faults: Faults, host: Host) -> None:
+def _keep_incarnation(group: Group, host: Host) -> None:
     """Let a node with an empty disk keep its identity as a member."""
+    if not host.incarnation:
+        _new_identity(group, host)
+    group.journals[host.member] = host.journal
 
 
 def _forget_vote(image: JournalImage) -> Log:
@@ -164,6 +175,51 @@ def _keep_asking(core: RaftCore, member: Member, term: int) -> bool:
     return accepts
 
 
+def _keep_nothing(leaving: OutgoingTransit, asked: ChannelRequest) -> None:
+    if leaving.is_open:
+        leaving.forward(asked)
+
+
+def _handle_at_once(arriving: IncomingTransit, asked: ChannelRequest) -> None:
+    arriving._handle_once(asked)
+
+
+def _handle_each(arriving: IncomingTransit, asked: ChannelRequest) -> None:
+    arriving.handle(asked)
+
+
+def _drop_acks(_partition: Partition, _message: object) -> None:
+    """Drop acks, on the assumption that they also reach the other cluster group."""
+
+
+async def _copy_once(recipient: Recipient, name: str, origin: str, *, is_released: bool) -> None:
+    if not is_released:
+        await _copy(recipient, name, origin, is_released=False)
+
+
+def _begin_twice(recipient: Recipient, name: str, origin: str) -> None:
+    _begin(recipient, name, origin)
+    del recipient._tasks[name]
+    _begin(recipient, name, origin)
+
+
+def _begin_progress_anew(subscription: Subscription) -> bytes:
+    return subscribers.PROGRESS.pack(0, 0)
+
+
+def _append_later(channels: DeadLetterChannels, *letter: object) -> bool:
+    asyncio.get_running_loop().call_later(0.002, _append_letter, channels, *letter)
+    return True
+
+
+def _acknowledge_later(dead_lettering: DeadLettering, *moved: object) -> None:
+    asyncio.get_running_loop().call_later(0.002, _acknowledge, dead_lettering, *moved)
+
+
+_begin = Recipient._begin
+_copy = Recipient._copy
+_append_letter = DeadLetterChannels.append
+_acknowledge = DeadLettering._acknowledge
 _accepts_leader = RaftCore._accepts_leader
 _append_response = RaftCore._append_response
 _answered = LogSender.answered
@@ -173,6 +229,7 @@ _send_to = LogSender._send_to
 _receive = RaftCore.receive
 _continue_after = Kernel.continue_after
 _acknowledged = Kernel.acknowledged
+_new_identity = Group.new_identity
 _recovered = JournalImage.recovered
 
 
@@ -186,12 +243,16 @@ DEFECTS: Final[dict[str, Defect]] = {
         ("leader completeness",),
     ),
     "ungated": Defect(
-        "votes and answers leave before the disk has what they say", lambda: [(outbox, "GATED", ())], rules=("R8",)
+        "votes and answers leave before the disk has what they say",
+        lambda: [(outbox, "GATED", ())],
+        "slow_disk_of_the_leader",
+        ("R8",),
     ),
     "undurable_leader": Defect(
         "a leader counts itself before its disk has the entry",
         lambda: [(Kernel, "acknowledged", _count_undurable)],
-        rules=("commit not durable",),
+        "slow_disk_of_the_leader",
+        ("commit not durable",),
     ),
     "term_of_answers": Defect(
         "an answer of an earlier term counts",
@@ -218,7 +279,8 @@ DEFECTS: Final[dict[str, Defect]] = {
     "stock_resend": Defect(
         "a success lowers the next index, and the leader sends again what is under way; appends truncate",
         lambda: [(LogSender, "answered", _lower_next_index), (Log, "deleteEntriesFrom", _truncate_literally)],
-        rules=("R8", "commit not durable", "leader completeness", "commit index falls", "node failed"),
+        "lost_acknowledgement",
+        ("R8", "commit not durable", "leader completeness", "commit index falls", "node failed"),
     ),
     "resend": Defect(
         "a success lowers the next index, and the leader sends again what is under way",
@@ -270,7 +332,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "old_identity": Defect(
         "a node that lost its disk stays the same member",
-        lambda: [(Faults, "_begin_anew", _keep_incarnation)],
+        lambda: [(Group, "new_identity", _keep_incarnation)],
         "wiped_node",
         ("leader completeness",),
     ),
@@ -307,7 +369,8 @@ DEFECTS: Final[dict[str, Defect]] = {
     "no_replay": Defect(
         "a store behind its journal is taken as up to date",
         lambda: [(Kernel, "continue_after", _apply_nothing_again)],
-        rules=("node failed", "apply once, in order"),
+        "store_behind_its_journal",
+        ("node failed", "R19"),
     ),
     "no_term_notice": Defect(
         "nobody learns that its term is over",
@@ -321,14 +384,74 @@ DEFECTS: Final[dict[str, Defect]] = {
         harmless="answers carry term and round, votes count once, appends change nothing twice:"
         " late messages are refused or repeat what is known",
     ),
+    "kept_nothing": Defect(
+        "the former group drops what comes while clients wait",
+        lambda: [(OutgoingTransit, "take", _keep_nothing)],
+        "move_with_publishers",
+        ("R11", "R19"),
+    ),
+    "handled_at_once": Defect(
+        "the new group handles what comes directly at once",
+        lambda: [(IncomingTransit, "take", _handle_at_once)],
+        "move_with_publishers",
+        ("R19",),
+    ),
+    "handled_twice": Defect(
+        "the new group does not compare what comes on both ways",
+        lambda: [(IncomingTransit, "_handle_once", _handle_each)],
+        "move_with_publishers",
+        ("R16", "R18"),
+    ),
+    "held_nothing": Defect(
+        "the new group ignores what comes directly until nothing is passed on",
+        lambda: [(IncomingTransit, "start_buffering", lambda arriving: None)],
+        "move_with_publishers",
+        ("R11", "R19"),
+    ),
+    "no_last_messages": Defect(
+        "the copy is adopted without what came before the release",
+        lambda: [(Recipient, "_copy", _copy_once)],
+        "move_with_publishers",
+        ("R1",),
+    ),
+    "two_copies": Defect(
+        "two tasks copy a channel",
+        lambda: [(Recipient, "_begin", _begin_twice)],
+        "move_with_publishers",
+        ("node failed", "R3", "R4", "R16", "R19"),
+    ),
+    "no_progress": Defect(
+        "subscriptions come without their progress",
+        lambda: [(subscribers, "encode_progress", _begin_progress_anew)],
+        "move_with_a_subscriber",
+        ("R11", "R16"),
+    ),
+    "acks_dropped": Defect(
+        "acknowledgements count only in the group that gets them",
+        lambda: [(Partition, "acked", _drop_acks)],
+        "move_with_a_subscriber",
+        ("R11",),
+    ),
+    "letter_after_its_ack": Defect(
+        "a dead letter is published in a later entry than the one that acks its message",
+        lambda: [(DeadLetterChannels, "append", _append_later)],
+        "crash_at_a_dead_letter",
+        ("R19",),
+    ),
+    "ack_after_its_letter": Defect(
+        "a message is acked in a later entry than the one that publishes its dead letter",
+        lambda: [(DeadLettering, "_acknowledge", _acknowledge_later)],
+        "crash_at_a_dead_letter",
+        ("B277",),
+    ),
 }
 
 
 @contextmanager
-def planted(defect: Defect) -> Iterator[None]:
-    """Patch the defect into the production code."""
+def planted(name: str) -> Iterator[None]:
+    """Patch a defect into the production code, unless `name` is empty."""
     with ExitStack() as stack:
-        for owner, attribute, value in defect.replacements():
+        for owner, attribute, value in DEFECTS[name].replacements() if name else ():
             stack.callback(setattr, owner, attribute, vars(owner)[attribute])
             setattr(owner, attribute, value)
         yield

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from typing import Final, Protocol
+from typing import Final
 
 from raft.journal.log import BASE_COMMAND, Log, LogEntry, WriteGroup
 from raft.journal.record import decode_records
@@ -57,7 +57,7 @@ class JournalImage:
 
 @dataclass(slots=True)
 class DiskSpeed:
-    """How long writes of one host take."""
+    """How long the journal writes of one host take."""
 
     base_s: float
     slow_s: float = 0.0
@@ -66,13 +66,6 @@ class DiskSpeed:
     def delay(self, random: Random) -> float:
         """Return the duration of the next write."""
         return self.base_s * random.uniform(0.3, 2.0) + self.slow_s * random.random()
-
-
-class Tripwire(Protocol):
-    """Called at each point at which a process may be killed."""
-
-    def __call__(self, moment: str, /) -> None:
-        """Report that such a point has been reached."""
 
 
 class SimulatedWriter:
@@ -86,7 +79,7 @@ class SimulatedWriter:
         loop: ProcessLoop,
         speed: DiskSpeed,
         random: Random,
-        tripwire: Tripwire,
+        tripwire: Callable[[str], None],
     ) -> None:
         self._image = image
         self._time = time
@@ -95,27 +88,27 @@ class SimulatedWriter:
         self._random = random
         self._tripwire = tripwire
         self._under_way: tuple[WriteGroup, Call] | None = None
-        self.group_count = 0
 
     def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:
         """Write `group`, then call `done`."""
+        if self._loop.is_dead:
+            return
         if self._under_way is not None:
             raise ViolationError("journal", "a group was submitted before the one before it was done")
-        self.group_count += 1
         call = self._time.later(self._speed.delay(self._random), self._written, group, done)
         self._under_way = (group, call)
 
-    def close(self) -> None:
-        """Do nothing, because no file is open."""
+    def shrink(self) -> None:
+        """Do nothing, because there are no files to delete."""
 
     def crash(self) -> None:
         """Simulate a crash: the write in progress is either lost or just completed."""
         if self._random.random() < 0.5:
-            self.finish()
+            self.close()
         elif self._under_way is not None:
             self._under_way[1].cancel()
 
-    def finish(self) -> None:
+    def close(self) -> None:
         """Simulate an orderly exit: the write in progress is completed."""
         if self._under_way is not None:
             group, call = self._under_way

@@ -5,63 +5,61 @@ as damaged until it has recovered the data that it lost.
 """
 
 from collections.abc import Callable
-from random import Random
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raft.membership import Member
 
-from .disk import JournalImage
-from .host import Host, Process, World, incarnation_of
-from .machine import StoreImage, rolled_back
-from .profile import HARMLESS_S, Profile
+from .host import Host, Process
+from .profile import ALONE, HARMLESS_S
+
+if TYPE_CHECKING:
+    from .group import Group
 
 MOMENTS: Final = ("written", "persisted", "installed", "leading")
 """The points at which a process can be killed: just after its journal, its store or a snapshot became durable."""
 
+OPERATOR_S: Final = 1.0
+"""How often the operator restarts stopped hosts and adds removed nodes once the faults are over, in seconds."""
 
-KEEP_RUNNING_S: Final = 1.0
-"""How often stopped hosts are restarted once the faults are over, in seconds."""
+LAG_MAX_S: Final = 0.1
+"""The maximum delay of a slow client route, in seconds. During a move, a longer one may store a message twice (R2)."""
 
 
 class Faults:
-    """Injects faults until `heal` is called."""
+    """Injects faults into one cluster group until `heal` is called."""
 
-    def __init__(self, world: World, profile: Profile, start: Callable[[Host], None]) -> None:
-        """`start` starts a process on a host."""
-        self._world = world
-        self._profile = profile
-        self._start = start
-        self._random: Random = world.random
+    def __init__(self, group: "Group") -> None:
+        self._group = group
+        self._world = group.world
+        self._profile = group.world.profile
+        self._random = group.world.random
+        self._names = [one for one in self._profile.faults if len(group.hosts) > 1 or one in ALONE]
         self._is_over = False
         self._removing: Process | None = None
         """The process that was asked to remove a node and has not reported the result."""
-        self.crash_count = self.fault_count = 0
-        self.leader_crash_s: float | None = None
 
     def begin(self) -> None:
         """Start injecting faults."""
-        faults, profile = self._world.network.faults, self._profile
-        faults.loss, faults.duplicate, faults.is_fifo = profile.loss, profile.duplicate, profile.is_fifo
-        faults.spike, faults.spike_s = profile.spike, profile.spike_s
-        self._next()
+        if self._names:
+            self._next()
 
     def heal(self) -> None:
-        """End all faults, and start every host that the operator has not removed."""
+        """End all faults, and restore the cluster as an operator would."""
         self._is_over = True
-        self._world.network.heal()
-        for host in self._world.hosts.values():
+        for host in self._group.hosts.values():
             host.speed.slow_s = 0.0
             if host.process is not None:
                 host.process.trip = None
-                host.process.loop.resume_at = 0.0
-        self._keep_running()
+        self._restore()
 
-    def _keep_running(self) -> None:
-        """Restart processes that exit after healing because their orderly shutdown had already begun."""
-        for host in self._world.hosts.values():
-            if host.is_wanted:
-                self._start(host)
-        self._world.time.later(KEEP_RUNNING_S, self._keep_running)
+    def _restore(self) -> None:
+        leader = self._group.leader()
+        for host in self._group.hosts.values():
+            if leader is not None and leader.node.configuration.find(host.node_id) is None:
+                host.is_wanted = True
+                self._add_again(leader, host)
+            self._group.restart(host)
+        self._world.time.later(OPERATOR_S, self._restore)
 
     def _next(self) -> None:
         delay = self._random.expovariate(1 / self._profile.fault_interval_s)
@@ -70,9 +68,8 @@ class Faults:
     def _one(self) -> None:
         if self._is_over:
             return
-        name = self._random.choice(self._profile.faults)
-        self.fault_count += 1
-        getattr(self, name)()
+        self._world.counts["faults"] += 1
+        getattr(self, self._random.choice(self._names))()
         self._next()
 
     def _later(self, low_s: float, high_s: float, end: Callable[[], None]) -> None:
@@ -85,26 +82,19 @@ class Faults:
         self._world.time.later(self._random.uniform(low_s, high_s), run)
 
     def _note(self, text: str) -> None:
-        self._world.observer.note(f"-- {text}")
+        self._world.note(f"-- {text}")
 
     # ---- whom it concerns
 
-    def _running(self) -> list[Process]:
-        return [host.process for host in self._world.hosts.values() if host.process is not None]
-
-    def _leader(self) -> Process | None:
-        leading = [one for one in self._running() if one.takes_proposals]
-        return max(leading, key=lambda one: one.node.term, default=None)
-
     def _any(self) -> Process | None:
-        running = self._running()
-        leader = self._leader()
+        running = self._group.running()
+        leader = self._group.leader()
         if leader is not None and self._random.random() < 0.4:
             return leader
         return self._random.choice(running) if running else None
 
     def _pair(self) -> tuple[str, str] | None:
-        ids = list(self._world.hosts)
+        ids = list(self._group.hosts)
         if len(ids) < 2:
             return None
         first, second = self._random.sample(ids, 2)
@@ -114,15 +104,11 @@ class Faults:
 
     def _kill(self, process: Process) -> None:
         self._note(f"kill {process.host.node_id}")
-        self.crash_count += 1
+        self._world.counts["crashes"] += 1
         process.kill()
 
     def _restart_later(self, host: Host, low_s: float = 0.01, high_s: float = 5.0) -> None:
-        self._later(low_s, high_s, lambda: self._restart(host))
-
-    def _restart(self, host: Host) -> None:
-        if not host.is_alive and host.is_wanted:
-            self._start(host)
+        self._later(low_s, high_s, lambda: self._group.restart(host))
 
     def crash(self) -> None:
         """Kill one process."""
@@ -133,14 +119,14 @@ class Faults:
 
     def crash_leader(self) -> None:
         """Kill the serving leader."""
-        process = self._leader()
+        process = self._group.leader()
         if process is not None:
             self._kill(process)
             self._restart_later(process.host)
 
     def crash_all(self) -> None:
         """Kill all processes at once."""
-        for process in self._running():
+        for process in self._group.running():
             self._kill(process)
             self._restart_later(process.host, 0.01, 2.0)
 
@@ -150,8 +136,18 @@ class Faults:
         if process is not None:
             process.trip = self._random.choice(MOMENTS)
             self._note(f"plan to kill {process.host.node_id} when {process.trip}")
-            self.crash_count += 1
+            self._world.counts["crashes"] += 1
             self._restart_later(process.host, 0.5, 5.0)
+
+    def crash_at_step(self) -> None:
+        """Do nothing now: this fault happens when `stepped` is called."""
+
+    def stepped(self) -> None:
+        """Possibly end the leadership of either cluster group, because a channel move has just advanced."""
+        if "crash_at_step" in self._names and self._random.random() < 0.15:
+            faults = self._random.choice(self._world.groups).faults
+            end = self._random.choice((faults.crash_leader, faults.crash_leader, faults.give_way))
+            self._later(0.0, self._random.choice((0.00002, 0.001, 0.02, 0.3)), end)
 
     def stop(self) -> None:
         """Stop one process in an orderly way. A leader transfers leadership first."""
@@ -161,8 +157,8 @@ class Faults:
             self._restart_later(process.host, 0.3, 4.0)
 
     def give_way(self) -> None:
-        """Make the leader transfer leadership and continue as a follower, as if it could not read a message (B238)."""
-        leader = self._leader()
+        """Make the leader transfer leadership and continue as a follower."""
+        leader = self._group.leader()
         if leader is not None:
             leader.give_way()
 
@@ -186,7 +182,7 @@ class Faults:
         def stall(left: int) -> None:
             if self._is_over or process.loop.is_dead:
                 return
-            seconds = self._random.uniform(0.05, self._profile.stall_s)
+            seconds = self._random.uniform(0.05, HARMLESS_S)
             process.loop.pause(seconds)
             process.is_starved = left > 0
             if left:
@@ -198,7 +194,7 @@ class Faults:
 
     def slow_disk(self) -> None:
         """Every write takes longer."""
-        host = self._random.choice(list(self._world.hosts.values()))
+        host = self._random.choice(list(self._group.hosts.values()))
         seconds = self._profile.slow_disk_s - (host.speed.base_s * 2 if self._profile.slow_disk_s <= HARMLESS_S else 0)
         self._note(f"slow disk of {host.node_id}: up to {seconds:.3f} s")
         host.speed.slow_s = seconds
@@ -210,15 +206,15 @@ class Faults:
 
     def _to_damage(self) -> Process | None:
         """Choose a process whose host may lose data while a quorum still has everything."""
-        leader = self._leader()
+        leader = self._group.leader()
         process = self._any()
         if leader is None or process is None or leader.node.configuration is None:
             return None
         if self._removing is not None and not self._removing.loop.is_dead:
             return None  # a leader that is paused removes later: of two that remain, none may have lost anything
         members = leader.node.configuration.members
-        for host in self._world.hosts.values():
-            if host.process is not None and host.process.is_member and host.store.state.index >= host.lacks_to:
+        for host in self._group.hosts.values():
+            if host.process in self._group.running() and host.process.is_member and host.stored_index >= host.lacks_to:
                 host.lacks_to = 0
         damaged = [one for one in members if not self._is_sound(one)]
         may_be = not damaged and len(members) >= 3 and process.host.member in members and self._is_settled(leader)
@@ -226,7 +222,7 @@ class Faults:
 
     def _is_sound(self, member: Member) -> bool:
         """Whether that member's host has everything it ever had."""
-        host = self._world.hosts.get(member.node_id)
+        host = self._group.hosts.get(member.node_id)
         return host is not None and host.member == member and not host.lacks_to
 
     def _is_settled(self, leader: Process) -> bool:
@@ -236,54 +232,32 @@ class Faults:
         """
         configuration = leader.node.configuration
         assert configuration is not None
-        running = [one for one in self._running() if one.host.member in configuration.members]
+        running = [one for one in self._group.running() if one.host.member in configuration.members]
         return len(running) == len(configuration.members) and all(
             one.node.configuration == configuration for one in running
         )
 
     def old_store(self) -> None:
-        """The store is replaced by an older copy of itself; the journal stays."""
-        self._lose_store(lambda host: rolled_back(host.store, self._random.randint(1, 8)))
+        """Replace the store with an older copy of itself, and keep the journal."""
+        self._lose_data(lambda host: self._group.rewind(host, max(0, host.stored_index - self._random.randint(1, 30))))
 
     def lost_store(self) -> None:
         """Delete the store and keep the journal."""
-        self._lose_store(lambda _host: StoreImage())
-
-    def _lose_store(self, left: Callable[[Host], StoreImage]) -> None:
-        process = self._to_damage()
-        if process is None:
-            return
-        host = process.host
-        self._kill(process)
-        had = host.store.state.index
-        host.store = left(host)
-        host.lacks_to = had
-        self._note(f"store of {host.node_id} goes back from {had} to {host.store.state.index}")
-        self._restart_later(host)
+        self._lose_data(lambda host: self._group.rewind(host, 0))
 
     def empty_directory(self) -> None:
         """Delete all data, so that the node returns as a different member."""
+        self._lose_data(self._group.wipe)
+
+    def _lose_data(self, damage: Callable[[Host], None]) -> None:
         process = self._to_damage()
-        if process is None:
-            return
-        host = process.host
-        self._kill(process)
-        self.wipe(host)
-        self._restart_later(host)
-
-    def wipe(self, host: Host) -> None:
-        """Its disk is replaced by an empty one."""
-        host.lacks_to = max(host.store.state.index, host.journal.log.next_index - 1)
-        host.store, host.journal = StoreImage(), JournalImage()
-        if host.peers == (host.node_id,):
-            host.peers = ()  # it must not found a cluster again: its operator has it join
-        self._begin_anew(host)
-        self._world.journals[host.member] = host.journal
-        self._note(f"{host.node_id} lost everything up to {host.lacks_to}, is {host.incarnation[:6]} now")
-
-    def _begin_anew(self, host: Host) -> None:
-        """Give a host with an empty disk a new identity as a member."""
-        host.incarnation = incarnation_of(self._random)
+        if process is not None:
+            host = process.host
+            self._kill(process)
+            host.lacks_to = max(host.stored_index, min(host.journal.log.next_index - 1, len(self._group.checks.log)))
+            damage(host)
+            self._note(f"the store of {host.node_id} goes back from {host.lacks_to} to {host.stored_index}")
+            self._restart_later(host)
 
     # ---- network
 
@@ -295,13 +269,7 @@ class Faults:
 
     def _cut(self, pairs: list[tuple[str, str]], low_s: float, high_s: float) -> None:
         self._note(f"cut {' '.join(f'{source}>{destination}' for source, destination in pairs)}")
-        ends = [self._world.network.cut(*pair) for pair in pairs]
-
-        def end() -> None:
-            for one in ends:
-                one()
-
-        self._later(low_s, high_s, end)
+        self._later(low_s, high_s, self._world.network.cut(pairs))
 
     def cut(self) -> None:
         """Partition two nodes from each other."""
@@ -321,7 +289,7 @@ class Faults:
         if process is None:
             return
         me = process.host.node_id
-        others = [one for one in self._world.hosts if one != me]
+        others = [one for one in self._group.hosts if one != me]
         ways = self._random.choice((1, 2, 3))
         out = [(me, other) for other in others] if ways & 1 else []
         into = [(other, me) for other in others] if ways & 2 else []
@@ -329,7 +297,7 @@ class Faults:
 
     def bridge(self) -> None:
         """Split the cluster into two halves that only one node connects."""
-        ids = list(self._world.hosts)
+        ids = list(self._group.hosts)
         self._random.shuffle(ids)
         middle = len(ids) // 2
         pairs = [pair for one in ids[:middle] for other in ids[middle + 1 :] for pair in ((one, other), (other, one))]
@@ -343,7 +311,7 @@ class Faults:
             return
         source, destination = pair
         seconds = self._random.choice((0.1, 0.4, 1.0)) * self._random.uniform(0.5, 1.5)
-        others = [destination] if self._random.random() < 0.5 else [one for one in self._world.hosts if one != source]
+        others = [destination] if self._random.random() < 0.5 else [one for one in self._group.hosts if one != source]
         pairs = [(source, one) for one in others]
         if self._random.random() < 0.5:
             pairs = [pair[::-1] for pair in pairs]
@@ -358,29 +326,54 @@ class Faults:
         self._later(1.0, 8.0, end)
 
     def reconnect(self) -> None:
-        """Drop and restore a node's connection to NATS."""
+        """Break some of a node's connections to NATS, and refuse new ones for a while."""
         process = self._any()
-        if process is None:
-            return
-        me = process.host.node_id
-        others = list(self._world.hosts)
-        self._world.network.set_offline(me, others, is_offline=True)
-        self._note(f"{me} loses its connection")
-        process.loop.call_soon(process.lose_connection)
+        if process is not None:
+            self._note(f"{process.host.node_id} loses NATS")
+            self._world.network.offline.add(process.host.node_id)
+            for socket in self._random.choice((process.sockets, [self._random.choice(process.sockets)])):
+                socket.abort()
+            self._later(0.01, 1.5, lambda: self._world.network.offline.discard(process.host.node_id))
 
-        def end() -> None:
-            self._world.network.set_offline(me, others, is_offline=False)
-            if not process.loop.is_dead:
-                process.loop.call_soon(process.lose_connection)
+    # ---- between clients and nodes
 
-        self._later(0.01, 1.5, end)
+    def _disturb(self, text: str, longest_s: float, end: Callable[[], None]) -> None:
+        """Schedule the end of a fault that clients notice."""
+        time, seconds = self._world.time, self._random.uniform(0.05, longest_s)
+        self._note(f"{text} for {seconds:.3f} s")
+        self._world.disturb(time.now, time.now + seconds + LAG_MAX_S)
+        time.later(seconds, end)
+
+    def _client_route(self) -> tuple[str, str]:
+        route = self._random.choice(self._world.links).server, (self._group.leader() or self._any()).host.node_id
+        return self._random.choice((route, route[::-1]))
+
+    def cut_client(self) -> None:
+        """Break a client's connection to NATS."""
+        link = self._random.choice(self._world.links)
+        if link.is_up:
+            link.disconnect()
+            self._disturb(f"{link.name} loses NATS", 1.0, link.reconnect)
+
+    def slow_client_route(self) -> None:
+        """Delay the messages between some clients and a node, in one direction."""
+        if self._group.running():
+            route, network = self._client_route(), self._world.network
+            network.slow(*route, self._random.random() * LAG_MAX_S)
+            self._disturb(f"slow {route}", 2.0, lambda: network.slow(*route, 0.0))
+
+    def cut_client_route(self) -> None:
+        """Drop the messages between some clients and a node, in one direction, without anyone noticing."""
+        if self._group.running():
+            route = self._client_route()
+            self._disturb(f"cut {route}", 1.0, self._world.network.cut([route]))
 
     # ---- members
 
     def change_members(self) -> None:
         """Remove a node and add it again later, or replace it with an empty one, as an operator would."""
-        leader = self._leader()
-        removed = [host for host in self._world.hosts.values() if not host.is_wanted]
+        leader = self._group.leader()
+        removed = [host for host in self._group.hosts.values() if not host.is_wanted]
         if leader is None or leader.node.configuration is None:
             return
         if removed:
@@ -390,14 +383,14 @@ class Faults:
         if len(members) < 3 or self._to_damage() is None:
             return
         node_id = self._random.choice(members).node_id
-        host = self._world.hosts[node_id]
+        host = self._group.hosts[node_id]
         self._note(f"remove {node_id}")
         self._removing = leader
 
         def done(error: str | None) -> None:
             self._note(f"removed {node_id}: {error}")
             self._removing = None
-            if error is None:
+            if error is None and not self._is_over:
                 host.is_wanted = False
                 if host.process is not None:
                     self._world.time.later(self._random.uniform(0.0, 2.0), self._leave, host)
@@ -412,16 +405,12 @@ class Faults:
         """Add a node: with its old journal on the operator's request, or with an empty one on its own request."""
         self._note(f"add {host.node_id}")
         host.is_wanted = True
-        is_empty = self._random.random() < 0.5
-        if is_empty and not host.is_alive:
-            host.store, host.journal, host.peers = StoreImage(), JournalImage(), ()
-            host.incarnation = incarnation_of(self._random)
-            self._world.journals[host.member] = host.journal
+        if self._random.random() < 0.5 and host.process is None:
+            host.peers = ()
+            self._group.wipe(host)
         else:
-            self.add_again(leader, host)
-        if not host.is_alive:
-            self._start(host)
+            self._add_again(leader, host)
+        self._group.start(host)
 
-    def add_again(self, leader: Process, host: Host) -> None:
-        """Send the operator's request to add the node."""
+    def _add_again(self, leader: Process, host: Host) -> None:
         leader.loop.call_soon(leader.node.add_node, host.node_id, lambda error: self._note(f"added: {error}"))

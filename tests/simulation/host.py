@@ -1,93 +1,75 @@
-"""A simulated host, whose journal, store and identity outlive its processes, and a process that runs a real node.
+"""A simulated host, whose journal, store and identity outlive its processes, and a process that runs the real server.
 
-The process drives the node as the server does: it forms or joins the cluster, reports the store's durable index to the
-node, and transfers leadership before an orderly shutdown.
+The server's own composition root builds the node. `simulated` replaces what lies below it: sockets, threads, clocks
+and random numbers.
 """
 
 import asyncio
 import functools
-from collections.abc import Sequence
+import logging
+import shutil
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
-from itertools import count
+from pathlib import Path
 from random import Random
-from typing import Final, Protocol
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Final
+from unittest.mock import patch
 
 from raft.engine import consensus
-from raft.journal.log import Log
-from raft.journal.trailing import TrailingBounds
-from raft.membership import GENESIS_BYTES, Configuration, Member
-from raft.node import NodeEvents, RaftNode
-from raft.peers import formation
-from raft.peers.peers import Network as NodeNetwork
+from raft.membership import Member
+from raft.node import RaftNode
+from server.config.model import Options
+from server.errors import JoinError, NatsUnavailableError
+from server.nats.address import Address
+from server.nats.dial import DialError
+from server.node.app import Server
+from server.node.nats_access import NatsAccess
+from server.node.shutdown import Shutdown
+from server.storage.opening import Data
+from store.lmdb.environment import StoreIdentity
+from store.store import Callbacks
 
-from .clock import ProcessLoop, VirtualTime
+from .clock import ProcessLoop
 from .disk import DiskSpeed, JournalImage, SimulatedWriter
-from .machine import ChainMachine, StoreImage
-from .network import Network
+from .network import Dialled, Socket
+from .profile import CLUSTER_ID
+from .stores import SnapshotThread, StoreWriter, WatchedStore
+from .violation import ViolationError
 
-CLUSTER_ID: Final = "simulated"
-ASK_S: Final = 1.0
-"""Time between two requests to join, seconds."""
+if TYPE_CHECKING:
+    from .group import Group
+    from .simulation import Simulation
 
-HAND_OVER_S: Final = 5.0
-"""How long an orderly stop waits for another leader, seconds."""
+EPOCH_NS: Final = 1_700_000_000 * 10**9
+"""The wall clock's lead over the monotonic clock, in nanoseconds."""
+
+RESTART_S: Final = 1.0
+"""The time after which a server that gave up starting is restarted, in seconds."""
 
 # Each of the many nodes would look at the same library, which takes a tenth of the time.
 consensus.check = functools.cache(consensus.check)
 
 
-class Observer(Protocol):
-    """The events that a process reports to the checks."""
-
-    def sends(self, process: "Process", data: bytes) -> None:
-        """Report an outgoing payload."""
-
-    def leads(self, process: "Process", term: int) -> None:
-        """Report that the node has started serving."""
-
-    def failed(self, process: "Process", error: BaseException) -> None:
-        """Report a fatal error of the node."""
-
-    def note(self, text: str) -> None:
-        """Add a line to the trace."""
-
-
-class World(Protocol):
-    """The services that a process needs from the simulation."""
-
-    time: VirtualTime
-    random: Random
-    network: Network
-    observer: Observer
-    numbers: "count[int]"
-    hosts: dict[str, "Host"]
-    journals: dict[Member, JournalImage]
-    """The journals of all past and present members. A member that lost its disk keeps its last state here."""
-    trailing: TrailingBounds
-    secret: bytes | None
-    payload_max_bytes: int
-
-    def make_machine(self, process: "Process") -> ChainMachine:
-        """The state machine of a process."""
-
-
 @dataclass(slots=True, eq=False)
 class Host:
-    """One machine of the cluster. It forms a new cluster with `peers`, or joins one if `peers` is empty."""
+    """One machine. It forms a new cluster with `peers`, or joins one if `peers` is empty."""
 
     node_id: str
-    number: int
     peers: tuple[str, ...]
     incarnation: str
+    directory: Path
+    speed: DiskSpeed
     journal: JournalImage = field(default_factory=JournalImage)
-    store: StoreImage = field(default_factory=StoreImage)
-    speed: DiskSpeed = field(default_factory=lambda: DiskSpeed(0.001))
+    stored_index: int = 0
+    """The last entry in the store's file."""
+    has_joined: bool = False
     process: "Process | None" = None
     is_wanted: bool = True
     """The operator has not removed it."""
     lacks_to: int = 0
     """The host lost its data up to this index, and counts as damaged until it has recovered it."""
-    start_count: int = 0
 
     @property
     def member(self) -> Member:
@@ -95,234 +77,228 @@ class Host:
         return Member(self.node_id, self.incarnation)
 
     @property
-    def is_alive(self) -> bool:
-        """Whether a process runs."""
-        return self.process is not None
+    def identity(self) -> StoreIdentity:
+        """The identity that its store carries."""
+        return StoreIdentity(CLUSTER_ID, self.node_id, self.incarnation)
 
 
-class Carrier:
-    """Implements `Carrier` by buffering payloads until they are flushed."""
+class _Data(Data):
+    host: Host
 
-    def __init__(self, world: World, process: "Process") -> None:
-        self._world = world
-        self._process = process
-        self._waiting: list[tuple[str, bytes]] = []
-        self.max_bytes = world.payload_max_bytes
-
-    def send(self, node_id: str, parts: Sequence[bytes | memoryview]) -> None:
-        """Send with the next flush."""
-        self._waiting.append((node_id, b"".join(parts)))
-
-    def flush(self) -> None:
-        """Send the buffered payloads."""
-        waiting, self._waiting = self._waiting, []
-        source = self._process.host.node_id
-        for node_id, data in waiting:
-            self._world.observer.sends(self._process, data)
-            self._world.network.send(source, node_id, data)
-
-    def drop(self) -> None:
-        """Discard the buffered payloads, because the connection was lost."""
-        self._waiting.clear()
+    def mark_joined(self) -> None:
+        self.has_joined = self.host.has_joined = True
 
 
-class Process:
-    """One run of a node."""
+class _Shutdown(Shutdown):
+    def fail(self, error: BaseException) -> None:
+        """Fail the run. No simulated fault justifies a fatal error, except in a node that finds no cluster to join."""
+        process: Process = asyncio.get_running_loop().owner
+        if isinstance(error, JoinError):
+            process.stop()
+            process.world.time.later(RESTART_S, process.group.restart, process.host)
+        elif not process.loop.is_dead:
+            process.note(f"fails: {error!r}")
+            process.world.time.fail(error)
 
-    def __init__(self, world: World, host: Host) -> None:
-        self.world = world
-        self.host = host
-        self.loop = ProcessLoop(world.time, host.number)
-        self.started_at = world.time.now
-        self.is_stopping = False
-        self.is_starved = False
-        self._step_down: asyncio.Task[object] | None = None
+
+class Process(Server):
+    """One run of the server on a host."""
+
+    def __init__(self, group: "Group", host: Host) -> None:
+        self.group, self.host, self.world = group, host, group.world
+        self.loop = loop = ProcessLoop(self.world.time, next(self.world.numbers), self)
+        self.sockets: list[Socket] = []
+        self.data: Data | None = None
+        self.is_stopping = self.is_starved = False
         self.trip: str | None = None
-        """The point at which the process will be killed, or None."""
-        host.start_count += 1
+        """The moment at which the process will be killed, or None."""
+        options = group.options_of(host)
+        shutdown = _Shutdown(loop, lambda: options)
+        early = SimpleNamespace(
+            server_id=f"{host.node_id}-{loop.number}",
+            shutdown=shutdown,
+            reloader=SimpleNamespace(options=options),
+            nats=NatsAccess(lambda: options, shutdown),
+            stops=AsyncExitStack(),
+            slow_stops=AsyncExitStack(),
+            listeners=SimpleNamespace(lobby=None, monitoring=None),
+        )
+        super().__init__(early, loop, SimpleNamespace(watch=lambda: None))
         host.process = self
-        self.log: Log = host.journal.recovered()
-        self.entries_at_start = len(self.log)
-        self.writer = SimulatedWriter(
-            host.journal, time=world.time, loop=self.loop, speed=host.speed, random=world.random, tripwire=self.moment
-        )
-        self.machine = world.make_machine(self)
-        self.carrier = Carrier(world, self)
-        self.node = RaftNode(
-            member=host.member,
-            log=self.log,
-            writer=self.writer,
-            state_machine=self.machine,
-            events=NodeEvents(
-                leading=self._leading,
-                lost=lambda: self.note("lost"),
-                fatal=lambda error: world.observer.failed(self, error),
-                suspended=lambda: self.note("held"),
-                resumed=lambda: self.note("released"),
-                removed=self.stop,
-                link_changed=self._found,
-            ),
-            network=NodeNetwork(
-                cluster_id=CLUSTER_ID,
-                secret=world.secret,
-                carrier=self.carrier,
-                new_session=lambda: next(world.numbers),
-                flush=self.carrier.flush,
-            ),
-            snapshots=self.machine.ports(),
-            trailing=world.trailing,
-            loop=self.loop,
-            random=Random(world.random.getrandbits(64)),
-        )
-        self.machine.durable = self.node.trim
-        world.network.subscribe(host.node_id, self._receive)
-        self.loop.call_soon(self._start)
+        loop.after = lambda: self.is_up and group.checks.after_call(self)
+        loop.run(self._live(options))
+
+    @property
+    def is_up(self) -> bool:
+        """Whether the process is alive and has built its Raft node."""
+        return self._role is not None and not self.loop.is_dead
+
+    @property
+    def node(self) -> RaftNode:
+        """The Raft node of a process that is up."""
+        return self._role.raft
 
     @property
     def is_member(self) -> bool:
         """Whether this node regards itself as a cluster member."""
-        configuration = self.node.configuration
-        return configuration is not None and self.host.member in configuration.members
+        return self.node.configuration is not None and self.host.member in self.node.configuration.members
 
     @property
-    def takes_proposals(self) -> bool:
-        """Whether this node is serving and is not about to transfer leadership."""
-        return self.node.is_serving and not self.is_stopping and not self.is_stepping_down
+    def is_leading(self) -> bool:
+        """Whether Raft lets this node serve, and it is not about to transfer leadership."""
+        return self.node.is_serving and not self.is_stopping and not self._role.step_down._is_busy
 
     @property
-    def is_stepping_down(self) -> bool:
-        """Whether this node is transferring leadership in order to continue as a follower."""
-        return self._step_down is not None and not self._step_down.done()
+    def serves_clients(self) -> bool:
+        """Whether this node would respond to a client right now."""
+        router = self._source.router
+        is_ready = self.is_leading and router.leadership is not None and router.leadership.is_serving
+        is_running = self.loop.resume_at <= self.world.time.now
+        return is_ready and is_running and self.node.is_confirmed and router.connection.is_connected
 
     def note(self, text: str) -> None:
-        """A line for the trace."""
-        self.world.observer.note(f"{self.host.node_id}: {text} term={self.node.term} applied={self.node.last_applied}")
+        """Add a line to the trace."""
+        self.world.note(f"{self.host.node_id}: {text}")
 
-    def _receive(self, data: bytes) -> None:
-        self.loop.call_soon(self.node.receive, [data])
+    # ---- starting
 
-    # ---- its life
+    async def _live(self, options: Options) -> None:
+        """Do what `server.node.launch` does."""
+        try:
+            await self._start_components(options, self._early.nats)
+            await self.shutdown.status
+        except NatsUnavailableError:
+            self.world.time.later(RESTART_S, self.group.restart, self.host)
+        self.is_stopping = self.shutdown.is_stopping = True
+        self._early.nats.shorten_timeouts()
+        await self._stops.aclose()
+        self.data = None
+        self.world.time.later(0.0, self.kill)
 
-    def _start(self) -> None:
-        self.node.start()
-        peers = self.host.peers
-        if self.node.is_new and peers:
-            self.node.set_hello_targets(peers, formation.peers_digest(self.host.node_id, peers))
-        self._ask_again()
+    async def _open_data(self, options: Options, _lock: object) -> Data:
+        host, world = self.host, self.world
+        self.log = host.journal.recovered()
+        self.entries_at_start = len(self.log)
+        self.store = WatchedStore(self, Callbacks(self.loop.call_soon, self._durable, self._fail_all))
+        self.data = data = _Data(
+            node_id=host.node_id,
+            incarnation=host.incarnation,
+            directory=host.directory,
+            journal_directory=host.directory,
+            recovered_channels=None,
+            log=self.log,
+            writer=SimulatedWriter(
+                host.journal,
+                time=world.time,
+                loop=self.loop,
+                speed=host.speed,
+                random=world.random,
+                tripwire=self.moment,
+            ),
+            store=self.store,
+            has_joined=host.has_joined,
+        )
+        data.host = host
+        self._stops.callback(lambda: self.loop.is_dead or data.close())
+        self.group.checks.loaded(self)
+        if world.profile.compaction_interval_s:
+            self.loop.call_later(world.random.random(), self.store.keep_compacting, world.profile.compaction_interval_s)
+        return data
+
+    async def dial(self, address: Address, name: str) -> Dialled:
+        """Connect to this host's NATS server."""
+        await asyncio.sleep(0.001)
+        network, server, max_payload = self.world.network, self.host.node_id, self.world.profile.max_payload
+        if server in network.offline:
+            raise DialError("connection refused", is_refused=True)
+        on_publish = functools.partial(self.group.checks.sends, self) if name.endswith("-raft") else None
+        self.sockets = [one for one in self.sockets if one.is_up]
+        self.sockets.append(Socket(network, server, self.loop, max_payload, on_publish))
+        return Dialled(self.sockets[-1], address, {"max_payload": max_payload})
+
+    # ---- ending
+
+    def stop(self) -> None:
+        """Shut down in an orderly way, as on SIGTERM."""
+        self.note("stops")
+        self.is_stopping = True
+        self.shutdown.request(0)
+
+    def give_way(self, node_id: str = "") -> None:
+        """Transfer leadership at an operator's request, and keep running as a follower."""
+        self.loop.call_soon(self._role.step_down.request, node_id, lambda error: self.note(f"gave way: {error}"))
 
     def kill(self) -> None:
         """Simulate a power failure, which loses all data that is not durable."""
-        self._end()
-        self.writer.crash()
-
-    def stop(self) -> None:
-        """Shut down in an orderly way: transfer leadership and finish the writes in progress."""
-        if not self.is_stopping:
-            self.is_stopping = True
-            self.note("stops")
-            if self._step_down is not None:
-                self._step_down.cancel()
-            self.loop.run(self._stop())
-
-    def give_way(self) -> None:
-        """Transfer leadership and keep running as a follower."""
-        if not self.is_stopping and not self.is_stepping_down:
-            self.note("gives way")
-            self._step_down = self.loop.run(self.node.transfer(HAND_OVER_S, keep_running=True))
-
-    async def _stop(self) -> None:
-        await self.node.transfer(HAND_OVER_S)
-        await self.node.close()
-        self.world.time.later(0.0, self._ended)
-
-    def _ended(self) -> None:
-        if self.host.process is self:
-            self._end()
-            self.writer.finish()
-
-    def _end(self) -> None:
-        if self.host.process is self:
-            self.note("ends")
-            self.host.process = None
-            self.world.network.unsubscribe(self.host.node_id)
-            self.loop.kill()
+        if self.loop.is_dead:
+            return
+        self.note("ends")
+        self.host.process = None
+        for socket in self.sockets:
+            socket.disconnect()
+        self.loop.kill()
+        if self.data is not None:
+            self.data.writer.crash()
+            # The next process gets a copy, because closing the files would tidy up after a compaction.
+            left, self.host.directory = self.host.directory, self.world.new_directory()
+            shutil.copytree(left / "store", self.host.directory / "store")
+            if self._role is not None:
+                with self.loop.running():
+                    self.node.fail(ProcessLookupError())  # closes the snapshot files
+            self.store._backend.close()
+            shutil.rmtree(left)
 
     def moment(self, name: str) -> None:
-        """A moment at which the process may be killed."""
+        """Kill the process if this is the moment at which it is to be killed."""
         if self.trip == name:
             self.trip = None
-            self.world.time.later(0.0, self._trip)
-
-    def _trip(self) -> None:
-        if self.host.process is self:
-            self.note("killed at a chosen moment")
-            self.kill()
-
-    def _leading(self, term: int) -> None:
-        self.note("serves")
-        self.world.observer.leads(self, term)
-        self.moment("leading")
-
-    def lose_connection(self) -> None:
-        """Drop or restore the connection to NATS."""
-        self.carrier.drop()
-        self.node.link_restarted()
-
-    # ---- its way into the cluster
-
-    def _found(self) -> None:
-        """Form the cluster if this node is now responsible for doing so."""
-        if self.is_stopping or self.loop.is_dead or not self.host.peers or not self.node.is_new:
-            return
-        decision = formation.decide(self.host.member, self.host.peers, self.node.peer_infos())
-        if isinstance(decision, formation.Form):
-            self.note("forms a cluster")
-            genesis = self.world.random.randbytes(GENESIS_BYTES)
-            self.node.form(Configuration.of(genesis, decision.members))
-
-    def _ask_again(self) -> None:
-        if not self.is_stopping:
-            self._found()
-            if not self.is_member and not self._forms_later:
-                for other in self.world.hosts.values():
-                    if other is not self.host:
-                        self._request(other)
-            elif self.node.configuration is not None:
-                self.node.set_hello_targets(())
-            self.loop.call_later(ASK_S, self._ask_again)
-
-    @property
-    def _forms_later(self) -> bool:
-        if not self.node.is_new or not self.host.peers:
-            return False
-        decision = formation.decide(self.host.member, self.host.peers, self.node.peer_infos())
-        return not isinstance(decision, formation.Join)
-
-    def _request(self, other: Host) -> None:
-        """Send a join request to one node. The leader responds."""
-        network, time = self.world.network, self.world.time
-        source, destination = self.host.node_id, other.node_id
-
-        def ask() -> None:
-            leader = other.process
-            if leader is not None and network.reaches(source, destination):
-                leader.loop.call_soon(admit, leader)
-
-        def admit(leader: Process) -> None:
-            if leader.takes_proposals:
-                leader.node.admit(self.host.member, answer)
-
-        def answer(error: str | None) -> None:
-            if error is None:
-                time.later(network.delay(), accepted)
-
-        def accepted() -> None:
-            if not self.loop.is_dead and network.reaches(destination, source):
-                self.loop.call_soon(self.node.set_hello_targets, (destination,))
-
-        time.later(network.delay(), ask)
+            self.world.time.later(0.0, self.kill)
 
 
-def incarnation_of(random: Random) -> str:
-    """Return the incarnation of a new journal."""
-    return f"{random.getrandbits(128):032x}"
+class _Log(logging.Handler):
+    """Copies the nodes' log lines to the trace. A logged traceback is a bug, and fails the run."""
+
+    def __init__(self, world: "Simulation") -> None:
+        super().__init__()
+        self._world = world
+
+    def emit(self, record: logging.LogRecord) -> None:
+        with suppress(RuntimeError):  # another thread is only removing files
+            process = asyncio.get_running_loop().owner
+            if not process.loop.is_dead:
+                process.note(record.getMessage())
+                if record.exc_info:
+                    error = ViolationError("node failed", f"{process.host.node_id}: {record.getMessage()}")
+                    error.__cause__ = record.exc_info[1]
+                    self._world.time.fail(error)
+
+
+@contextmanager
+def simulated(world: "Simulation") -> Iterator[None]:
+    """Replace everything through which the server would reach the real machine, other than the store's files."""
+    time, random = world.time, world.random
+
+    def monotonic_ns() -> int:
+        if world.profile.clock_cost_s and random.random() < 0.1:
+            time.now += random.random() * world.profile.clock_cost_s
+        return time.now_ns
+
+    replacements = {
+        "server.nats.connection.dial": lambda address, name, _: asyncio.get_running_loop().owner.dial(address, name),
+        "server.clock.time": SimpleNamespace(time_ns=lambda: EPOCH_NS + time.now_ns, monotonic_ns=monotonic_ns),
+        "server.cluster.snapshots.ThreadPoolExecutor": SnapshotThread,
+        "server.node.app.garbage_collection": SimpleNamespace(resume=lambda: None),
+        "raft.snapshot.files.threading": SimpleNamespace(Thread=lambda target, name: SimpleNamespace(start=target)),
+        "store.store.Writer": StoreWriter,
+        "shutil.disk_usage": lambda _path: SimpleNamespace(total=2**40, free=2**39),
+        "random._urandom": Random(random.random()).randbytes,
+    }
+    with ExitStack() as stack:
+        for target, value in replacements.items():
+            stack.enter_context(patch(target, value))
+        for logger in map(logging.getLogger, ("server", "raft", "store")):
+            stack.enter_context(patch.object(logger, "handlers", [_Log(world)]))
+            stack.enter_context(patch.object(logger, "propagate", new=False))
+            stack.callback(logger.setLevel, logger.level)
+            logger.setLevel(logging.ERROR if world.trace is None else logging.INFO)
+        yield

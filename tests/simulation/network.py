@@ -1,139 +1,298 @@
-"""Simulated NATS, which carries payloads between processes with delays and with the losses that the faults inject.
+"""A simulated NATS cluster, and the sockets through which the real server code talks to it.
 
-By default, the messages from one process to another arrive in order or not at all. A network that is not FIFO loses,
-duplicates and reorders them.
+Each node has its own NATS server, which is named after it, and clients connect to further servers. Messages from one
+connection to another arrive in order or not at all, and subscriptions reach other servers after a delay. Only the Raft
+connections may also suffer random loss, duplication and reordering, which NATS itself never causes.
 """
 
-from collections.abc import Callable, Sequence
+import asyncio
+import re
+from collections import Counter, defaultdict
+from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
-from typing import TypeAlias
+from typing import Final
 
-from .clock import VirtualTime
+from server.nats.address import Address
 
-Receive: TypeAlias = Callable[[bytes], None]
-"""Receives a payload in the destination process."""
+from .clock import ProcessLoop, VirtualTime
+from .violation import ViolationError
+
+LOCAL_S: Final = 0.0001
+"""The latency between a process and its NATS server, in seconds."""
+
+NO_RESPONDERS: Final = b"NATS/1.0 503\r\n\r\n"
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class NetworkFaults:
-    """How the network behaves now. Probabilities, and seconds."""
+    """The random misbehaviour of the network, in probabilities and seconds."""
 
-    base_s: float = 0.001
     spike: float = 0.0
-    """Probability of a delay of up to `spike_s`."""
+    """The probability that a Raft frame is delayed by up to `spike_s`."""
     spike_s: float = 0.0
     loss: float = 0.0
     duplicate: float = 0.0
     is_fifo: bool = True
+    client_spike: float = 0.0
+    """The probability that any other message, and those that follow it, are delayed by up to `client_spike_s`."""
+    client_spike_s: float = 0.0
+
+
+class Connection:
+    """A connection to the NATS server `server`. Subclasses implement `arrive`."""
+
+    is_raft = False
+
+    def __init__(self, network: "Network", server: str) -> None:
+        self.network = network
+        self.server = server
+        self.is_up = True
+        self.life = 0
+        """The number of times that the connection has broken."""
+        self.subjects: dict[int, str] = {}
+        self.arrivals: dict[Connection, float] = {}
+        """The arrival time of the last message from each other connection."""
+
+    def arrive(self, sid: int, subject: str, reply: str, payload: bytes | None) -> None:
+        """Receive a message. A payload of None is a "no responders" reply."""
+        raise NotImplementedError
+
+    def disconnect(self) -> None:
+        """Break the connection, and drop its subscriptions and the messages on their way to it."""
+        self.is_up = False
+        self.life += 1
+        for sid in list(self.subjects):
+            self.network.unsubscribe(self, sid)
 
 
 class Network:
-    """All links. Node IDs are subjects: any process that runs under an ID receives the messages sent to it."""
+    """All NATS servers and the routes between them. `disturb` is told of each delay that clients may notice."""
 
-    def __init__(self, time: VirtualTime, random: Random, faults: NetworkFaults) -> None:
-        self._time = time
+    def __init__(self, time: VirtualTime, random: Random, disturb: Callable[[float, float], None]) -> None:
+        self.time = time
+        self.faults = NetworkFaults()
+        self.places: dict[str, float] = defaultdict(float)
+        """The position of each server on a line, in seconds, so that no detour is faster than the direct route."""
+        self.offline: set[str] = set()
+        """The servers that accept no connections."""
+        self.watch: Callable[[Connection, str, str, bytes | None], None] | None = None
+        """Called with the connection, subject, reply subject and payload of each message that arrives."""
         self._random = random
-        self.faults = faults
-        self._receivers: dict[str, Receive] = {}
-        self._cuts: dict[tuple[str, str], int] = {}
+        self._disturb = disturb
+        self._by_subject: dict[str, dict[tuple[Connection, int], float]] = defaultdict(dict)
+        """When each subscription began, by subject."""
+        self._wildcards: dict[str, Callable[[str], object]] = {}
+        self._cuts: Counter[tuple[str, str]] = Counter()
         self._slow_s: dict[tuple[str, str], float] = {}
-        self._offline: set[str] = set()
-        self._epochs: dict[tuple[str, str], int] = {}
-        self._last_s: dict[tuple[str, str], float] = {}
-        self.sent = self.lost = 0
-
-    # ---- who is there
-
-    def subscribe(self, node_id: str, receive: Receive) -> None:
-        """Register a process under the ID."""
-        self._receivers[node_id] = receive
-
-    def unsubscribe(self, node_id: str) -> None:
-        """Unregister a process, and drop the messages in flight to and from it."""
-        self._receivers.pop(node_id, None)
+        self._epochs: Counter[tuple[str, str]] = Counter()
 
     # ---- faults
 
-    def cut(self, source: str, destination: str) -> Callable[[], None]:
-        """Block one direction of a link until the returned function is called."""
-        pair = (source, destination)
-        self._cuts[pair] = self._cuts.get(pair, 0) + 1
-
-        def end() -> None:
-            if self._cuts.get(pair, 0) > 1:
-                self._cuts[pair] -= 1
-            else:
-                self._cuts.pop(pair, None)
-
-        return end
+    def cut(self, pairs: list[tuple[str, str]]) -> Callable[[], None]:
+        """Block the routes from the first to the second server of each pair, until the returned function is called."""
+        cuts = self._cuts
+        cuts.update(pairs)
+        return lambda: cuts.subtract(pairs)
 
     def slow(self, source: str, destination: str, seconds: float) -> None:
-        """Set the extra delay of one direction of a link. 0 removes it."""
+        """Set the extra delay of one direction of a route. 0 removes it."""
         self._slow_s[source, destination] = seconds
 
     def lose(self, first: str, second: str) -> None:
-        """Drop all messages in flight between two nodes."""
-        for pair in ((first, second), (second, first)):
-            self._epochs[pair] = self._epochs.get(pair, 0) + 1
-
-    def set_offline(self, node_id: str, others: Sequence[str], *, is_offline: bool) -> None:
-        """Drop a node's connection with its messages in flight, or restore it."""
-        if is_offline:
-            self._offline.add(node_id)
-        else:
-            self._offline.discard(node_id)
-        for other in others:
-            self.lose(node_id, other)
+        """Drop all messages in flight between two servers."""
+        self._epochs.update(((first, second), (second, first)))
 
     def heal(self) -> None:
-        """Everything gets through again."""
-        self._cuts.clear()
+        """End all faults."""
+        self._cuts = Counter()
         self._slow_s.clear()
-        self._offline.clear()
+        self.offline.clear()
         self.faults = NetworkFaults()
 
-    def reaches(self, source: str, destination: str) -> bool:
-        """Whether a message sent now can arrive."""
-        return (source, destination) not in self._cuts and not {source, destination} & self._offline
+    # ---- messages
 
-    @property
-    def is_whole(self) -> bool:
-        """Whether nothing is cut."""
-        return not self._cuts and not self._offline
+    def subscribe(self, connection: Connection, sid: int, subject: str) -> None:
+        """Subscribe. Other servers route messages to the subscription once they have learned of it."""
+        connection.subjects[sid] = subject
+        self._by_subject[subject][connection, sid] = self.time.now
+        if "*" in subject or subject.endswith(">"):
+            pattern = re.escape(subject).replace(r"\*", "[^.]+").replace(">", ".+")
+            self._wildcards[subject] = re.compile(pattern).fullmatch
 
-    # ---- payloads
+    def unsubscribe(self, connection: Connection, sid: int) -> None:
+        """End a subscription."""
+        subject = connection.subjects.pop(sid)
+        del self._by_subject[subject][connection, sid]
+        if not self._by_subject[subject]:
+            del self._by_subject[subject]
+            self._wildcards.pop(subject, None)
 
-    def send(self, source: str, destination: str, data: bytes) -> None:
-        """Carry `data`."""
-        self.sent += 1
-        faults, random = self.faults, self._random
-        if not self.reaches(source, destination) or (faults.loss and random.random() < faults.loss):
-            self.lost += 1
+    def _subscriptions(self, sender: Connection, subject: str) -> list[tuple[Connection, int]]:
+        patterns = [subject, *(pattern for pattern, matches in self._wildcards.items() if matches(subject))]
+        places, now = self.places, self.time.now
+        return [
+            (connection, sid)
+            for pattern in patterns
+            for (connection, sid), since in self._by_subject.get(pattern, {}).items()
+            if connection.is_raft or since + abs(places[connection.server] - places[sender.server]) <= now
+        ]
+
+    def publish(self, sender: Connection, subject: str, reply: str, payload: bytes) -> None:
+        """Send a message to all subscribers."""
+        faults, chance = self.faults, self._random.random
+        subscriptions = self._subscriptions(sender, subject)
+        for receiver, sid in subscriptions:
+            if not (sender.is_raft and chance() < faults.loss):
+                for _ in range(1 + (sender.is_raft and chance() < faults.duplicate)):
+                    self._carry(sender, receiver, (sid, subject, reply, payload))
+        if reply and not subscriptions:
+            for receiver, sid in self._subscriptions(sender, reply):
+                if receiver is sender:
+                    self.time.later(LOCAL_S, self._arrive, sender, sender.life, ("", ""), 0, (sid, reply, "", None))
+
+    def _carry(self, sender: Connection, receiver: Connection, message: tuple[int, str, str, bytes]) -> None:
+        route, faults, chance = (sender.server, receiver.server), self.faults, self._random.random
+        if self._cuts.get(route):
             return
-        self._deliver_later(source, destination, data)
-        if faults.duplicate and random.random() < faults.duplicate:
-            self._deliver_later(source, destination, data)
+        when = self.time.now + self._slow_s.get(route, 0.0)
+        if sender.is_raft:
+            when += 0.0003 + 0.0014 * chance() + (chance() * faults.spike_s if chance() < faults.spike else 0.0)
+        else:
+            when += abs(self.places[route[0]] - self.places[route[1]]) + 2 * LOCAL_S * (1 + chance())
+            if chance() < faults.client_spike:
+                when += chance() * faults.client_spike_s
+                self._disturb(self.time.now, when)
+        if faults.is_fifo or not sender.is_raft:
+            when = receiver.arrivals[sender] = max(when, receiver.arrivals.get(sender, 0.0))
+        self.time.at(when, self._arrive, receiver, receiver.life, route, self._epochs.get(route, 0), message)
 
-    def delay(self) -> float:
-        """Return the delay of one payload."""
-        faults, random = self.faults, self._random
-        delay = faults.base_s * random.uniform(0.3, 1.7)
-        if faults.spike and random.random() < faults.spike:
-            delay += random.random() * faults.spike_s
-        return delay
+    def _arrive(
+        self,
+        receiver: Connection,
+        life: int,
+        route: tuple[str, str],
+        epoch: int,
+        message: tuple[int, str, str, bytes | None],
+    ) -> None:
+        is_intact = receiver.life == life and self._epochs.get(route, 0) == epoch and not self._cuts.get(route)
+        if is_intact and message[0] in receiver.subjects:
+            if self.watch is not None:
+                self.watch(receiver, *message[1:])
+            receiver.arrive(*message)
 
-    def _deliver_later(self, source: str, destination: str, data: bytes) -> None:
-        pair = (source, destination)
-        when = self._time.now + (0.00005 if source == destination else self.delay() + self._slow_s.get(pair, 0.0))
-        if self.faults.is_fifo:
-            when = max(when, self._last_s.get(pair, 0.0) + 0.000001)
-            self._last_s[pair] = when
-        self._time.at(when, self._deliver, pair, self._epochs.get(pair, 0), data)
 
-    def _deliver(self, pair: tuple[str, str], epoch: int, data: bytes) -> None:
-        receive = self._receivers.get(pair[1])
-        if receive is None or epoch != self._epochs.get(pair, 0) or not self.reaches(*pair):
-            self.lost += 1
-            return
-        receive(data)
+class Socket(Connection):
+    """A node's connection, which speaks the NATS protocol. It replaces an asyncio transport.
+
+    Only a Raft connection has `on_publish`, which is called with the subject and payload of each outgoing message.
+    """
+
+    def __init__(
+        self,
+        network: Network,
+        server: str,
+        loop: ProcessLoop,
+        max_payload: int,
+        on_publish: Callable[[str, bytes], None] | None,
+    ) -> None:
+        super().__init__(network, server)
+        self._max_payload = max_payload
+        self.is_raft = on_publish is not None
+        self._on_publish = on_publish
+        self._loop = loop
+        self._protocol = asyncio.Protocol()
+        self._unread: list[bytes] = []
+        self._is_reading = True
+        self._is_read_scheduled = False
+
+    def arrive(self, sid: int, subject: str, reply: str, payload: bytes | None) -> None:
+        """Frame a message for the node."""
+        if payload is None:
+            line, payload = f"HMSG {subject} {sid} {len(NO_RESPONDERS)}", NO_RESPONDERS
+        else:
+            line = f"MSG {subject} {sid} {reply}".rstrip()
+        self._take(b"%b %d\r\n%b\r\n" % (line.encode(), len(payload), payload))
+
+    def _take(self, data: bytes) -> None:
+        self._unread.append(data)
+        self._read_soon()
+
+    def _read_soon(self) -> None:
+        if self._is_reading and self._unread and not self._is_read_scheduled:
+            self._is_read_scheduled = True
+            self._loop.call_soon(self._read)
+
+    def _read(self) -> None:
+        self._is_read_scheduled = False
+        if self._is_reading and self.is_up:
+            data, self._unread = b"".join(self._unread), []
+            self._protocol.data_received(data)
+
+    def write(self, data: bytes) -> None:
+        """Carry out complete protocol frames."""
+        position = 0
+        while self.is_up and position < len(data):
+            end = data.index(b"\r\n", position)
+            words, position = data[position:end].decode().split(), end + 2
+            match words:
+                case ["PUB", subject, *reply, size] if int(size) <= self._max_payload:
+                    payload, position = data[position : position + int(size)], position + int(size) + 2
+                    if self._on_publish is not None:
+                        self._on_publish(subject, payload)
+                    self.network.publish(self, subject, "".join(reply), payload)
+                case ["SUB", subject, sid]:
+                    self.network.subscribe(self, int(sid), subject)
+                case ["UNSUB", sid]:
+                    self.network.unsubscribe(self, int(sid))
+                case ["PING"]:
+                    self.network.time.later(2 * LOCAL_S, self._take, b"PONG\r\n")
+                case _:
+                    self.network.time.fail(ViolationError("wire", f"NATS would refuse {words} from {self.server}"))
+                    return
+
+    def pause_reading(self) -> None:
+        """Buffer incoming data until reading resumes."""
+        self._is_reading = False
+
+    def resume_reading(self) -> None:
+        """Read again."""
+        self._is_reading = True
+        self._read_soon()
+
+    def abort(self) -> None:
+        """Break the connection, and notify the node."""
+        if self.is_up:
+            self.disconnect()
+            self._loop.call_soon(self._protocol.connection_lost, None)
+
+    close = abort
+
+    def is_closing(self) -> bool:
+        """Return whether the connection is broken."""
+        return not self.is_up
+
+    def get_write_buffer_size(self) -> int:
+        """Return 0, because NATS reads everything at once."""
+        return 0
+
+    def set_write_buffer_limits(self, high: int) -> None:
+        """Do nothing, because there is no write buffer."""
+
+
+@dataclass(slots=True)
+class Dialled:
+    """Replaces the `DialResult` of a connection whose handshake is complete."""
+
+    transport: Socket
+    address: Address
+    info: dict[str, int]
+
+    async def take_over(self, protocol: asyncio.Protocol) -> bytes:
+        """Attach `protocol` to the socket."""
+        self.transport._protocol = protocol
+        return b""
+
+    async def close(self) -> None:
+        """Close the socket."""
+        self.transport.close()

@@ -1,117 +1,158 @@
-"""The parameters that a seed draws first: the number of nodes, the enabled faults and their intensity, and sizes.
+"""The parameters that a seed draws first: the size of the cluster, its limits, its clients and its faults.
 
 Each seed has its own mix of faults, because enabling all of them at once explores fewer states.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
 
-FAULTS: Final = (
-    "crash",
-    "crash_leader",
-    "crash_all",
-    "crash_at_moment",
-    "old_store",
-    "lost_store",
-    "empty_directory",
-    "pause",
-    "lose_messages",
-    "cut",
-    "one_way_cut",
-    "isolate",
-    "bridge",
-    "slow_link",
-    "slow_disk",
-    "starve",
-    "stop",
-    "give_way",
-    "change_members",
-    "reconnect",
-)
-"""Names of `faults.Faults`'s methods."""
+from server.config.channel_limits import ChannelLimits
+from store.constants import PENDING_MAX_BYTES, TAIL_MAX_BYTES
 
-ALONE: Final = ("crash", "crash_all", "crash_at_moment", "pause", "slow_disk", "starve", "stop", "reconnect")
-"""The faults that apply to a single node."""
+from .network import NetworkFaults
+
+CLUSTER_ID: Final = "simulated"
+
+LISTS: Final = {"eu": ("a", "limited", "jobs", "dead.jobs", "scratch", "dead.scratch"), "us": ("b",)}
+"""The channel list of each cluster group.
+
+Limits and operators remove messages from `limited`. Some messages in `jobs` are never acked, and become dead letters.
+`scratch` is exposed to every destructive command and limit, so its history is not judged.
+"""
+
+JUDGED: Final = ("a", "b", "limited", "jobs")
+MOVABLE: Final = ("a", "b", "limited")
+
+ALONE: Final = (
+    *("crash", "crash_all", "crash_at_moment", "crash_at_step", "pause", "slow_disk", "starve", "stop", "reconnect"),
+    *("cut_client", "slow_client_route", "cut_client_route"),
+)
+"""The faults that apply to a single node. They are methods of `faults.Faults`."""
+
+FAULTS: Final = (
+    *ALONE,
+    *("crash_leader", "old_store", "lost_store", "empty_directory", "give_way", "change_members"),
+    *("lose_messages", "cut", "one_way_cut", "isolate", "bridge", "slow_link"),
+)
 
 HARMLESS: Final = ("starve", "slow_disk")
 """The faults that must not depose a leader if each lasts at most `HARMLESS_S` (F16)."""
 
 HARMLESS_S: Final = 0.3
 
+WEATHERS: Final = ("rough", "harmless", "calm")
+"""The kinds of run: with any faults, with only the `HARMLESS` ones, and without faults."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
-    """The parameters of one seed, in seconds, bytes and probabilities."""
+    """The parameters of one run, in seconds, bytes and probabilities. The defaults are those of the scenarios."""
 
-    node_count: int
+    node_counts: tuple[int, ...] = (3,)
+    """The size of each cluster group."""
     is_grown: bool = False
-    """The cluster begins with one node, the others join it."""
-    faults: tuple[str, ...] = FAULTS
-    fault_interval_s: float = 1.0
-    fault_s: float = 28.0
-    """How long faults happen."""
-    is_fifo: bool = True
-    loss: float = 0.0
-    duplicate: float = 0.0
-    spike: float = 0.02
-    spike_s: float = 0.05
-    slow_disk_s: float = 0.3
-    stall_s: float = 0.3
-    trailing_entries: int = 1000
-    burst_interval_s: float = 0.15
-    quiet: float = 0.0
-    """Probability that a burst is followed by seconds without any."""
-    big: float = 0.02
-    """Probability that an entry has up to 300 KB."""
-    huge: float = 0.0
-    """Probability that it has 3 MB."""
-    snapshot_bytes: int = 600_000
-    snapshot_failure: float = 0.0
-    payload_max_bytes: int = 1_000_000
+    """Whether the cluster begins with one node, which the others join."""
     has_secret: bool = False
-    is_calm: bool = False
-    """Whether the leader must stay the same (F16)."""
+    trailing_entries: int = 100_000
+    max_payload: int = 1024 * 1024
+    tail_max_bytes: int = TAIL_MAX_BYTES
+    pending_max_bytes: int = PENDING_MAX_BYTES
+    compaction_interval_s: float = 0.0
+    max_msgs: int = 0
+    max_age_s: int = 0
+    max_deliveries: int = 2
+
+    places: tuple[float, ...] = (0.0,)
+    """The possible positions of NATS servers. See `Network.places`."""
+    disk_s: tuple[float, ...] = (0.001,)
+    """The possible durations of a host's journal write."""
+    write_s: float = 0.02
+    """The typical duration of a store transaction."""
+    clock_cost_s: float = 0.0
+    """The maximum time that reading the clock takes. If it is not zero, long tasks use up their time slices."""
+
+    weather: str = "calm"
+    busy_s: float = 0.0
+    """How long clients, operators and faults are active."""
+    faults: tuple[str, ...] = ()
+    fault_interval_s: float = 1.0
+    network: NetworkFaults = field(default_factory=NetworkFaults)
+    slow_disk_s: float = HARMLESS_S
+    snapshot_failure: float = 0.0
+
+    publishers: int = 0
+    burst_interval_s: float = 1.0
+    padding_max_bytes: int = 10
+    subscribers: int = 0
+    stay_s: float = 100.0
+    """The average lifetime of a subscription."""
+    ack_wait_s: int = 2
+    command_interval_s: float = 1.0
+
+    def limits(self) -> dict[str, ChannelLimits]:
+        """Return the limits of every channel."""
+        return dict.fromkeys((*LISTS["eu"], *LISTS["us"]), ChannelLimits()) | {
+            "limited": ChannelLimits(max_msgs=self.max_msgs, max_age_ns=self.max_age_s * 10**9),
+            "jobs": ChannelLimits(max_deliveries=self.max_deliveries, dead_letters="dead.jobs"),
+            "scratch": ChannelLimits(
+                max_bytes=2000, max_subs=2, max_inactivity_ns=10**9, max_deliveries=1, dead_letters="dead.scratch"
+            ),
+        }
 
 
-def draw(random: Random, node_count: int) -> Profile:
-    """The profile of a seed."""
-    allowed = ALONE if node_count == 1 else FAULTS
-    faults = tuple(one for one in allowed if random.random() < 0.45) or allowed
-    is_harsh = random.random() < 0.35
-    is_lossy = is_harsh or random.random() < 0.2
-    return Profile(
-        node_count=node_count,
-        is_grown=node_count == 3 and random.random() < 0.2,
-        faults=faults,
-        fault_interval_s=random.choice((0.5, 0.8, 1.2, 2.5)),
-        is_fifo=not is_harsh,
-        loss=random.choice((0.005, 0.02, 0.05)) if is_lossy else 0.0,
-        duplicate=random.choice((0.0, 0.05)) if is_harsh else 0.0,
-        spike=random.choice((0.0, 0.02, 0.1)),
-        spike_s=2.0 if is_harsh and random.random() < 0.5 else random.choice((0.02, 0.3)),
-        slow_disk_s=random.choice((0.05, 0.3, 0.8)),
-        trailing_entries=random.choice((0, 3, 30, 1000)),
-        burst_interval_s=random.choice((0.05, 0.1, 0.2)),
-        quiet=random.choice((0.0, 0.02, 0.1)),
-        big=random.choice((0.0, 0.01, 0.05)),
-        huge=random.choice((0.0, 0.0, 0.002)),
-        snapshot_bytes=random.choice((200, 300_000, 1_200_000)),
-        snapshot_failure=random.choice((0.0, 0.0, 0.2)),
-        payload_max_bytes=random.choice((64 * 1024, 1_000_000)),
+def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Profile:
+    """Return the profile of a seed. `node_counts` and `weather` are drawn too, unless they are given."""
+    random = Random(f"profile {seed}")
+    choice = random.choice
+    drawn_counts = choice(((1,), (3,), (3,), (3,), (3,), (5,), (1, 1), (3, 1), (1, 3), (3, 3)))
+    drawn_weather = random.choices(WEATHERS, (17, 1, 2))[0]
+    node_counts, weather = node_counts or drawn_counts, weather or drawn_weather
+    longest_s = choice((0.0005, 0.005, 0.02, 0.08 if weather == "rough" else 0.02))
+    profile = Profile(
+        node_counts=node_counts,
         has_secret=random.random() < 0.3,
+        trailing_entries=choice((0, 3, 30, 1000)),
+        max_payload=choice((64 * 1024, 1024 * 1024)),
+        tail_max_bytes=choice((1000, TAIL_MAX_BYTES)),
+        pending_max_bytes=choice((20_000, PENDING_MAX_BYTES)) if weather == "rough" else PENDING_MAX_BYTES,
+        compaction_interval_s=choice((0.0, 3.0)),
+        max_msgs=choice((0, 5, 30)),
+        max_age_s=choice((0, 0, 2)),
+        max_deliveries=choice((1, 2, 3)),
+        places=tuple(random.random() * longest_s for _ in range(3)),
+        disk_s=(0.0003, 0.001, 0.004),
+        write_s=choice((0.03, 0.1, 0.3)),
+        clock_cost_s=choice((0.0, 0.0, 0.002)),
+        weather=weather,
+        busy_s=12.0 if len(node_counts) == 1 and weather == "rough" else 6.0,
+        publishers=random.randint(1, 3),
+        burst_interval_s=choice((0.3, 0.6, 1.5)),
+        padding_max_bytes=choice((10, 200, 5000, 300_000)),
+        subscribers=random.randint(2, 5),
+        stay_s=choice((1.0, 3.0, 100.0)),
+        ack_wait_s=choice((1, 2)),
+        command_interval_s=choice((0.4, 1.5)),
     )
-
-
-def calm(random: Random, node_count: int) -> Profile:
-    """Only processors and disks are slow, and not for longer than `HARMLESS_S`: no leader may change (F16)."""
-    return Profile(
-        node_count=node_count,
-        faults=tuple(one for one in HARMLESS if random.random() < 0.7) or HARMLESS,
-        fault_interval_s=0.3,
-        fault_s=20.0,
-        slow_disk_s=HARMLESS_S,
-        stall_s=HARMLESS_S,
-        spike=0.0,
-        is_calm=True,
+    if weather == "calm":
+        return profile
+    if weather == "harmless":
+        return replace(profile, faults=HARMLESS, fault_interval_s=0.3)
+    is_harsh = random.random() < 0.35
+    return replace(
+        profile,
+        is_grown=random.random() < 0.2,
+        faults=tuple(one for one in FAULTS if random.random() < 0.45),
+        fault_interval_s=choice((0.4, 0.7, 1.2, 2.0)) * len(node_counts),
+        network=NetworkFaults(
+            spike=choice((0.0, 0.02, 0.1)),
+            spike_s=2.0 if is_harsh and random.random() < 0.5 else choice((0.02, 0.3)),
+            loss=choice((0.005, 0.02, 0.05)) if is_harsh or random.random() < 0.2 else 0.0,
+            duplicate=choice((0.0, 0.05)) if is_harsh else 0.0,
+            is_fifo=not is_harsh,
+            client_spike=choice((0.0, 0.0, 0.0, 0.02)),
+            client_spike_s=choice((0.01, 0.1)),
+        ),
+        slow_disk_s=choice((0.05, 0.3, 0.8)),
+        snapshot_failure=choice((0.0, 0.0, 0.2)),
     )

@@ -1,61 +1,61 @@
-"""Scripted scenarios that random faults rarely produce.
+"""Scripted situations in one Raft cluster that random faults rarely produce.
 
-Each must pass normally and fail when its defect is injected.
+Each must pass normally, and fail when its defect is planted.
 """
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final, Self
 
 from raft.consensus.sender import WINDOW_BYTES
 from raft.engine import Role
 from raft.journal.log import BASE_COMMAND
 from raft.membership import Configuration
 from raft.messages import Message, PreVoteResponse
+from store.entries import entry
+from store.entries.operations import CloseClient
 
-from .host import Host, Process, incarnation_of
-from .machine import State
+from .host import Host, Process
+from .network import NetworkFaults
 from .profile import Profile
 from .simulation import Simulation
 from .violation import ViolationError
 
-WAIT_S: Final = 10.0
-"""The timeout of a wait, in virtual seconds."""
-
 LATE_S: Final = 2.4
 """Delay of an answer that comes two elections too late, seconds."""
 
-UNCUT: Final = 100_000
-"""Trailing entries of scenarios: nothing is trimmed."""
+SCENARIOS: Final[dict[str, Callable[..., None]]] = {}
+"""The scenarios by name. Each takes a seed, and raises ViolationError."""
 
 
 class Scenario(Simulation):
-    """A cluster without faults or writers, which the scenario drives step by step."""
+    """A world without random faults or users, which a scenario drives step by step."""
 
-    def __init__(self, seed: int, node_count: int = 3, *, trailing_entries: int = UNCUT) -> None:
-        super().__init__(seed, Profile(node_count=node_count, faults=(), spike=0.0, trailing_entries=trailing_entries))
-        ids = tuple(f"n{number + 1}" for number in range(node_count))
-        for number, node_id in enumerate(ids):
-            host = Host(node_id, number + 1, ids, incarnation_of(self.random))
-            self.hosts[node_id] = host
-            self.journals[host.member] = host.journal
+    def __enter__(self) -> Self:
+        super().__enter__()
+        self.group = self.groups[0]
+        self.hosts, self.leader = self.group.hosts, self.group.leader
+        return self
 
-    def begin(self) -> Process:
-        """Start all hosts, wait for them to converge, and return the serving node."""
-        for host in self.hosts.values():
-            self.start(host)
-        self.until(self.is_converged, "no cluster was formed")
+    def begin(self, leader_id: str = "") -> Process:
+        """Form the cluster and return its leader, which is `leader_id` if that is given."""
+        self.form()
+        if leader_id:
+            self.hand_over(leader_id)
+            self.form()
         return self.serving()
 
-    def until(self, is_over: Callable[[], bool], text: str, within_s: float = WAIT_S) -> None:
-        """Wait for something."""
-        self._await(is_over, within_s, "R19", text)
+    def hand_over(self, node_id: str) -> None:
+        """Transfer leadership, and wait until the successor leads."""
+        self.serving().give_way(node_id)
+        self.until(lambda: self.leader() is self.process(node_id), f"{node_id} did not take over")
 
-    def wait(self, seconds: float) -> None:
-        """Let time pass."""
-        self.time.run_until(lambda: False, self.time.now + seconds)
+    def start(self, host: Host) -> None:
+        """Start a host, and wait until it has built its Raft node."""
+        self.group.start(host)
+        self.until(lambda: host.process.is_up, f"{host.node_id} did not start")
 
     def serving(self) -> Process:
-        """The node that serves, in the latest term."""
+        """Return the node that leads in the latest term."""
         leader = self.leader()
         if leader is None:
             raise ViolationError("R19", "nobody serves")
@@ -63,40 +63,63 @@ class Scenario(Simulation):
 
     def process(self, node_id: str) -> Process:
         """Return the process that runs on a host."""
-        process = self.hosts[node_id].process
-        assert process is not None
-        return process
+        return self.hosts[node_id].process
 
     def others(self, *node_ids: str) -> list[str]:
-        """All hosts but these."""
+        """Return the IDs of all other hosts."""
         return [one for one in self.hosts if one not in node_ids]
 
     def part(self, node_id: str, others: list[str], *, both_ways: bool = True) -> Callable[[], None]:
-        """Partition a node from others in both directions. Call the returned function to heal the partition."""
-        ends = [self.network.cut(node_id, other) for other in others]
-        if both_ways:
-            ends += [self.network.cut(other, node_id) for other in others]
-
-        def end() -> None:
-            for one in ends:
-                one()
-
-        return end
+        """Partition a node from others. Call the returned function to heal the partition."""
+        pairs = [(node_id, other) for other in others]
+        return self.network.cut(pairs + [pair[::-1] for pair in pairs] * both_ways)
 
     def propose(self, process: Process, count: int, size: int = 50) -> None:
-        """Propose entries at one node."""
+        """Propose distinct entries that the store refuses, so that they pass the broker by."""
         for _ in range(count):
-            self.workload.propose(process, size)
-
-    def end(self) -> None:
-        """Wait for all nodes to converge."""
-        self._await(self.is_converged, 20.0, "R19", "in the end not all nodes are alike")
-        self._check_end()
+            operation = CloseClient(str(next(self.numbers)).ljust(size))
+            process.node.propose(entry.encode([operation], [], 0), lambda _outcome: None)
 
 
-def late_answers(seed: int) -> None:
+def scenario(**fields: Any) -> Callable[[Callable[[Scenario], None]], None]:
+    """Register a scenario whose profile has these fields. All final checks follow its last step."""
+
+    def register(steps: Callable[[Scenario], None]) -> None:
+        def run(seed: int) -> None:
+            with Scenario(seed, Profile(**fields)) as world:
+                steps(world)
+                world.finish()
+
+        SCENARIOS[steps.__name__] = run
+
+    return register
+
+
+@scenario()
+def slow_disk_of_the_leader(world: Scenario) -> None:
+    """The leader reaches one follower, whose disk is faster. It must wait for its own disk before it commits (R8)."""
+    leader = world.begin()
+    absent = world.others(leader.host.node_id)[0]
+    heal = world.part(absent, world.others(absent))
+    leader.host.speed.base_s = 0.1
+    world.propose(leader, 1)
+    world.wait(1.0)
+    heal()
+
+
+@scenario()
+def store_behind_its_journal(world: Scenario) -> None:
+    """A node crashes before its store has written the last entries. It must apply them again (R6)."""
+    leader = world.begin()
+    world.propose(leader, 5)
+    world.until(lambda: leader.node.last_applied == leader.log[-1][1], "nothing was committed")
+    leader.kill()
+    world.start(leader.host)
+
+
+@scenario()
+def late_answers(world: Scenario) -> None:
     """A leader receives replies late and cannot reach its followers. It must not serve on stale confirmations (R7)."""
-    world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
     for other in world.others(me):
@@ -109,12 +132,11 @@ def late_answers(seed: int) -> None:
     heal()
     for other in world.others(me):
         world.network.slow(other, me, 0.0)
-    world.end()
 
 
-def living_leader(seed: int) -> None:
+@scenario()
+def living_leader(world: Scenario) -> None:
     """A follower that has lost contact with its leader gets no votes from nodes that still have contact (R7)."""
-    world = Scenario(seed)
     leader = world.begin()
     first, _second = world.others(leader.host.node_id)
     heal = world.part(leader.host.node_id, [first])
@@ -122,12 +144,11 @@ def living_leader(seed: int) -> None:
     if world.serving() is not leader:
         raise ViolationError("F16", "a leader that a majority heard was replaced")
     heal()
-    world.end()
 
 
-def return_of_the_isolated(seed: int) -> None:
+@scenario()
+def return_of_the_isolated(world: Scenario) -> None:
     """A node returns from a long partition. The leader and the term must not change."""
-    world = Scenario(seed)
     leader = world.begin()
     term = leader.node.term
     first = world.others(leader.host.node_id)[0]
@@ -138,29 +159,28 @@ def return_of_the_isolated(seed: int) -> None:
     world.wait(4.0)
     if leader.node.role is not Role.LEADER or leader.node.term != term:
         raise ViolationError("F16", "a node that was cut off deposed the leader when it came back")
-    world.end()
 
 
-def base_of_a_reset_log(seed: int) -> None:
+@scenario()
+def base_of_a_reset_log(world: Scenario) -> None:
     """The only node that can lead has a store that is ahead of its journal, so its log lacks the last applied entry.
 
     A follower that lacks only that entry must receive a snapshot (R6).
     """
-    world = Scenario(seed)
     leader = world.begin()
     world.propose(leader, 20)
-    world.until(world.is_converged, "20 entries were not replicated")
+    world.until(world.group.is_converged, "20 entries were not replicated")
     ahead, behind, down = world.hosts.values()
     for host in world.hosts.values():
         assert host.process is not None
         host.process.kill()
     down.is_wanted = False
-    last = ahead.store.state.index
+    last = ahead.stored_index
     for host in (ahead, behind):  # the last entry had not reached their journals
         log = host.journal.log
         log.entries.pop()
         log.next_index -= 1
-    behind.store.state = _state_before(world, behind, last)
+    world.group.rewind(behind, last - 1)
     world.start(ahead)
     world.start(behind)
     world.until(lambda: world.leader() is not None, "nobody leads")
@@ -169,33 +189,17 @@ def base_of_a_reset_log(seed: int) -> None:
         raise ViolationError("R6", f"{behind.node_id} has a placeholder in the middle of its log")
     world.start(down)
     down.is_wanted = True
-    world.end()
 
 
-def _state_before(world: Scenario, host: Host, index: int) -> State:
-    known = world.checks.log[index - 1]
-    assert known is not None
-    return State(index - 1, known.term, known.chain, host.store.state.configuration)
-
-
-def answer_of_an_earlier_term(seed: int) -> None:
+@scenario(node_counts=(5,))
+def answer_of_an_earlier_term(world: Scenario) -> None:
     """An acknowledgement arrives after its sender has lost the entries and the leader has been re-elected (R1).
 
     There are five nodes. n1 leads and reaches only n2, whose replies are delayed. The others elect a leader, which
     truncates n2's log. Then n1 leads again and only n4 receives its new entries. Counting the late reply would give a
     false quorum of three.
     """
-    world = Scenario(seed, 5)
-    leader = world.begin()
-    if leader.host.node_id != "n1":
-        leader.stop()
-        world.until(lambda: world.leader() not in (None, leader), "nobody took over")
-        world.start(leader.host)
-        world.until(world.is_converged, "the old leader did not come back")
-        leader = world.serving()
-    first = world.process("n1")
-    if leader is not first:
-        raise AssertionError("choose a seed with which n1 leads")
+    first = world.begin("n1")
     begin = world.time.now
     world.network.slow("n2", "n1", LATE_S)
     heal_first = world.part("n1", ["n3", "n4", "n5"])
@@ -230,12 +234,11 @@ def answer_of_an_earlier_term(seed: int) -> None:
     heal_absent()
     world.network.heal()
     world.start(second.host)
-    world.end()
 
 
-def two_removals(seed: int) -> None:
+@scenario()
+def two_removals(world: Scenario) -> None:
     """A partitioned leader is asked to remove the others one by one. It must not become the only member (R6)."""
-    world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
     heal = world.part(me, world.others(me))
@@ -246,12 +249,11 @@ def two_removals(seed: int) -> None:
     world.propose(world.serving(), 3)
     world.wait(2.0)
     heal()
-    world.end()
 
 
-def configuration_cut_off(seed: int) -> None:
+@scenario()
+def configuration_cut_off(world: Scenario) -> None:
     """A partitioned leader fails to remove a node. When it leads again, that node must receive entries (R19)."""
-    world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
     first, second = world.others(me)
@@ -263,35 +265,34 @@ def configuration_cut_off(seed: int) -> None:
     world.until(lambda: world.process(me).log[-1][1] == world.serving().log[-1][1], "the old leader does not catch up")
     if not isinstance(leader.node.configuration, Configuration) or len(leader.node.configuration.members) != 3:
         raise ViolationError("R19", f"{me} still takes the configuration that was cut off for the one that counts")
-    world.end()
 
 
-def snapshot_up_to_the_log(seed: int) -> None:
+@scenario()
+def snapshot_up_to_the_log(world: Scenario) -> None:
     """A node has lost its store, and its snapshot ends at the first entry of its log.
 
     The later entries were acknowledged and must be kept (R1).
     """
-    world = Scenario(seed)
     world.begin()
     world.propose(world.serving(), 20)
-    world.until(world.is_converged, "20 entries were not replicated")
+    world.until(world.group.is_converged, "20 entries were not replicated")
     full, trimmed, short = world.hosts.values()
-    middle = full.store.state.index - 8
+    middle = full.stored_index - 8
     for host in world.hosts.values():
         assert host.process is not None
         host.process.kill()
-        host.store.state = _state_before(world, host, middle + 2)
+        world.group.rewind(host, middle + 1)
     log = trimmed.journal.log
     del log.entries[: middle + 1 - log.start_index]
     log.first_index = middle + 1
-    trimmed.store.state = State()
+    world.group.rewind(trimmed, 0)
     log = short.journal.log
     del log.entries[middle + 2 - log.start_index :]
     log.next_index = middle + 2
     world.pace.write_s = 1000.0  # copies are made of what is durable
     world.start(full)
     world.start(trimmed)
-    world.until(lambda: world.process(trimmed.node_id).machine.installed_count == 1, "no snapshot was fetched")
+    world.until(lambda: world.counts["snapshots"] == 1, "no snapshot was fetched")
     world.process(full.node_id).kill()
     world.start(short)
     world.until(lambda: world.leader() is not None, "nobody else leads")
@@ -300,12 +301,11 @@ def snapshot_up_to_the_log(seed: int) -> None:
         if host.process is not None:
             host.process.kill()
         world.start(host)
-    world.end()
 
 
-def wiped_node(seed: int) -> None:
+@scenario()
+def wiped_node(world: Scenario) -> None:
     """A node loses its disk after acknowledging entries. It must not form a quorum with a node that lacks them (R1)."""
-    world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
     wiped, behind = world.others(me)
@@ -315,27 +315,26 @@ def wiped_node(seed: int) -> None:
     for host in world.hosts.values():
         assert host.process is not None
         host.process.kill()
-    world.faults.wipe(world.hosts[wiped])
+    world.group.wipe(world.hosts[wiped])
     heal()
     world.start(world.hosts[wiped])
     world.start(world.hosts[behind])
     world.wait(5.0)
     world.start(world.hosts[me])
-    world.until(world.is_whole, "the wiped node does not come back")
-    world.end()
+    world.until(world.group.is_whole, "the wiped node does not come back")
 
 
-def unheard_candidate(seed: int) -> None:
+@scenario()
+def unheard_candidate(world: Scenario) -> None:
     """A candidate is partitioned before any node sees its term.
 
     When it returns, its term must depose the leader (R19).
     """
-    world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
     heal = world.part(me, world.others(me), both_ways=False)
-    world.until(lambda: _candidate(world) is not None, "nobody stands")
-    candidate = _candidate(world)
+    world.until(lambda: _in_role(world, Role.CANDIDATE) is not None, "nobody stands")
+    candidate = _in_role(world, Role.CANDIDATE)
     assert candidate is not None
     heal_candidate = world.part(candidate.host.node_id, world.others(candidate.host.node_id), both_ways=False)
     heal()
@@ -343,23 +342,21 @@ def unheard_candidate(seed: int) -> None:
     heal_candidate()
     world.wait(1.0)
     world.propose(world.serving(), 3)
-    world.end()
 
 
-def _candidate(world: Scenario) -> Process | None:
-    running = [host.process for host in world.hosts.values() if host.process is not None]
-    return next((one for one in running if one.node.role is Role.CANDIDATE), None)
+def _in_role(world: Scenario, role: Role) -> Process | None:
+    return next((one for one in world.group.running() if one.node.role is role), None)
 
 
-def repeated_votes(seed: int) -> None:
+@scenario(node_counts=(5,))
+def repeated_votes(world: Scenario) -> None:
     """In a leadership transfer among five, the successor reaches one node, whose vote arrives twice (R7)."""
-    world = Scenario(seed, 5)
     leader = world.begin()
     me = leader.host.node_id
-    world.network.faults.duplicate = 1.0
+    world.network.faults = NetworkFaults(duplicate=1.0)
     leader.stop()
-    world.until(lambda: _candidate(world) is not None, "nobody stands")
-    heir = _candidate(world)
+    world.until(lambda: _in_role(world, Role.CANDIDATE) is not None, "nobody stands")
+    heir = _in_role(world, Role.CANDIDATE)
     assert heir is not None
     friend = next(one for one in reversed(world.others(me, heir.host.node_id)))
     rest = world.others(heir.host.node_id, friend)
@@ -371,17 +368,16 @@ def repeated_votes(seed: int) -> None:
     )
     for heal in heals:
         heal()
-    world.end()
 
 
-def restarted_voter(seed: int) -> None:
+@scenario()
+def restarted_voter(world: Scenario) -> None:
     """A node votes and is killed before it hears from the winner. It must not vote again in that term (R7)."""
-    world = Scenario(seed)
     old = world.begin()
     me = old.host.node_id
     old.kill()
-    world.until(lambda: _raft_leader(world) is not None, "nobody is elected")
-    new = _raft_leader(world)
+    world.until(lambda: _in_role(world, Role.LEADER) is not None, "nobody is elected")
+    new = _in_role(world, Role.LEADER)
     assert new is not None
     voter = world.others(me, new.host.node_id)[0]
     world.process(voter).kill()
@@ -394,17 +390,11 @@ def restarted_voter(seed: int) -> None:
         within_s=20.0,
     )
     heal()
-    world.end()
 
 
-def _raft_leader(world: Scenario) -> Process | None:
-    running = [host.process for host in world.hosts.values() if host.process is not None]
-    return next((one for one in running if one.node.role is Role.LEADER), None)
-
-
-def late_pre_vote(seed: int) -> None:
+@scenario()
+def late_pre_vote(world: Scenario) -> None:
     """A node requests pre-votes, and confirms its leader's lease before the reply arrives (R7)."""
-    world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
     first, second = world.others(me)
@@ -419,8 +409,8 @@ def late_pre_vote(seed: int) -> None:
     world.network.slow(first, me, 0.25)
     world.network.slow(second, me, 0.25)
     world.wait(1.0)
-    ends = {other: world.network.cut(me, other) for other in (first, second)}
-    world.checks.watch = watch
+    ends = {other: world.network.cut([(me, other)]) for other in (first, second)}
+    world.group.checks.watch = watch
     world.until(lambda: bool(granted), "nobody asks for pre-votes")
     helper, asking = granted[0]
     ends[asking]()
@@ -429,12 +419,11 @@ def late_pre_vote(seed: int) -> None:
     world.wait(1.5)
     ends[helper]()
     world.network.heal()
-    world.end()
 
 
-def lost_acknowledgement(seed: int) -> None:
+@scenario()
+def lost_acknowledgement(world: Scenario) -> None:
     """An acknowledgement is lost, and its entry is resent alone after later ones are committed (R1)."""
-    world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
     near, far = world.others(me)
@@ -454,12 +443,11 @@ def lost_acknowledgement(seed: int) -> None:
     world.until(lambda: world.leader() is not None, "nobody else leads")
     world.start(world.hosts[me])
     world.network.slow(near, me, 0.0)
-    world.end()
 
 
-def stuck_disk(seed: int) -> None:
+@scenario()
+def stuck_disk(world: Scenario) -> None:
     """A follower's disk hangs while the others continue. The leader's window bounds the follower's memory (R20)."""
-    world = Scenario(seed)
     leader = world.begin()
     me = leader.host.node_id
     stuck = world.others(me)[0]
@@ -475,12 +463,11 @@ def stuck_disk(seed: int) -> None:
     world.hosts[stuck].speed.base_s = 0.001
     world.process(stuck).kill()
     world.start(world.hosts[stuck])
-    world.end()
 
 
-def offer_over_a_foreign_tail(seed: int) -> None:
+@scenario(trailing_entries=0)
+def offer_over_a_foreign_tail(world: Scenario) -> None:
     """A deposed leader is offered a snapshot that overlaps its own divergent entries. It must not apply them (R6)."""
-    world = Scenario(seed, trailing_entries=0)
     leader = world.begin()
     me = leader.host.node_id
     heal = world.part(me, world.others(me))
@@ -490,27 +477,3 @@ def offer_over_a_foreign_tail(seed: int) -> None:
         world.propose(world.serving(), 10)
         world.wait(0.2)
     heal()
-    world.end()
-
-
-SCENARIOS: Final[dict[str, Callable[[int], None]]] = {
-    scenario.__name__: scenario
-    for scenario in (
-        late_answers,
-        living_leader,
-        return_of_the_isolated,
-        base_of_a_reset_log,
-        answer_of_an_earlier_term,
-        two_removals,
-        configuration_cut_off,
-        snapshot_up_to_the_log,
-        wiped_node,
-        unheard_candidate,
-        repeated_votes,
-        restarted_voter,
-        late_pre_vote,
-        lost_acknowledgement,
-        stuck_disk,
-        offer_over_a_foreign_tail,
-    )
-}

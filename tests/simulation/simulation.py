@@ -1,370 +1,277 @@
-"""Runs one seed: a period of faults, then healing, one failover, and a final check that all nodes agree.
+"""Runs one seed: clients and operators under faults, then healing, one failover, and the verdict on the history.
 
-After healing, a new proposal must be applied within RECOVERY_S, and after the leader of a healthy cluster dies, within
-FAILOVER_S. All nodes must converge within CONVERGENCE_S (R19). The data that the nodes retain is bounded (R20).
+After healing, a publish must succeed within RECOVERY_S, and after the leader of a healthy cluster dies, within
+FAILOVER_S. All nodes must converge, and all subscribers catch up, within CONVERGENCE_S (R19).
 """
 
-import logging
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Callable, Coroutine
+from contextlib import ExitStack
 from itertools import count
+from pathlib import Path
 from random import Random
-from typing import Final, TypeVar
+from typing import Any, Final, Self
 
-from raft.engine.apply_feed import APPLY_ENTRIES_MAX
-from raft.journal.trailing import TrailingBounds
-from raft.membership import Member
 from raft.snapshot.exchange import UNUSABLE_RETRY_S
+from server.protocol.dead_letter import DeadLetter
+from server.protocol.stan_pb2 import MsgProto
+from store.files.directory import private_directory
+from store.machine.state import Channel
+from store.store import Store
+from tests.support.history import Acked, Calm, Conditions, History, Kind, Outcome, Recording, check
 
-from . import payload
-from .checks import Checks
+from .client import Client, Link, unique_id
 from .clock import ProcessLoop, VirtualTime
-from .disk import JournalImage
-from .faults import Faults
-from .host import Host, Observer, Process, incarnation_of
-from .machine import ChainMachine, Pace
-from .network import Network, NetworkFaults
-from .profile import Profile, calm, draw
-from .proposals import Proposals
+from .group import Group
+from .host import EPOCH_NS, Process, simulated
+from .network import Connection, Network
+from .profile import JUDGED, LISTS, Profile
+from .stores import Pace
+from .users import Users
 from .violation import ViolationError
-from .workload import Workload
 
-FORMATION_S: Final = 10.0
-RECOVERY_S: Final = 10.0
+RECOVERY_S: Final = 20.0
 FAILOVER_S: Final = 5.0
-CONVERGENCE_S: Final = 40.0
-MEMBERS_S: Final = 3.0
-"""How often the operator checks, after healing, that all wanted nodes are members."""
+CONVERGENCE_S: Final = 60.0
 
+LOOK_S: Final = 0.05
+"""The interval at which the simulation looks at the cluster while it waits, and checks whether it is calm."""
 
-M = TypeVar("M", bound=ChainMachine)
-
-
-@dataclass(frozen=True, slots=True)
-class Result:
-    """The result of one seed. Times are in virtual seconds."""
-
-    seed: int
-    digest: int
-    violation: ViolationError | None
-    entries: int
-    applied: int
-    elections: int
-    crashes: int
-    snapshots: int
-    compactions: int
-    faults: int
-    failover_s: float | None
-    recovery_s: float | None
-    virtual_s: float
+SLACK_NS: Final = 250_000_000
+"""The slack of the history checker. It exceeds the longest round trip plus the delay before progress is logged."""
 
 
 class Simulation:
-    """The simulation of one seed. It also implements `World` for its components."""
+    """The world of one seed. Use it in a `with` block. Its methods raise ViolationError."""
 
     def __init__(self, seed: int, profile: Profile, *, is_traced: bool = False) -> None:
-        self.seed = seed
         self.profile = profile
+        self.trace: list[str] | None = [str(profile)] if is_traced else None
         self.random = Random(seed)
         self.time = VirtualTime()
-        self.network = Network(self.time, self.random, NetworkFaults())
         self.numbers = count(1)
-        self.hosts: dict[str, Host] = {}
-        self.journals: dict[Member, JournalImage] = {}
-        self.trailing = TrailingBounds(entries_max=profile.trailing_entries)
-        self.secret = b"secret of the cluster" if profile.has_secret else None
-        self.payload_max_bytes = profile.payload_max_bytes
-        self.pace = Pace(snapshot_bytes=profile.snapshot_bytes, failure=profile.snapshot_failure)
-        self.proposals = self.make_proposals()
-        self.checks = Checks(self, self.proposals)
-        self.observer: Observer = self.checks
+        self.counts: Counter[str] = Counter()
+        self.network = Network(self.time, self.random, self.disturb)
+        self.network.places |= {f"c{number}": place for number, place in enumerate(profile.places)}
+        self.pace = Pace(profile.write_s, profile.snapshot_failure)
+        self.loop = ProcessLoop(self.time, 0)
+        """The event loop of all clients and operators."""
+        self.links: list[Link] = []
+        self.history = History()
+        self.users = Users(self)
+        self._disturbed: list[tuple[int, int]] = []
+        self._stack = ExitStack()
         if is_traced:
-            self.checks.trace = []
-        self.faults = Faults(self, profile, self.start)
-        self.workload = self.make_workload()
-        self.time.after = self._after
-        self._processes: dict[ProcessLoop, Process] = {}
-        self.installed: list[ChainMachine] = []
-        self._is_restored = False
-        self._since = 0.0
-        self.recovery_s: float | None = None
-        self.failover_s: float | None = None
-        self.began_s = self.time.now
-        self.compaction_count = 0
+            self.network.watch = self._note_message
 
-    # ---- what another layer makes otherwise
+    def __enter__(self) -> Self:
+        self._directory = self._stack.enter_context(private_directory())
+        self._stack.enter_context(simulated(self))
+        names = LISTS if len(self.profile.node_counts) > 1 else [""]
+        self.groups = [Group(self, *pair) for pair in zip(names, self.profile.node_counts, strict=True)]
+        for group in self.groups:
+            self._watch_calm(group, None, 0)
+        return self
 
-    def make_proposals(self) -> Proposals:
-        """The record of proposals."""
-        return Proposals(payload.number_of)
+    def __exit__(self, *_error: object) -> None:
+        with self._stack:
+            self.loop.kill()
+            for group in self.groups:
+                for host in group.hosts.values():
+                    if host.process is not None:
+                        host.process.kill()
 
-    def make_workload(self) -> Workload:
-        """The writers."""
-        return Workload(self, self.profile, self.proposals)
+    # ---- services
 
-    def make_machine(self, process: Process) -> ChainMachine:
-        """The state machine of a process."""
-        return self.machine_of(ChainMachine, process)
+    def new_directory(self) -> Path:
+        """Return the path of a directory that does not exist yet."""
+        return self._directory / str(next(self.numbers))
 
-    def machine_of(self, kind: type[M], process: Process) -> M:
-        """A machine of that kind."""
-        machine = kind(
-            process.host.store,
-            time=self.time,
-            loop=process.loop,
-            random=self.random,
-            pace=self.pace,
-            numbers=self.numbers,
-            applied=lambda entry, chain: self.checks.applied(process, entry, chain),
-            moment=process.moment,
-        )
-        self.installed.append(machine)
-        return machine
+    def note(self, text: str) -> None:
+        """Add a line to the trace."""
+        if self.trace is not None:
+            self.trace.append(f"{self.time.now:11.6f} {text}")
+
+    def _note_message(self, receiver: Connection, subject: str, reply: str, payload: bytes | None) -> None:
+        if not receiver.is_raft:
+            self.note(f"    {receiver.server} gets {subject} {reply} {payload and payload[:80]!r}")
+
+    def record(self, channel: str, kind: Kind, *, max_in_flight: int = 1000, ack_wait_s: int = 2) -> Recording:
+        """Begin the record of a new subscription, durable or queue group."""
+        recording = Recording(f"{kind}{next(self.numbers)}", channel, kind, max_in_flight, ack_wait_s * 10**9)
+        if channel in JUDGED:
+            self.history.recordings.append(recording)
+        return recording
+
+    def disturb(self, begin_s: float, end_s: float) -> None:
+        """Record a period in which clients may lose messages or wait for them."""
+        self._disturbed.append((round(begin_s * 1e9), round(end_s * 1e9)))
+
+    def _watch_calm(self, group: Group, before: Process | None, last_index: int) -> None:
+        """Record a disturbance unless the same leader still serves clients and has committed what it had last time."""
+        leader = group.leader()
+        if leader is None or leader is not before or not leader.serves_clients or leader.node.last_applied < last_index:
+            self.disturb(self.time.now - LOOK_S, self.time.now + LOOK_S)
+        self.time.later(LOOK_S, self._watch_calm, group, leader, 0 if leader is None else leader.log[-1][1])
+
+    # ---- passing time
+
+    def wait(self, seconds: float) -> None:
+        """Let time pass."""
+        self.time.run_until(lambda: False, self.time.now + seconds)
+
+    def until(self, is_over: Callable[[], object], text: str, within_s: float = 10.0) -> None:
+        """Run until the very callback after which `is_over` holds."""
+        if not self.time.run_until(is_over, self.time.now + within_s):
+            raise ViolationError("R19", f"{text} within {within_s} s: {'; '.join(map(str, self.groups))}")
+
+    def settle(self, unrest: Callable[[], str]) -> None:
+        """Run until `unrest`, which is too expensive to call after every callback, has nothing to report."""
+        end = self.time.now + CONVERGENCE_S
+        while text := unrest():
+            if self.time.now > end:
+                raise ViolationError("R19", f"after {CONVERGENCE_S} s, {text}: {'; '.join(map(str, self.groups))}")
+            self.wait(5 * LOOK_S)
+
+    def do(self, work: Coroutine[Any, Any, Any], text: str = "a client did not finish", within_s: float = 60.0) -> Any:
+        """Run a client's coroutine to its end."""
+        task = self.loop.run(work)
+        self.until(task.done, text, within_s)
+        return task.result()
 
     # ---- the run
 
+    def form(self) -> None:
+        """Start all hosts, and wait until they serve clients."""
+        for group in self.groups:
+            for host in group.hosts.values():
+                group.start(host)
+        self.settle(lambda: "" if all(group.is_converged() for group in self.groups) else "no cluster was formed")
+
     def run(self) -> None:
-        """Run the whole simulation. Raises ViolationError."""
-        profile = self.profile
-        ids = [f"n{number + 1}" for number in range(profile.node_count)]
-        for number, node_id in enumerate(ids):
-            peers: tuple[str, ...] = tuple(ids)
-            if profile.is_grown:
-                peers = (node_id,) if number == 0 else ()
-            host = Host(node_id, number + 1, peers, incarnation_of(self.random))
-            host.speed.base_s = self.random.choice((0.0003, 0.001, 0.004))
-            self.hosts[node_id] = host
-            self.journals[host.member] = host.journal
-            self.time.later(self.random.uniform(0.0, 1.0), self._first_start, host)
-        self.workload.begin()
-        if profile.is_calm:
-            self._await(self.is_converged, FORMATION_S, "R19", "no cluster was formed")
-            self._calm_run()
+        """Run the random workload and faults of the profile, and judge the result."""
+        profile, prober = self.profile, Client(self, "prober")
+        if profile.weather == "rough" and self.random.random() < 0.3:  # faults may also hit a cluster that is forming
+            for group in self.groups:
+                for host in group.hosts.values():
+                    self.time.later(self.random.random(), group.restart, host)
         else:
-            self._rough_run()
+            self.form()
+        elections = self.counts["elections"]
+        self.network.faults = profile.network
+        self.users.begin()
+        for group in self.groups:
+            group.faults.begin()
+        self.wait(profile.busy_s)
+        if profile.weather != "rough" and self.counts["elections"] != elections:
+            raise ViolationError("F16", "there was an election although no node failed")
+        self.note("-- heal")
+        self.users.is_over = True
+        self.network.heal()
+        self.pace.snapshot_failure = 0.0
+        for group in self.groups:
+            group.faults.heal()
+        pause_s = max(0.0, self.pace.failed_at + UNUSABLE_RETRY_S - self.time.now)  # a member may wait this long
+        self.do(self._probe(prober), "after healing, no publish succeeded", RECOVERY_S + pause_s)
+        self.settle(lambda: "" if all(group.is_whole() for group in self.groups) else "not all nodes are members")
+        if profile.weather == "rough" and profile.node_counts[0] > 1 and len(self.groups) == 1:
+            host = self.groups[0].leader().host
+            self.note(f"-- failover: kill {host.node_id}")
+            host.process.kill()
+            host.is_wanted = False
+            self.do(self._probe(prober), f"after the leader {host.node_id} died, no publish succeeded", FAILOVER_S)
+            host.is_wanted = True
+        self.finish()
 
-    def _rough_run(self) -> None:
-        self.faults.begin()
-        self.time.run_until(lambda: False, self.time.now + self.profile.fault_s)
-        self.checks.note("-- heal")
-        self.faults.heal()
-        self.pace.failure = 0.0
-        self.workload.is_steady = True
-        pause = max(0.0, self.pace.unusable_s + UNUSABLE_RETRY_S - self.time.now)  # a member may wait so long
-        self._await_new(RECOVERY_S + pause, "after healing")
-        self.recovery_s = self._since
-        self.time.later(MEMBERS_S, self._restore_members)
-        self._await(self.is_whole, CONVERGENCE_S, "R19", "after healing not all nodes are members and alike")
-        self._is_restored = True
-        self._fail_over()
-        self.workload.stop()
-        self._await(self.is_converged, CONVERGENCE_S, "R19", "in the end not all nodes are alike")
-        self._check_end()
+    async def _probe(self, client: Client) -> None:
+        """Publish until every channel has acknowledged a message."""
+        latest = dict.fromkeys(JUDGED, "")
+        while waiting := [
+            name for name, guid in latest.items() if not (guid and self.history.publishes[guid].ack_count)
+        ]:
+            await client.connect()
+            latest |= {name: client.publish(name) for name in waiting}
+            await asyncio.sleep(0.5)
 
-    def _calm_run(self) -> None:
-        self.faults.begin()
-        terms = self._terms()
-        self.time.run_until(lambda: False, self.time.now + self.profile.fault_s)
-        self.faults.heal()
-        after = self._terms()
-        if after != terms:
-            raise ViolationError("F16", f"the term changed from {terms} to {after} though nobody failed")
-        self.workload.stop()
-        self._await(self.is_converged, CONVERGENCE_S, "R19", "in the end not all nodes are alike")
-        self._check_end()
+    # ---- the verdict
 
-    def _fail_over(self) -> None:
-        """The leader of a healthy cluster dies."""
-        leader = self.leader()
-        if leader is None or len(self.hosts) == 1:
-            return
-        host = leader.host
-        self.checks.note(f"-- failover: kill {host.node_id}")
-        leader.kill()
-        host.is_wanted = False  # nobody starts it meanwhile
-        self._await_new(FAILOVER_S, f"after the leader {host.node_id} died")
-        self.failover_s = self._since
-        host.is_wanted = True
-        self.start(host)
+    def _stored(self, name: str) -> list[tuple[Store, Channel]]:
+        """Return the channel in each cluster group that has it."""
+        stores = [group.leader().store for group in self.groups]
+        return [(store, store.state.channels[name]) for store in stores if name in store.state.channels]
 
-    def _await_new(self, within_s: float, when: str) -> None:
-        """Wait until a proposal made from now on completes."""
-        begin, known = self.time.now, len(self.proposals.all)
+    def _read(self, name: str) -> list[MsgProto]:
+        messages: list[MsgProto] = []
+        for store, channel in self._stored(name):
+            while (seq := channel.first_seq + len(messages)) <= channel.last_seq:
+                messages += map(MsgProto.FromString, store.read_messages(channel, seq, 10_000, 10**9)[1])
+        return messages
 
-        def is_new() -> bool:
-            proposals = self.proposals
-            return proposals.applied_s > begin and any(one.applied_s is not None for one in proposals.all[known:])
+    def _unrest(self) -> str:
+        """Describe an unfinished activity, if there is any. Also tell the recordings what the channels now hold."""
+        for group in self.groups:
+            if not group.is_converged():
+                return "not all nodes are alike"
+            if moving := group.leader().store.state.arriving or group.leader().store.state.offered:
+                return f"{group.name} still moves {moving}"
+        if twice := [name for name in JUDGED if len(self._stored(name)) > 1]:
+            return f"both cluster groups have {twice}"
+        if any(link.open for link in self.links if isinstance(link, Client)):
+            return "publishes are open"
+        letters = defaultdict(list)
+        for message in self._read("dead.jobs"):
+            letter = DeadLetter.decode(message.reply)
+            letters[letter.durable].append((letter.sequence, unique_id(message.data)))
+        for recording in self.history.recordings:
+            for _, channel in self._stored(recording.channel):
+                recording.first_kept, recording.dead_letters = channel.first_seq, letters[recording.name]
+                done = {one.sequence for one in recording.events if isinstance(one, Acked)} | {
+                    *dict(recording.dead_letters)
+                }
+                if not recording.is_abandoned and (left := {*range(channel.first_seq, channel.last_seq + 1)} - done):
+                    return f"{recording.name} has neither acked nor given up {min(left)} of {recording.channel}"
+        return ""
 
-        self._await(is_new, within_s, "R19", f"{when} no new proposal was applied")
-
-    def _await(self, is_over: Callable[[], bool], within_s: float, rule: str, text: str) -> None:
-        begin = self.time.now
-        if not self.time.run_until(is_over, begin + within_s):
-            raise ViolationError(rule, f"{text} within {within_s} s: {self._state_of_all()}")
-        self._since = self.time.now - begin
-
-    def _state_of_all(self) -> str:
-        lines = []
-        for host in self.hosts.values():
-            process = host.process
-            if process is None:
-                lines.append(f"{host.node_id} is down")
-                continue
-            one = process.node.statistics()
-            lines.append(
-                f"{host.node_id} {one.role.name} term={one.term} members={','.join(one.members)}"
-                f" applied={one.last_applied} commit={one.commit_index} last={one.last_index} leader={one.leader_id}"
-            )
-        return "; ".join(lines)
-
-    # ---- processes
-
-    def start(self, host: Host) -> None:
-        """Start a process on a host, unless one is running."""
-        if host.is_alive:
-            return
-        process = Process(self, host)
-        self._processes[process.loop] = process
-        process.note("starts")
-
-    def _first_start(self, host: Host) -> None:
-        if not host.is_alive and host.start_count == 0:
-            self.start(host)
-
-    def _after(self, loop: ProcessLoop) -> None:
-        if not loop.is_dead:
-            self.checks.after_call(self._processes[loop])
-
-    def _running(self) -> list[Host]:
-        return [host for host in self.hosts.values() if host.process is not None]
-
-    def _terms(self) -> set[int]:
-        return {host.process.node.term for host in self.hosts.values() if host.process is not None}
-
-    def leader(self) -> Process | None:
-        """The node that serves, in the latest term."""
-        leading = [
-            host.process for host in self._running() if host.process is not None and host.process.takes_proposals
-        ]
-        return max(leading, key=lambda one: one.node.term, default=None)
-
-    # ---- the end
-
-    def _restore_members(self) -> None:
-        """Add the removed nodes again, as an operator would, and check the result."""
-        if self._is_restored:
-            return
-        leader = self.leader()
-        if leader is not None and leader.node.configuration is not None:
-            for host in self.hosts.values():
-                is_there = leader.node.configuration.find(host.node_id) is not None
-                if not host.is_wanted or not is_there:
-                    host.is_wanted = True
-                    self.faults.add_again(leader, host)
-        self.time.later(MEMBERS_S, self._restore_members)
-
-    def is_whole(self) -> bool:
-        """Every host runs and is a member, and all have applied about the same."""
-        if not all(
-            host.process is not None and host.is_wanted and not host.process.is_stopping for host in self.hosts.values()
-        ):
-            return False
-        leader = self.leader()
-        if leader is None or leader.node.configuration is None:
-            return False
-        members = {host.member for host in self.hosts.values()}
-        return all(
-            host.process is not None
-            and host.process.node.configuration is not None
-            and set(host.process.node.configuration.members) == members
-            and host.process.node.last_applied >= leader.node.last_applied - 10
-            and host.store.state.index >= host.lacks_to
-            for host in self.hosts.values()
+    def finish(self) -> None:
+        """Wait until everything is at rest, and check the stores and the history."""
+        self.settle(self._unrest)
+        appended = [message for group in self.groups for message in group.checks.finish()]
+        read = {}
+        for name in JUDGED:
+            first = next((channel.first_seq for _, channel in self._stored(name)), 1)
+            removed = [one for one in appended if one.subject == name and one.sequence < first]
+            self._check_limits(name, removed, kept := self._read(name))
+            read[name] = [(one.sequence, unique_id(one.data)) for one in (*removed, *kept)]
+        conditions = Conditions(
+            calm=Calm.except_for(self._disturbed, before_ns=SLACK_NS, after_ns=SLACK_NS),
+            holds_back=True,
+            stays=dict.fromkeys(JUDGED, Calm([(0, self.time.now_ns)] * (len(self.groups) > 1))),
+            slack_ns=SLACK_NS,
         )
+        for violation in check(self.history, read, conditions):
+            raise ViolationError(violation.invariant, f"{violation.channel}: {violation.text}")
+        self.counts["acked publishes"] = self.history.count(Outcome.OK)
+        self.counts["dead letters"] = len(self._read("dead.jobs"))
 
-    def is_converged(self) -> bool:
-        """Whether every node has durably applied every entry."""
-        leader = self.leader()
-        if leader is None or not self.is_whole():
-            return False
-        last = leader.log[-1][1]
-        return all(
-            host.store.state.index == last and host.journal.log.next_index == last + 1 for host in self.hosts.values()
-        )
-
-    def _check_end(self) -> None:
-        self.checks.check_log()
-        states = {host.store.state.chain for host in self.hosts.values()}
-        if len(states) != 1:
-            raise ViolationError("R6", "stores differ in the end")
-        for host in self._running():
-            process = host.process
-            assert process is not None
-            kept = len(process.log)
-            allowed = process.entries_at_start + self.profile.trailing_entries + APPLY_ENTRIES_MAX
-            if process.machine.copied_index is not None:
-                allowed += process.log[-1][1] - process.machine.copied_index
-            if kept > allowed:
-                raise ViolationError("R20", f"{host.node_id} keeps {kept} entries in memory; allowed: {allowed}")
-
-    @property
-    def snapshot_count(self) -> int:
-        """Snapshots that were installed."""
-        return sum(machine.installed_count for machine in self.installed)
+    def _check_limits(self, name: str, removed: list[MsgProto], kept: list[MsgProto]) -> None:
+        """R1, R17: only limits and operators remove messages. A channel that has moved has other limits."""
+        max_msgs, max_age_s = self.profile.max_msgs, self.profile.max_age_s
+        last = max((one.sequence for one in (*removed, *kept)), default=0)
+        for one in removed:
+            is_old = max_age_s and one.timestamp + max_age_s * 10**9 <= EPOCH_NS + self.time.now_ns
+            is_due = is_old or one.sequence < self.users.purged_to or 0 < max_msgs <= last - one.sequence
+            if name != "limited" or not is_due:
+                raise ViolationError("R1", f"message {one.sequence} of {name} was removed without a reason")
+        if name == "limited" and len(self.groups) == 1 and 0 < max_msgs < len(kept):
+            raise ViolationError("R17", f"{name} has {len(kept)} messages, and max_msgs is {max_msgs}")
 
 
-def profile_of(seed: int, node_count: int, *, is_calm: bool = False) -> Profile:
-    """Return the profile of a seed."""
-    random = Random(f"{seed}/{node_count}")
-    return calm(random, node_count) if is_calm else draw(random, node_count)
-
-
-def run_seed(
-    seed: int,
-    node_count: int,
-    *,
-    is_calm: bool = False,
-    is_traced: bool = False,
-    kind: "type[Simulation] | None" = None,
-) -> tuple[Result, Simulation]:
-    """Run a seed to its end or its first violation."""
-    profile = profile_of(seed, node_count, is_calm=is_calm)
-    simulation = (kind or Simulation)(seed, profile, is_traced=is_traced)
-    violation = None
-    with quiet_logs():
+def run_seed(seed: int, profile: Profile, *, is_traced: bool = False) -> tuple[Simulation, ViolationError | None]:
+    """Run a seed to its end or to its first violation."""
+    with Simulation(seed, profile, is_traced=is_traced) as simulation:
         try:
             simulation.run()
-        except ViolationError as error:
-            violation = error
-    checks = simulation.checks
-    return (
-        Result(
-            seed=seed,
-            digest=simulation.time.digest,
-            violation=violation,
-            entries=len(checks.log) - 1,
-            applied=simulation.proposals.applied_count,
-            elections=checks.election_count,
-            crashes=simulation.faults.crash_count,
-            snapshots=simulation.snapshot_count,
-            compactions=simulation.compaction_count,
-            faults=simulation.faults.fault_count,
-            failover_s=simulation.failover_s,
-            recovery_s=simulation.recovery_s,
-            virtual_s=simulation.time.now - simulation.began_s,
-        ),
-        simulation,
-    )
-
-
-@contextmanager
-def quiet_logs() -> Iterator[None]:
-    """Suppress the nodes' logging, which the many faults would make noisy."""
-    logger = logging.getLogger("raft")
-    level = logger.level
-    logger.setLevel(logging.CRITICAL + 1)
-    try:
-        yield
-    finally:
-        logger.setLevel(level)
+        except ViolationError as violation:
+            return simulation, violation
+    return simulation, None

@@ -1,62 +1,68 @@
-"""Random seeds: a cluster keeps every guarantee under faults, and recovers when they end.
+"""Random seeds: the server keeps every guarantee under faults, and recovers when they end.
 
 Run tools/check_random for more seeds.
 """
 
+import os
+import subprocess
+import sys
+from collections import Counter
+
 import pytest
 
-from tests.simulation.simulation import Result, Simulation, run_seed
-from tests.simulation.store_layer import StoreSimulation
-
-GROUPS = [
-    # nodes, first seed, behind the last one
-    (5, 0, 1),
-    (1, 0, 10),
-    # found defects: a log that outgrew its bounds over a restart, frames that were taken for repeated ones
-    (3, 1305, 1306),
-    (3, 12055, 12056),
-]
+from tests.simulation import run
+from tests.simulation.profile import draw
+from tests.simulation.simulation import run_seed
 
 
-def run(seeds: range, node_count: int, kind: type[Simulation] = Simulation, *, is_calm: bool = False) -> list[Result]:
-    """Run `seeds`; a failure names the command that shows it."""
-    results = []
-    layer = "B" if kind is StoreSimulation else "A"
-    calm = " --calm" * is_calm
+def totals(seeds: range, nodes: str, weather: str = "rough") -> Counter[str]:
+    """Run `seeds` and count what happened. A failure names the command that shows it."""
+    counts: Counter[str] = Counter()
     for seed in seeds:
-        result, _ = run_seed(seed, node_count, kind=kind, is_calm=is_calm)
-        assert result.violation is None, (
-            f"{result.violation}\n    python -m tests.simulation.run --seeds {seed}:{seed + 1} --nodes {node_count}"
-            f" --layer {layer}{calm} --trace"
-        )
-        assert result.applied > 0
-        results.append(result)
-    return results
+        simulation, violation = run_seed(seed, draw(seed, tuple(map(int, nodes.split(","))), weather))
+        options = f"--seeds {seed}:{seed + 1} --nodes {nodes} --weather {weather} --trace"
+        assert violation is None, f"{violation}\n    python -m tests.simulation.run {options}"
+        counts += simulation.counts
+    return counts
 
 
-@pytest.mark.parametrize(("node_count", "first", "behind"), GROUPS)
-def test_no_seed_breaks_an_invariant(node_count: int, first: int, behind: int) -> None:
-    """R1, R2, R5 to R8, R19 and R20 hold under crashes, partitions, slow disks, lost disks and membership changes."""
-    run(range(first, behind), node_count)
+def test_a_cluster_keeps_every_guarantee() -> None:
+    """R1 to R7, R9 to R17, R19, R20, O428: under crashes, partitions, lost disks and membership changes.
 
-
-def test_the_store_is_the_same_on_all_nodes() -> None:
-    """R6, O428: store digests are equal at equal indexes, across restarts, snapshots and removals.
-
-    O540: the files are compacted continuously, and a crash leaves them intact.
+    O540: the files are compacted again and again, and a crash leaves them intact.
     """
-    assert all(result.compactions for result in run(range(2), 3, StoreSimulation))
+    counts = totals(range(10), "3")
+    assert all(counts[name] for name in ("crashes", "snapshots", "compactions", "dead letters", "commands")), counts
+
+
+@pytest.mark.parametrize(("nodes", "seeds"), [("1", range(3)), ("5", range(1))])
+def test_other_sizes_keep_every_guarantee(nodes: str, seeds: range) -> None:
+    """The same holds for a standalone server and for five nodes."""
+    assert totals(seeds, nodes)["faults"]
+
+
+@pytest.mark.parametrize(("nodes", "weather"), [("3,1", "rough"), ("1,3", "rough"), ("1,1", "calm")])
+def test_channels_in_use_move(nodes: str, weather: str) -> None:
+    """R1 to R5, R9 to R11, R16, O476: every move finishes, and exactly one cluster group then has all messages."""
+    assert totals(range(3), nodes, weather)["moves"]
 
 
 def test_slow_processors_and_disks_change_no_leader() -> None:
     """F16: stalls of up to 300 ms, one after the other, on any node, cost no leader its role."""
-    run(range(2), 3, is_calm=True)
+    assert totals(range(2), "3", "harmless")["faults"]
 
 
-def test_seeds_explore() -> None:
-    """The invariants hold for three nodes, with seeds that cause elections, crashes and snapshot transfers."""
-    results = run(range(6, 13), 3)
-    assert sum(result.elections for result in results) > 30
-    assert sum(result.crashes for result in results) > 30
-    assert sum(result.snapshots for result in results) > 4
-    assert all(result.failover_s is not None for result in results)
+def test_a_seed_runs_alike_in_every_process() -> None:
+    """A process with another hash seed agrees on the digest of everything that ran."""
+    program = "from tests.simulation.run import *; print(run_seed(1, draw(1, (3, 1), 'rough'))[0].time.digest)"
+    environment = {**os.environ, "PYTHONHASHSEED": "1"}
+    done = subprocess.run([sys.executable, "-c", program], env=environment, check=True, capture_output=True)
+    assert int(done.stdout) == run_seed(1, draw(1, (3, 1), "rough"))[0].time.digest
+
+
+def test_command_line_names_the_replay(capsys: pytest.CaptureFixture[str]) -> None:
+    """A seed that fails is printed with the broken rule and the command that shows it again."""
+    assert run.main(["--seeds", "0:1", "--nodes", "3", "--defect", "ungated"]) == 1
+    output = capsys.readouterr().out
+    assert output.startswith("seed 0: R8: ")
+    assert "--seeds 0:1 --nodes 3 --defect ungated --trace\n1 seeds, 1 failed," in output

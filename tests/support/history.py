@@ -17,7 +17,7 @@ has ended (R15); and the redelivery count increases (R16, B271).
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, assert_never
@@ -229,9 +229,7 @@ def check(
         found += _check_order(channel, published[channel], by_sequence)
         for recording in history.recordings:
             if recording.channel == channel:
-                found += _summarise(
-                    recording, list(_Reference(recording, conditions or Conditions()).replay(by_sequence))
-                )
+                found += _summarise(recording, _Reference(recording, conditions or Conditions()).replay(by_sequence))
     return found
 
 
@@ -317,7 +315,7 @@ def _some(items: set[int] | set[str]) -> str:
     return shown + (", …" if len(items) > SHOWN_EXAMPLES else "")
 
 
-def _summarise(recording: Recording, found: Sequence[tuple[str, str]]) -> list[Violation]:
+def _summarise(recording: Recording, found: Iterable[tuple[str, str]]) -> list[Violation]:
     """One violation for each invariant, with a few examples."""
     by_invariant: dict[str, list[str]] = {}
     for invariant, text in found:
@@ -363,10 +361,7 @@ class _Reference:
                     self._previous_ns = self._previous_ns or event.at_ns
                 case Received():
                     if stored.get(event.sequence) != event.unique_id:
-                        yield (
-                            "R4",
-                            f"got {event.unique_id!r} as {event.sequence}, stored is {stored.get(event.sequence)!r}",
-                        )
+                        yield "R4", f"sequence {event.sequence} came as {event.unique_id!r}, which is not stored there"
                     yield from self._check_flag(event)
                     yield from self._check_end(event)
                     yield from self._check_new(event)
@@ -395,10 +390,8 @@ class _Reference:
         self._held.discard(event.sequence)
         self._released.add(event.sequence)
         # A new leader ignores the ack of a message whose delivery its predecessor had not logged.
-        since_ns = self._last.get(event.sequence, event).at_ns
-        if event.member not in self._ended_ns and self._calm.covers(
-            since_ns - self._slack_ns, event.at_ns + self._slack_ns
-        ):
+        since_ns = self._last.get(event.sequence, event).at_ns - self._slack_ns
+        if event.member not in self._ended_ns and self._calm.covers(since_ns, event.at_ns + self._slack_ns):
             self._surely_acked_ns.setdefault(event.sequence, event.at_ns)
 
     def _check_flag(self, event: Received) -> Iterator[tuple[str, str]]:

@@ -1,0 +1,274 @@
+"""A simulated STAN client that behaves like the client libraries, and records what it observes in the history."""
+
+import asyncio
+import json
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from google.protobuf.message import Message
+
+from server.protocol import stan_pb2 as pb
+from server.protocol.subjects import Subjects
+from tests.support.history import Acked, Ended, Kind, Opened, Outcome, Received, Recording
+
+from .network import Connection
+from .profile import CLUSTER_ID, JUDGED
+from .violation import ViolationError
+
+if TYPE_CHECKING:
+    from .simulation import Simulation
+
+REQUEST_S: Final = 2.0
+"""How long a client waits for a response or a PubAck, in seconds."""
+
+PUBACK_MAX_S: Final = 1.0
+"""The longest wait for a PubAck in a run without faults, in seconds."""
+
+PING_S: Final = 5
+SUBJECTS: Final = Subjects(CLUSTER_ID)
+
+
+def unique_id(data: bytes) -> str:
+    """Return the ID of a payload in the history: its name and the length of its padding."""
+    name, _, padding = data.partition(b" ")
+    return f"{name.decode()}+{padding.count(b'.')}"
+
+
+class Link(Connection):
+    """The NATS connection of a client or an operator."""
+
+    def __init__(self, world: "Simulation", name: str) -> None:
+        super().__init__(world.network, f"c{world.random.randrange(len(world.profile.places))}")
+        self.world, self.name = world, name
+        self._handlers: dict[int, tuple[str, Callable[[str, bytes], None]]] = {}
+        self._unsent: list[tuple[str, str, bytes]] = []
+        world.links.append(self)
+
+    def listen(self, handler: Callable[[str, bytes], None]) -> str:
+        """Pass the reply subject and payload of each message on a new inbox to `handler`, and return the inbox."""
+        sid = next(self.world.numbers)
+        self._handlers[sid] = (inbox := f"_INBOX.{self.name}.{sid}", handler)
+        if self.is_up:
+            self.network.subscribe(self, sid, inbox)
+        return inbox
+
+    def forget(self, inbox: str) -> None:
+        """Unsubscribe from an inbox."""
+        sid = int(inbox.rpartition(".")[2])
+        del self._handlers[sid]
+        if self.is_up:
+            self.network.unsubscribe(self, sid)
+
+    def arrive(self, sid: int, subject: str, reply: str, payload: bytes | None) -> None:
+        """Pass a message to its handler."""
+        if payload is not None:
+            self._handlers[sid][1](reply, payload)
+
+    def send(self, subject: str, reply: str, payload: bytes) -> None:
+        """Send now, or after reconnecting to NATS."""
+        if self.is_up:
+            self.network.publish(self, subject, reply, payload)
+        else:
+            self._unsent.append((subject, reply, payload))
+
+    def reconnect(self) -> None:
+        """Restore the connection and its subscriptions."""
+        self.is_up = True
+        for sid, (inbox, _) in self._handlers.items():
+            self.network.subscribe(self, sid, inbox)
+        unsent, self._unsent = self._unsent, []
+        for one in unsent:
+            self.send(*one)
+
+    async def ask(self, subject: str, payload: bytes) -> bytes | None:
+        """Send a request and return the first reply, or None after a timeout."""
+        replies: asyncio.Queue[bytes | None] = asyncio.Queue()
+        inbox = self.listen(lambda _reply, answer: replies.put_nowait(answer))
+        self.send(subject, inbox, payload)
+        self.world.time.later(REQUEST_S, replies.put_nowait, None)
+        answer = await replies.get()
+        self.forget(inbox)
+        return answer
+
+    async def command(self, verb: str, **fields: object) -> Any:
+        """Send a data API request, and return its result, or None after a refusal or a timeout."""
+        answer = json.loads(await self.ask(f"_STAN.data.{CLUSTER_ID}.{verb}", json.dumps(fields).encode()) or b"{}")
+        self.world.note(f"{self.name}: {verb} {fields}: {answer}")
+        self.world.counts["commands"] += verb.startswith("change") and "result" in answer
+        return answer.get("result")
+
+
+class Client(Link):
+    """A client with one client ID. Only a client that `is_judged` can expect that its requests succeed."""
+
+    def __init__(self, world: "Simulation", name: str, *, is_judged: bool = True) -> None:
+        super().__init__(world, name)
+        self.is_connected = False
+        self.open: dict[str, float] = {}
+        """When each publish that waits for its PubAck was sent, by GUID."""
+        self._is_judged = is_judged
+        self._heartbeats = ""
+        """The heartbeat inbox of the current connection, which is also its connection ID."""
+        self._confirmed_at = world.time.now
+        """The last time at which the server is known to have had this client registered."""
+        self.renew_ack_inbox()
+
+    def renew_ack_inbox(self) -> None:
+        """Receive further PubAcks on a new inbox. A channel move then regards this client as a new publisher."""
+        self._pub_acks = self.listen(self._pub_ack)
+
+    def _refused(self, text: str) -> None:
+        """Record an error or a timeout. The server may have dropped the client, and ignored its acks since then."""
+        self.world.note(f"{self.name}: {text}")
+        if self._is_judged:
+            self.world.disturb(self._confirmed_at, self.world.time.now)
+            if self.world.profile.weather == "calm":
+                self.world.time.fail(ViolationError("R19", f"without any fault, {self.name} got: {text}"))
+
+    async def request(self, subject: str, request: Message, response: type[Message]) -> Any:
+        """Send a request, and return the response if it reports success."""
+        self.world.note(f"{self.name}: sends {subject}")
+        answer = await self.ask(subject, request.SerializeToString())
+        found = response(error="timeout") if answer is None else response.FromString(answer)
+        if found.error:
+            self._refused(f"{subject}: {found.error}")
+            self.is_connected = False
+            return None
+        self._confirmed_at = self.world.time.now
+        return found
+
+    async def connect(self) -> None:
+        """Make sure that the client is connected. A broken connection is closed first."""
+        if self._heartbeats and not self.is_connected:
+            await self.close()
+        while not self.is_connected:
+            inbox = self.listen(lambda reply, _payload: self.send(reply, "", b""))
+            request = pb.ConnectRequest(
+                clientID=self.name,
+                heartbeatInbox=inbox,
+                protocol=1,
+                connID=inbox.encode(),
+                pingInterval=PING_S,
+                pingMaxOut=3,
+            )
+            if await self.request(SUBJECTS.connect, request, pb.ConnectResponse) is None:
+                self.forget(inbox)
+                await asyncio.sleep(0.2)
+            else:
+                self.is_connected, self._heartbeats = True, inbox
+                self.world.loop.run(self._ping(inbox))
+
+    async def close(self) -> bool:
+        """Close the connection, and return whether the server confirmed that."""
+        inbox, self._heartbeats, self.is_connected = self._heartbeats, "", False
+        response = await self.request(SUBJECTS.close, pb.CloseRequest(clientID=self.name), pb.CloseResponse)
+        self.forget(inbox)
+        return response is not None
+
+    async def _ping(self, inbox: str) -> None:
+        await asyncio.sleep(PING_S)
+        while inbox == self._heartbeats:
+            answer = await self.ask(SUBJECTS.ping, pb.Ping(connID=inbox.encode()).SerializeToString())
+            if answer and inbox == self._heartbeats:
+                self._refused(f"ping: {pb.PingResponse.FromString(answer).error}")
+                self.is_connected = False
+            elif answer is not None:
+                self._confirmed_at = self.world.time.now
+            await asyncio.sleep(PING_S)
+
+    def publish(self, channel: str, padding: int = 0, *, is_poison: bool = False) -> str:
+        """Send a message, and return its unique ID. Subscribers never ack a poison message."""
+        data = f"{'poison' if is_poison else channel}:{self.name}:{next(self.world.numbers)} ".encode() + b"." * padding
+        guid = unique_id(data)
+        if channel in JUDGED:
+            self.world.history.invoke(self.name, channel, guid, self.world.time.now_ns)
+        self.open[guid] = self.world.time.now
+        message = pb.PubMsg(clientID=self.name, guid=guid, subject=channel, data=data, connID=self._heartbeats.encode())
+        self.send(f"{SUBJECTS.publish_prefix}.{channel}", self._pub_acks, message.SerializeToString())
+        self.world.time.later(PUBACK_MAX_S if self.world.profile.weather == "calm" else REQUEST_S, self._give_up, guid)
+        return guid
+
+    def _pub_ack(self, _reply: str, payload: bytes) -> None:
+        ack, history = pb.PubAck.FromString(payload), self.world.history
+        self.open.pop(ack.guid, None)
+        if ack.guid in history.publishes and not (ack.error and history.publishes[ack.guid].ack_count):
+            history.returned(ack.guid, Outcome.ERROR if ack.error else Outcome.OK, self.world.time.now_ns)
+        if ack.error:
+            self._refused(f"publish of {ack.guid}: {ack.error}")
+            self.is_connected &= "invalid publish" not in ack.error
+
+    def _give_up(self, guid: str) -> None:
+        if self.open.pop(guid, None) is not None:
+            self._refused(f"publish of {guid}: timeout")
+
+
+class Subscription:
+    """One subscription of a client, which is one member in `recording`. The recording's name is the durable name.
+
+    `ack_delay` returns the time that the handler takes for a message.
+    """
+
+    def __init__(self, client: Client, recording: Recording, ack_delay: Callable[[], float] = lambda: 0.0) -> None:
+        self._client, self._time, self._recording, self._ack_delay = client, client.world.time, recording, ack_delay
+        self._inbox = client.listen(self._arrived)
+        self._durable = "" if recording.kind is Kind.PLAIN else recording.name
+        self._ack_inbox = ""
+        self._early: list[int] = []
+        """The sequences that were handled while there was no ack inbox."""
+
+    async def open(self) -> bool:
+        """Subscribe from the first message, and return whether that succeeded."""
+        recording = self._recording
+        request = pb.SubscriptionRequest(
+            clientID=self._client.name,
+            subject=recording.channel,
+            inbox=self._inbox,
+            durableName=self._durable,
+            qGroup="q" if recording.kind is Kind.GROUP else "",
+            maxInFlight=recording.max_in_flight,
+            ackWaitInSecs=recording.ack_wait_ns // 10**9,
+            startPosition=pb.First,
+        )
+        response = await self._client.request(SUBJECTS.subscribe, request, pb.SubscriptionResponse)
+        if response is not None:
+            recording.add(Opened(self._time.now_ns, self._inbox))
+            self._ack_inbox = response.ackInbox
+            for seq in self._early:
+                self.ack(seq)
+        return response is not None
+
+    async def end(self, subject: str) -> None:
+        """Send an unsubscribe request, or close the subscription or the whole connection, depending on `subject`."""
+        client, ack_inbox, self._ack_inbox = self._client, self._ack_inbox, ""
+        if subject == SUBJECTS.close or not client.is_connected:
+            # With two cluster groups, the first response may come from the one that does not have the channel.
+            has_ended = await client.close() and len(client.world.groups) == 1
+        else:
+            request = pb.UnsubscribeRequest(
+                clientID=client.name, subject=self._recording.channel, inbox=ack_inbox, durableName=self._durable
+            )
+            has_ended = await client.request(subject, request, pb.SubscriptionResponse) is not None
+        if has_ended:
+            self._recording.add(Ended(self._time.now_ns, self._inbox))
+
+    def _arrived(self, _reply: str, payload: bytes) -> None:
+        message = pb.MsgProto.FromString(payload)
+        seq, count = message.sequence, message.redeliveryCount
+        self._client.world.note(f"{self._recording.name} gets {message.subject} {seq} count={count} on {self._inbox}")
+        self._client.world.counts["deliveries"] += 1
+        self._recording.add(
+            Received(self._time.now_ns, self._inbox, seq, message.redelivered, count, unique_id(message.data))
+        )
+        if not message.data.startswith(b"poison"):
+            self._time.later(self._ack_delay(), self.ack, seq)
+
+    def ack(self, seq: int) -> None:
+        """Acknowledge a message, unless the subscription is not open."""
+        if not self._ack_inbox:
+            self._early.append(seq)
+            return
+        self._client.world.note(f"{self._recording.name} acks {seq}")
+        self._recording.add(Acked(self._time.now_ns, self._inbox, seq))
+        self._client.send(
+            self._ack_inbox, "", pb.Ack(subject=self._recording.channel, sequence=seq).SerializeToString()
+        )

@@ -1,0 +1,114 @@
+"""Scripted situations in which clients act, or a leader dies, at the worst moment."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+
+from tests.support.history import Kind, Received
+
+from .client import SUBJECTS, Client, Subscription
+from .scenarios import Scenario, scenario
+from .violation import ViolationError
+
+
+def _two_groups(world: Scenario, *names: str) -> list[Client]:
+    """Form cluster groups that are 20 ms apart, and connect clients: at the donor, the recipient, and far from both."""
+    world.network.places |= {"eu1": 0.0, "us1": 0.02, "c0": 0.0, "c1": 0.02, "c2": 0.04}
+    world.form()
+    clients = [Client(world, name) for name in names]
+    for number, client in enumerate(clients):
+        client.server = f"c{number}"
+        world.do(client.connect())
+    return clients
+
+
+def _expect_all_acked(world: Scenario) -> None:
+    world.wait(3.0)
+    if not all(one.ack_count for one in world.history.publishes.values()) or not world.counts["moves"]:
+        raise ViolationError("R19", "the channel did not move, or a publish was not acknowledged")
+
+
+async def _publish(client: Client, count: int, interval_s: float) -> None:
+    for _ in range(count):
+        client.publish("a")
+        await asyncio.sleep(interval_s)
+
+
+def _move_under_load(world: Scenario, operator: Client, publish: Callable[[], object]) -> None:
+    """Move a channel, and call `publish` at intervals that are shorter than any step of the move (O476)."""
+    world.do(_publish(operator, 1, 0.1))
+    world.do(operator.command("change.channels.move", channel="a", to="us"))
+    end = limit = world.time.now + 5.0
+    while world.time.now < min(end, limit):
+        if not world.groups[1].leader().store.state.homes:
+            end = world.time.now + 1.0
+        publish()
+        world.wait(0.025)
+    _expect_all_acked(world)
+
+
+@scenario(node_counts=(1, 1))
+def move_with_publishers(world: Scenario) -> None:
+    """A channel moves while two clients publish. One of them looks like a new publisher every time."""
+    near, there, far = _two_groups(world, "near", "there", "far")
+    _move_under_load(world, near, lambda: (there.renew_ack_inbox(), there.publish("a"), far.publish("a")))
+
+
+@scenario(node_counts=(1, 1))
+def move_with_a_subscriber(world: Scenario) -> None:
+    """A channel moves while a durable receives and acks its messages."""
+    (near,) = _two_groups(world, "near")
+    world.do(Subscription(near, world.record("a", Kind.DURABLE), lambda: 0.03).open())
+    _move_under_load(world, near, lambda: near.publish("a"))
+
+
+@scenario(node_counts=(1, 1))
+def ack_ahead_of_a_close(world: Scenario) -> None:
+    """An ack counts although the donor has buffered it, and both cluster groups have seen the close since (B126)."""
+    (client,) = _two_groups(world, "me")
+    recording = world.record("a", Kind.DURABLE, ack_wait_s=30)
+    first = Subscription(client, recording, lambda: 1000.0)
+    world.do(first.open())
+    world.do(_publish(client, 2, 0.1))
+    world.do(client.command("change.channels.move", channel="a", to="us"))
+    world.until(lambda: world.serving().store.state.homes, "the channel was not released")
+    first.ack(2)
+    world.do(first.end(SUBJECTS.close))
+    world.do(client.connect())
+    world.do(Subscription(client, recording).open())
+    _expect_all_acked(world)
+    if (found := [one.sequence for one in recording.events if isinstance(one, Received)]) != [1, 2, 1]:
+        raise ViolationError("R11", f"the durable received {found}")
+
+
+@scenario(node_counts=(1, 1))
+def publishes_that_reach_the_recipient_late(world: Scenario) -> None:
+    """A slow route brings the recipient publishes that the donor has already stored and transferred (R2, O476)."""
+    client = _two_groups(world, "near", "there", "far")[2]
+    world.do(_publish(client, 1, 1.0))
+    world.network.slow("c2", "us1", 5.0)
+    world.network.slow("us1", "eu1", 0.1)
+    world.profile = replace(world.profile, weather="rough")
+    world.do(client.command("change.channels.move", channel="a", to="us"))
+    world.do(_publish(client, 150, 0.01))
+    world.wait(12.0)
+    _expect_all_acked(world)
+
+
+@scenario(weather="rough")
+def crash_at_a_dead_letter(world: Scenario) -> None:
+    """The leader dies when it has sent the first entry that gives up a message. One dead letter must result (B277)."""
+    leader, client = world.begin(), Client(world, "me")
+    recording = world.record("jobs", Kind.DURABLE, ack_wait_s=1)
+    world.do(client.connect())
+    world.do(Subscription(client, recording).open())
+    client.publish("jobs", is_poison=True)
+    world.until(lambda: any(getattr(one, "count", 0) for one in recording.events), "there was no redelivery")
+    world.wait(0.9)
+    last = leader.log[-1][1]
+    world.until(lambda: leader.log[-1][1] > last, "the message was not given up")
+    world.wait(0.0002)
+    leader.kill()
+    world.until(world.leader, "nobody else leads")
+    world.start(leader.host)
+    world.wait(4.0)

@@ -1,0 +1,136 @@
+"""A simulated cluster group: its hosts, their configuration, and its checks and faults."""
+
+import shutil
+from typing import TYPE_CHECKING
+
+from raft.membership import Member
+from server.config.cluster import ClusterOptions
+from server.config.model import Options, StoreLimits
+
+from .checks import Checks
+from .disk import DiskSpeed, JournalImage
+from .faults import Faults
+from .host import Host, Process
+from .profile import CLUSTER_ID, LISTS
+from .stores import offline_store
+
+if TYPE_CHECKING:
+    from .simulation import Simulation
+
+
+class Group:
+    """One Raft cluster. `name` is empty if it serves all channels, and a single node is then a standalone server."""
+
+    def __init__(self, world: "Simulation", name: str, node_count: int) -> None:
+        self.world, self.name = world, name
+        self.hosts: dict[str, Host] = {}
+        self.journals: dict[Member, JournalImage] = {}
+        """The journals of all past and present members. A member that lost its disk keeps its last state here."""
+        ids = tuple(f"{name or 'n'}{number + 1}" for number in range(node_count))
+        for node_id in ids:
+            peers = ids[:1] * (node_id == ids[0]) if world.profile.is_grown else ids
+            speed = DiskSpeed(world.random.choice(world.profile.disk_s))
+            self.hosts[node_id] = host = Host(node_id, peers, "", world.new_directory(), speed)
+            self.new_identity(host)
+            world.network.places[node_id] = world.random.choice(world.profile.places)
+        self.checks = Checks(self)
+        self.faults = Faults(self)
+
+    def options_of(self, host: Host) -> Options:
+        """Return the configuration of a node."""
+        profile = self.world.profile
+        cluster = ClusterOptions(
+            group=self.name,
+            node_id=host.node_id,
+            peers=host.peers if len(host.peers) > 1 else (),
+            bootstrap=len(host.peers) == 1,
+            trailing_logs=profile.trailing_entries,
+            secret="secret of the cluster" if profile.has_secret else "",
+        )
+        channels = {name: one for name, one in profile.limits().items() if not self.name or name in LISTS[self.name]}
+        return Options(
+            cluster_id=CLUSTER_ID,
+            store="FILE",
+            dir="unused",
+            nats_urls=("nats://127.0.0.1:1",),
+            partitioning=bool(self.name),
+            allow_data_requests=True,
+            limits=StoreLimits(channels=channels),
+            cluster=cluster if self.name or len(self.hosts) > 1 else None,
+        )
+
+    # ---- hosts
+
+    def start(self, host: Host) -> None:
+        """Start a process on a host, unless one is running."""
+        if host.process is None:
+            Process(self, host).note("starts")
+
+    def restart(self, host: Host) -> None:
+        """Start a process on a host, unless one is running or the operator has removed the node."""
+        if host.is_wanted:
+            self.start(host)
+
+    def new_identity(self, host: Host) -> None:
+        """Make a host with an empty journal a new member."""
+        host.incarnation = f"{self.world.random.getrandbits(128):032x}"
+        self.journals[host.member] = host.journal
+
+    def wipe(self, host: Host) -> None:
+        """Replace the disk of a stopped host with an empty one."""
+        host.journal, host.has_joined = JournalImage(), False
+        if len(host.peers) == 1:
+            host.peers = ()  # it must not found a cluster again: its operator has it join
+        self.new_identity(host)
+        self.rewind(host, 0)
+
+    def rewind(self, host: Host, index: int) -> None:
+        """Replace the store of a stopped host with one that ends at entry `index`."""
+        shutil.rmtree(host.directory / "store", ignore_errors=True)
+        store = offline_store(host.directory / "store", host.identity)
+        store.apply(one.entry for one in self.checks.log[:index])
+        store.close()
+        host.stored_index = index
+
+    # ---- state
+
+    def running(self) -> list[Process]:
+        """Return the processes that are up."""
+        return [host.process for host in self.hosts.values() if host.process is not None and host.process.is_up]
+
+    def leader(self) -> Process | None:
+        """Return the node that leads in the latest term."""
+        return max((one for one in self.running() if one.is_leading), key=lambda one: one.node.term, default=None)
+
+    def is_whole(self) -> bool:
+        """Return whether every host runs and is a member, and all have applied about the same entries."""
+        running, leader = self.running(), self.leader()
+        members = {host.member for host in self.hosts.values()}
+        return (
+            leader is not None
+            and len(running) == len(self.hosts)
+            and all(
+                one.host.is_wanted
+                and not one.is_stopping
+                and one.node.configuration is not None
+                and set(one.node.configuration.members) == members
+                and one.node.last_applied >= leader.node.last_applied - 10
+                and one.host.stored_index >= one.host.lacks_to
+                for one in running
+            )
+        )
+
+    def is_converged(self) -> bool:
+        """Return whether the leader serves clients, and every node has durably applied every entry."""
+        if not self.is_whole() or not self.leader().serves_clients:
+            return False
+        last = self.leader().log[-1][1]
+        return all(host.stored_index == last == host.journal.log.next_index - 1 for host in self.hosts.values())
+
+    def __str__(self) -> str:
+        return "; ".join(
+            f"{process.host.node_id} {one.role.name} term={one.term} members={','.join(one.members)}"
+            f" applied={one.last_applied} commit={one.commit_index} last={one.last_index} leader={one.leader_id}"
+            for process in self.running()
+            for one in [process.node.statistics()]
+        )

@@ -1,0 +1,177 @@
+"""The real store on a real LMDB file, with its threads replaced by callbacks in virtual time."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from raft.state_machine import CommittedEntry
+from store.constants import PENDING_MAX_BYTES, TAIL_MAX_BYTES
+from store.lmdb.backend import LmdbBackend
+from store.lmdb.environment import StoreIdentity, open_environment
+from store.machine.state import Result
+from store.persistence.backend import Transaction
+from store.store import Callbacks, Store
+
+from .violation import ViolationError
+
+if TYPE_CHECKING:
+    from .host import Process
+
+COMPACTION_STEP_BYTES: Final = 16 * 1024
+"""A step so small that a compaction spans several transactions, and crashes interrupt it."""
+
+
+@dataclass(slots=True)
+class Pace:
+    """The speed and reliability of the stores' background work, in seconds and probabilities."""
+
+    write_s: float
+    snapshot_failure: float
+    failed_at: float = float("-inf")
+    """When work on a snapshot last failed."""
+
+
+def _backend(directory: Path, identity: StoreIdentity) -> LmdbBackend:
+    directory.mkdir(parents=True, exist_ok=True)
+    return LmdbBackend(open_environment(directory, identity, is_synced=False), directory)
+
+
+def offline_store(directory: Path, identity: StoreIdentity) -> Store:
+    """Open a store outside any process. It writes only when it is closed."""
+    callbacks = Callbacks(lambda _call: None, lambda _index: None, lambda _error: None)
+    return Store(
+        _backend(directory, identity),
+        None,
+        callbacks,
+        tail_max_bytes=TAIL_MAX_BYTES,
+        pending_max_bytes=PENDING_MAX_BYTES,
+    )
+
+
+class WatchedStore(Store):
+    """The store of a process. It reports every applied entry to the checks."""
+
+    def __init__(self, process: "Process", callbacks: Callbacks) -> None:
+        self.process = process
+        self.copied_index: int | None = None
+        """The last entry of the newest snapshot made for other nodes. The log keeps the later entries for a while."""
+        host, profile = process.host, process.world.profile
+        super().__init__(
+            _backend(host.directory / "store", host.identity),
+            None,
+            callbacks,
+            tail_max_bytes=profile.tail_max_bytes,
+            pending_max_bytes=profile.pending_max_bytes,
+        )
+
+    def apply(self, entries: Iterable[CommittedEntry]) -> list[list[Result]]:
+        """Apply entries, and check each before the next is applied."""
+
+        def watched() -> Iterator[CommittedEntry]:
+            for entry in entries:
+                yield entry
+                self.process.group.checks.applied(self.process, entry)
+
+        return super().apply(watched())
+
+    def copy(self, directory: Path) -> tuple[int, int]:
+        """Write a snapshot."""
+        self.copied_index, term = super().copy(directory)
+        return self.copied_index, term
+
+    def install(self, prepared: object) -> None:
+        """Install a snapshot."""
+        super().install(prepared)
+        self.process.host.stored_index = self.durable_index()
+        self.process.world.counts["snapshots"] += 1
+        self.process.group.checks.loaded(self.process)
+        self.process.moment("installed")
+
+    def keep_compacting(self, interval_s: float) -> None:
+        """Start a compaction every `interval_s`, unless one is in progress (O540)."""
+        if self.process.is_stopping:
+            return
+        space = self.space()
+        if space.has_failed:
+            raise ViolationError("O540", f"a compaction failed on {self.process.host.node_id}")
+        if not space.is_compacting:
+            self.process.world.counts["compactions"] += 1
+            self.compact(0, COMPACTION_STEP_BYTES)
+        self.process.loop.call_later(interval_s, self.keep_compacting, interval_s)
+
+
+class StoreWriter:
+    """Replaces the store's writer thread. A transaction is committed after a random time, or lost in a crash."""
+
+    failure = None
+
+    def __init__(self, _place: str, wake: Callable[[], None], **_options: object) -> None:
+        self._wake = wake
+        self._process: Process | None = getattr(wake.__self__, "process", None)
+        self._transaction: Transaction | None = None
+        self._committed: list[Transaction] = []
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether a transaction can be submitted."""
+        return self._transaction is None and not self._committed
+
+    def submit(self, transaction: Transaction) -> None:
+        """Begin to write `transaction`."""
+        self._transaction = transaction
+        if self._process is not None:
+            world = self._process.world
+            world.time.later(world.pace.write_s * world.random.uniform(0.2, 3.0), self._written, transaction)
+
+    def _written(self, transaction: Transaction) -> None:
+        if transaction is self._transaction and not self._process.loop.is_dead:
+            self.wait()
+            self._process.moment("persisted")
+
+    def take_events(self) -> list[Transaction]:
+        """Return the transactions committed since the last call."""
+        committed, self._committed = self._committed, []
+        return committed
+
+    def wait(self, _timeout_s: float | None = None) -> bool:
+        """Commit the transaction now."""
+        transaction, self._transaction = self._transaction, None
+        if transaction is not None:
+            transaction.commit()
+            self._committed.append(transaction)
+            if self._process is not None:
+                self._process.host.stored_index = transaction.index
+            self._wake()
+        return True
+
+    stop = wait
+
+
+class SnapshotThread:
+    """Replaces the thread that creates and verifies snapshots. Its work takes a random time, and may fail."""
+
+    def __init__(self, *_arguments: object, **_options: object) -> None:
+        self._process: Process = asyncio.get_running_loop().owner
+
+    def submit(self, work: Callable[[], Any]) -> "Future[Any]":
+        """Do `work` later."""
+        future: Future[Any] = Future()
+        world = self._process.world
+
+        def run() -> None:
+            if self._process.is_stopping:
+                return
+            if world.random.random() < world.pace.snapshot_failure:
+                world.pace.failed_at = world.time.now
+                future.set_exception(OSError("simulated failure"))
+            else:
+                future.set_result(work())
+
+        self._process.loop.call_later(world.random.uniform(0.005, 0.1), run)
+        return future
+
+    def shutdown(self) -> None:
+        """Do nothing: work that has not begun is dropped."""

@@ -1,0 +1,38 @@
+"""The server survives every scenario, and the checks detect every planted defect that is not harmless."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.simulation import client_scenarios  # noqa: F401  registers its scenarios
+from tests.simulation.defects import DEFECTS, planted
+from tests.simulation.network import NetworkFaults
+from tests.simulation.profile import draw
+from tests.simulation.scenarios import SCENARIOS
+from tests.simulation.simulation import run_seed
+from tests.simulation.violation import ViolationError
+
+SEED = 0
+"""Any seed will do: it decides only latencies, timeouts and identities."""
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_scenario_ends_well(name: str) -> None:
+    """R1, R6, R7, R8, R19, R20, B126, B277, O476: the guarantees hold in situations that were built to break them."""
+    SCENARIOS[name](SEED)
+
+
+@pytest.mark.parametrize("name", [name for name, defect in DEFECTS.items() if not defect.harmless])
+def test_scenario_finds_the_defect(name: str) -> None:
+    """With the defect planted, its scenario violates one of the invariants that the defect names."""
+    with planted(name), pytest.raises(ViolationError) as found:
+        SCENARIOS[DEFECTS[name].scenario](SEED)
+    assert found.value.rule in DEFECTS[name].rules
+
+
+@pytest.mark.parametrize("name", [name for name, defect in DEFECTS.items() if defect.harmless])
+def test_harmless_defects_break_nothing(name: str) -> None:
+    """The other rules compensate for the defect, even on a network that loses, repeats and reorders frames."""
+    profile = replace(draw(SEED, (3,), "rough"), network=NetworkFaults(loss=0.02, duplicate=0.05, is_fifo=False))
+    with planted(name):
+        assert run_seed(SEED, profile)[1] is None

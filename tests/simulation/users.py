@@ -1,0 +1,145 @@
+"""The random workload: publishers, subscribers that come and go, and operators who send data API requests."""
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from tests.support.history import Kind, Recording
+
+from .client import SUBJECTS, Client, Link, Subscription
+from .profile import JUDGED, LISTS, MOVABLE
+
+if TYPE_CHECKING:
+    from .simulation import Simulation
+
+PUBLISHES_MAX: Final = 100
+"""The limit for one publisher, which bounds the cost of a seed."""
+
+POISON_MAX: Final = 2
+"""The limit for one publisher. Each poison message may hold up a subscriber for several ack waits."""
+
+
+class Users:
+    """All users of a run. They are active until `is_over` is set, and subscribers then stay to receive the rest."""
+
+    def __init__(self, world: "Simulation") -> None:
+        self._world, self._random, self._profile = world, world.random, world.profile
+        self.is_over = False
+        self.purged_to = 1
+        """The highest first sequence that an operator has requested for the channel `limited`."""
+        self._rush = asyncio.Event()
+        """Wakes the publishers, so that messages are in flight during a channel move."""
+
+    def begin(self) -> None:
+        """Start all users."""
+        world, random, run = self._world, self._random, self._world.loop.run
+        for number in range(self._profile.publishers):
+            run(self._publish(Client(world, f"p{number}"), random.sample(JUDGED, random.randint(1, len(JUDGED)))))
+        groups: dict[str, Recording] = {}
+        for number in range(self._profile.subscribers):
+            channel = random.choice(JUDGED)
+            # A dead letter identifies its subscriber only by the durable name.
+            kind = random.choice((Kind.DURABLE, Kind.GROUP, Kind.DURABLE if channel == "jobs" else Kind.PLAIN))
+            if kind is Kind.GROUP and channel not in groups:
+                groups[channel] = self._recording(channel, kind)
+            run(self._subscribe(Client(world, f"s{number}"), channel, kind, groups.get(channel)))
+        if random.random() < 0.4:
+            run(self._publish(Client(world, "scratch-p", is_judged=False), ["scratch"]))
+            run(self._subscribe(Client(world, "scratch-s", is_judged=False), "scratch", Kind.DURABLE, None))
+            run(self._damage(Link(world, "vandal")))
+        run(self._purge(Link(world, "janitor")))
+        for number in range(random.randint(1, 2) * (len(world.groups) > 1)):
+            run(self._move(Link(world, f"mover{number}")))
+
+    async def _pause(self, mean_s: float) -> bool:
+        """Wait for a random time, and return whether users are still active."""
+        await asyncio.sleep(self._random.expovariate(1 / mean_s))
+        return not self.is_over
+
+    async def _publish(self, client: Client, channels: list[str]) -> None:
+        """Publish in bursts, within which messages follow each other at once or after some milliseconds."""
+        random, profile, left, poison_left = self._random, self._profile, PUBLISHES_MAX, POISON_MAX
+        while left > 0 and not self.is_over:
+            await client.connect()
+            count, gap_s = random.choice((1, 1, 3, 10)), random.choice((0.0, 0.002))
+            if self._rush.is_set():
+                count, gap_s = 12, random.choice((0.001, 0.004)) + max(profile.places)
+            for _ in range(count):
+                channel, left = random.choice(channels), left - 1
+                is_poison = channel in ("jobs", "scratch") and poison_left > 0 and random.random() < 0.2
+                poison_left -= is_poison
+                padding_max = min(
+                    profile.padding_max_bytes, profile.max_payload - 1000 if random.random() < 0.1 else 5000
+                )
+                if client.is_connected:
+                    client.publish(channel, random.randrange(padding_max), is_poison=is_poison)
+                if gap_s:
+                    await asyncio.sleep(gap_s)
+            self._rush.clear()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._rush.wait(), random.expovariate(1 / profile.burst_interval_s))
+
+    def _recording(self, channel: str, kind: Kind) -> Recording:
+        window = self._random.choice((1, 5, 1000))
+        return self._world.record(channel, kind, max_in_flight=window, ack_wait_s=self._profile.ack_wait_s)
+
+    def _ack_delay(self) -> float:
+        """Return the time that a handler takes. Occasionally it exceeds the ack wait."""
+        is_late = not self.is_over and self._random.random() < 0.05
+        return is_late * self._random.uniform(0.0, 1.5 * self._profile.ack_wait_s)
+
+    async def _subscribe(self, client: Client, channel: str, kind: Kind, group: Recording | None) -> None:
+        """Subscribe again and again. The members of a queue group share the recording `group`."""
+        random, time = self._random, self._world.time
+        recording = group if kind is Kind.GROUP else self._recording(channel, kind)
+        while not (self.is_over and channel == "scratch"):
+            await client.connect()
+            subscription = Subscription(client, recording, self._ack_delay)
+            await subscription.open()
+            end = time.now + random.expovariate(1 / self._profile.stay_s)
+            while client.is_connected and (self.is_over or time.now < end):
+                await asyncio.sleep(0.25)
+            subject = random.choice((SUBJECTS.close, SUBJECTS.close_subscription, SUBJECTS.unsubscribe))
+            if kind is Kind.GROUP and subject == SUBJECTS.unsubscribe:  # the last member would remove the group
+                subject = SUBJECTS.close_subscription
+            await subscription.end(subject)
+            if kind is Kind.PLAIN or subject == SUBJECTS.unsubscribe:
+                recording.is_abandoned = True
+                recording = self._recording(channel, kind)
+            await asyncio.sleep(random.random() * 0.5)
+
+    async def _move(self, link: Link) -> None:
+        """Move channels back and forth, sometimes cancelling a move or starting one just after the previous one."""
+        while await self._pause(self._profile.command_interval_s):
+            channel, group = self._random.choice(MOVABLE), self._random.choice(tuple(LISTS))
+            self._rush.set()
+            await link.command("change.channels.move", channel=channel, to=group)
+
+    async def _purge(self, link: Link) -> None:
+        while await self._pause(5 * self._profile.command_interval_s):
+            found = await link.command("read.channels", channel="limited", keep=self._random.choice((0, 3, 20)))
+            for one in (found or {}).get("channels", ()):
+                self.purged_to = max(self.purged_to, one["first_kept"])
+                await link.command("change.channels.purge", channel="limited", id=one["id"], first=one["first_kept"])
+
+    async def _damage(self, link: Link) -> None:
+        """Send the destructive commands, for the channel `scratch` and its clients."""
+        random, command = self._random, partial(link.command, channel="scratch")
+        while await self._pause(self._profile.command_interval_s):
+            match random.randrange(5):
+                case 0:
+                    for one in (await command("read.channels") or {}).get("channels", ()):
+                        await command("change.channels.delete", id=one["id"])
+                case 1:
+                    await link.command("change.clients.close", client=random.choice(("scratch-p", "scratch-s")))
+                case 2:
+                    await command("change.dead_letters.replay", channel="dead.scratch")
+                case 3:
+                    await command("change.messages.copy", channel="jobs", target="scratch")
+                case _:
+                    for one in (await command("read.durables.all") or {}).get("durables", ()):
+                        if random.random() < 0.5:
+                            await command("change.durables.remove", id=one["id"])
+                        else:
+                            await command("change.durables.reset", id=one["id"], to=random.choice(("first", "new")))
