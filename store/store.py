@@ -18,7 +18,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Protocol, cast
 
@@ -446,16 +446,7 @@ def _free_gradually(state: State) -> None:
     """Free a replaced state one record at a time. Freeing a large state at once would stall all threads."""
     for channel in state.channels.values():
         state.tail.drop_all(channel.tail)
-    for mapping in (
-        state.subscriptions,
-        state.durables,
-        state.groups,
-        state.groups_by_key,
-        state.clients,
-        state.clients_by_conn_id,
-        state.channels,
-        state.channels_by_id,
-    ):
+    for mapping in (getattr(state, one.name) for one in fields(state) if one.default_factory is dict):
         while mapping:
             mapping.popitem()
 

@@ -17,11 +17,10 @@ from store.lmdb import layout, stored
 from store.lmdb.environment import (
     Environment,
     StoreIdentity,
-    checked_identity,
+    environment_of,
     open_handle,
     translate_errors,
     verify_block,
-    wrapped_keys,
 )
 from store.lmdb.load import load
 from store.machine.state import State
@@ -50,19 +49,11 @@ def check_file(path: Path, keyring_of: Callable[[bytes | None], Keyring | None] 
 
     """
     check_structure(path)
-    with translate_errors(str(path)):
-        handle = open_handle(path, is_read_only=True)
-        try:
-            databases = {name: handle.open_db(name, create=False) for name in layout.DATABASES}
-            with handle.begin() as transaction:
-                identity = checked_identity(transaction, databases[layout.META], str(path))
-                keyring = keyring_of(wrapped_keys(transaction, databases[layout.META], str(path)))
-            environment = Environment(handle, databases, str(path), identity, is_synced=False, keyring=keyring)
-            state, index, term = load(environment)
-            check_blocks(environment, state)
-        finally:
-            handle.close()
-    return CheckedFile(identity, state, index, term)
+    with translate_errors(str(path)), open_handle(path, is_read_only=True) as handle:
+        environment = environment_of(handle, str(path), keyring_of, is_synced=False)
+        state, index, term = load(environment)
+        check_blocks(environment, state)
+    return CheckedFile(environment.identity, state, index, term)
 
 
 def check_structure(path: Path) -> None:

@@ -79,8 +79,7 @@ def compact(directory: Path, *, is_synced: bool) -> None:
     """
     path, compacted = directory / DATA_FILE, directory / COMPACT_FILE
     try:
-        with translate_errors(str(path)):
-            handle = open_handle(directory, is_read_only=True)
+        with translate_errors(str(path)), open_handle(directory, is_read_only=True) as handle:
             descriptor = open_file(compacted, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
             try:
                 handle.copyfd(descriptor, compact=True)
@@ -88,7 +87,6 @@ def compact(directory: Path, *, is_synced: bool) -> None:
                     os.fsync(descriptor)
             finally:
                 os.close(descriptor)
-                handle.close()
         compacted.replace(path)
     finally:
         compacted.unlink(missing_ok=True)

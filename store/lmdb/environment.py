@@ -9,9 +9,9 @@ import errno
 import logging
 import os
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -179,15 +179,13 @@ def read_meta(directory: Path, key: bytes) -> bytes | None:
     The caller must first have checked with `read_store_identity` that the store exists.
     """
     data_path = str(directory / DATA_FILE)
-    with translate_errors(data_path):
-        handle = open_handle(directory, is_read_only=True)
-        try:
-            meta = handle.open_db(layout.META, create=False)
-            with handle.begin() as transaction:
-                record = transaction.get(key, db=meta)
-                return None if record is None else records.unseal(key, record, data_path)
-        finally:
-            handle.close()
+    with (
+        translate_errors(data_path),
+        open_handle(directory, is_read_only=True) as handle,
+        handle.begin() as transaction,
+    ):
+        record = transaction.get(key, db=handle.open_db(layout.META, txn=transaction, create=False))
+        return None if record is None else records.unseal(key, record, data_path)
 
 
 def put_keys(transaction: "lmdb.Transaction[bytes]", meta: "_Database", keyring: Keyring | None) -> None:
@@ -212,21 +210,37 @@ def read_store_identity(directory: Path) -> StoreIdentity | None:
     data_path = directory / DATA_FILE
     if not data_path.exists() or not data_path.stat().st_size:
         return None
-    with translate_errors(str(data_path)):
-        handle = open_handle(directory, is_read_only=True)
-        try:
-            with extend_if_short(handle, data_path) as is_extended, handle.begin() as transaction:
-                if transaction.stat()["entries"] == 0:
-                    return None
-                meta = handle.open_db(layout.META, txn=transaction, create=False)
-                identity = checked_identity(transaction, meta, str(data_path))
-                names = layout.DATABASES
-                databases = {name: handle.open_db(name, txn=transaction, create=False) for name in names}
-                if is_extended:
-                    _read_all(transaction, databases, str(data_path))
-        finally:
-            handle.close()
-    return identity
+    with (
+        translate_errors(str(data_path)),
+        open_handle(directory, is_read_only=True) as handle,
+        extend_if_short(handle, data_path) as is_extended,
+        handle.begin() as transaction,
+    ):
+        if transaction.stat()["entries"] == 0:
+            return None
+        identity, databases = open_existing(handle, transaction, str(data_path))
+        if is_extended:
+            _read_all(transaction, databases, str(data_path))
+        return identity
+
+
+def open_existing(
+    handle: lmdb.Environment, transaction: "lmdb.Transaction[bytes]", data_path: str
+) -> "tuple[StoreIdentity, dict[bytes, _Database]]":
+    """Return the identity and the databases of an existing store. The format is checked first."""
+    identity = checked_identity(transaction, handle.open_db(layout.META, txn=transaction, create=False), data_path)
+    return identity, {name: handle.open_db(name, txn=transaction, create=False) for name in layout.DATABASES}
+
+
+def environment_of(
+    handle: lmdb.Environment, data_path: str, keyring_of: Callable[[bytes | None], Keyring | None], *, is_synced: bool
+) -> Environment:
+    """Return the environment of an existing store, whoever owns it. `keyring_of` receives its wrapped data keys."""
+    databases = {name: handle.open_db(name, create=False) for name in layout.DATABASES}
+    with handle.begin() as transaction:
+        identity = checked_identity(transaction, databases[layout.META], data_path)
+        keyring = keyring_of(wrapped_keys(transaction, databases[layout.META], data_path))
+    return Environment(handle, databases, data_path, identity, is_synced, keyring)
 
 
 @contextmanager
@@ -311,38 +325,24 @@ def extend_if_short(handle: lmdb.Environment, data_path: Path) -> "Iterator[bool
 def _open_databases(handle: lmdb.Environment, identity: StoreIdentity, data_path: str) -> "dict[bytes, _Database]":
     """Validate the store and open its databases, or create them with `identity`, in one transaction."""
     with handle.begin(write=True) as transaction:
-        is_new = transaction.stat()["entries"] == 0
-        meta = handle.open_db(layout.META, txn=transaction, create=is_new)
-        if is_new:
-            contents = {
-                layout.FORMAT_KEY: records.encode_version(STORE_FORMAT_VERSION),
-                layout.IDENTITY_KEY: encoded_identity(identity),
-                layout.APPLIED_KEY: records.encode_applied(0, 0),
-                layout.CLUSTER_KEY: records.encode_cluster(State()),
-            }
-            for key, content in contents.items():
-                transaction.put(key, records.seal(key, content), db=meta)
-        else:
-            _check(transaction, meta, identity, data_path)
-        databases = {
-            name: meta if name == layout.META else handle.open_db(name, txn=transaction, create=is_new)
-            for name in layout.DATABASES
+        if transaction.stat()["entries"]:
+            recovered, databases = open_existing(handle, transaction, data_path)
+            labels = ("cluster ID", "node ID", "incarnation")
+            for label, given, found in zip(labels, astuple(identity), astuple(recovered), strict=True):
+                if given != found:
+                    raise IdentityError(label, given, found)
+            return databases
+        databases = {name: handle.open_db(name, txn=transaction) for name in layout.DATABASES}
+        contents = {
+            layout.FORMAT_KEY: records.encode_version(STORE_FORMAT_VERSION),
+            layout.IDENTITY_KEY: records.encode_identity(*astuple(identity)),
+            layout.APPLIED_KEY: records.encode_applied(0, 0),
+            layout.CLUSTER_KEY: records.encode_cluster(State()),
         }
-    if is_new:
-        sync_directory(Path(data_path).parent)
+        for key, content in contents.items():
+            transaction.put(key, records.seal(key, content), db=databases[layout.META])
+    sync_directory(Path(data_path).parent)
     return databases
-
-
-def _check(transaction: "lmdb.Transaction[bytes]", meta: "_Database", identity: StoreIdentity, data_path: str) -> None:
-    """Raise an error if the store has a newer format or its identity differs from `identity`."""
-    recovered = checked_identity(transaction, meta, data_path)
-    for field, given, found in (
-        ("cluster ID", identity.cluster_id, recovered.cluster_id),
-        ("node ID", identity.node_id, recovered.node_id),
-        ("incarnation", identity.incarnation, recovered.incarnation),
-    ):
-        if given != found:
-            raise IdentityError(field, given, found)
 
 
 def checked_identity(transaction: "lmdb.Transaction[bytes]", meta: "_Database", data_path: str) -> StoreIdentity:
@@ -354,11 +354,6 @@ def checked_identity(transaction: "lmdb.Transaction[bytes]", meta: "_Database", 
         raise FormatVersionError(f"the feature set of store {data_path}", level, FEATURE_LEVEL)
     content = meta_content(transaction, meta, layout.IDENTITY_KEY, data_path)
     return StoreIdentity(*records.decode_identity(content))
-
-
-def encoded_identity(identity: StoreIdentity) -> bytes:
-    """Serialise the cluster ID, node ID and data directory ID for the record that identifies the store's owner."""
-    return records.encode_identity(identity.cluster_id, identity.node_id, identity.incarnation)
 
 
 def meta_content(transaction: "lmdb.Transaction[bytes]", meta: "_Database", key: bytes, data_path: str) -> bytes:

@@ -76,15 +76,11 @@ def _read(directory: Path, action: Callable[[Environment], Result]) -> Result:
 @contextmanager
 def _opened(directory: Path) -> "Iterator[Environment]":
     data_path = str(directory / DATA_FILE)
-    with translate_errors(data_path):
-        handle = _open_shared(directory)
-        try:
-            meta = handle.open_db(layout.META, create=False)
-            with handle.begin() as transaction:
-                identity = checked_identity(transaction, meta, data_path)
-            yield Environment(handle, {layout.META: meta}, data_path, identity, is_synced=False)
-        finally:
-            handle.close()
+    with translate_errors(data_path), _open_shared(directory) as handle:
+        meta = handle.open_db(layout.META, create=False)
+        with handle.begin() as transaction:
+            identity = checked_identity(transaction, meta, data_path)
+        yield Environment(handle, {layout.META: meta}, data_path, identity, is_synced=False)
 
 
 def _open_shared(directory: Path) -> lmdb.Environment:

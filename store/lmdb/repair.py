@@ -28,12 +28,11 @@ from store.lmdb.check import check_structure
 from store.lmdb.environment import (
     DATA_FILE,
     Environment,
-    checked_identity,
     decode_block,
+    environment_of,
     extend_if_short,
     open_handle,
     translate_errors,
-    wrapped_keys,
 )
 from store.lmdb.load import load
 from store.machine import clients, queue_groups
@@ -57,23 +56,14 @@ def repair_store(directory: Path, operator_key: OperatorKey | None = None) -> tu
     if not path.exists() or not path.stat().st_size:
         return None
     with translate_errors(str(path)):
-        handle = open_handle(directory, is_read_only=True)
-        try:
-            with extend_if_short(handle, path):
-                check_structure(path)
-        finally:
-            handle.close()
-        handle = open_handle(directory)
-        try:
+        with open_handle(directory, is_read_only=True) as handle, extend_if_short(handle, path):
+            check_structure(path)
+        with open_handle(directory) as handle:
             if handle.stat()["entries"] == 0:
                 return None
-            databases = {name: handle.open_db(name, create=False) for name in layout.DATABASES}
-            with handle.begin() as transaction:
-                identity = checked_identity(transaction, databases[layout.META], str(path))
-                keyring = stored_keyring(wrapped_keys(transaction, databases[layout.META], str(path)), operator_key)
-            return _repair(Environment(handle, databases, str(path), identity, is_synced=True, keyring=keyring))
-        finally:
-            handle.close()
+            return _repair(
+                environment_of(handle, str(path), lambda keys: stored_keyring(keys, operator_key), is_synced=True)
+            )
 
 
 def _repair(environment: Environment) -> tuple[int, int]:

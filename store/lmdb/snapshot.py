@@ -11,9 +11,9 @@ import shutil
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import lmdb
 
@@ -28,10 +28,9 @@ from store.lmdb.environment import (
     DATA_FILE,
     Environment,
     StoreIdentity,
-    checked_identity,
-    encoded_identity,
     meta_content,
     open_environment,
+    open_existing,
     open_handle,
     put_keys,
     translate_errors,
@@ -39,9 +38,6 @@ from store.lmdb.environment import (
 )
 from store.lmdb.load import load
 from store.machine.state import State
-
-if TYPE_CHECKING:
-    from lmdb import _Database
 
 logger = logging.getLogger(__name__)
 
@@ -221,14 +217,13 @@ def copy_environment(environment: Environment, directory: Path) -> tuple[int, in
 
 def _read_applied(directory: Path, path: Path) -> tuple[int, int]:
     """Return the index and term of the last entry that the copy in `directory` contains."""
-    with translate_errors(str(path)):
-        handle = open_handle(directory, is_read_only=True)
-        try:
-            with handle.begin() as transaction:
-                meta = handle.open_db(layout.META, txn=transaction, create=False)
-                return records.decode_applied(meta_content(transaction, meta, layout.APPLIED_KEY, str(path)))
-        finally:
-            handle.close()
+    with (
+        translate_errors(str(path)),
+        open_handle(directory, is_read_only=True) as handle,
+        handle.begin() as transaction,
+    ):
+        meta = handle.open_db(layout.META, txn=transaction, create=False)
+        return records.decode_applied(meta_content(transaction, meta, layout.APPLIED_KEY, str(path)))
 
 
 def prepare_copy(
@@ -303,7 +298,12 @@ def _open_copy(
     path = str(directory / DATA_FILE)
     handle = open_handle(directory, is_synced=is_synced)
     try:
-        databases = _adopt(handle, identity, path)
+        with handle.begin(write=True) as transaction:  # the commit makes the whole file durable
+            recovered, databases = open_existing(handle, transaction, path)
+            if recovered.cluster_id != identity.cluster_id:
+                raise IdentityError("cluster ID", identity.cluster_id, recovered.cluster_id)  # noqa: TRY301
+            record = records.seal(layout.IDENTITY_KEY, records.encode_identity(*astuple(identity)))
+            transaction.put(layout.IDENTITY_KEY, record, db=databases[layout.META])
         with handle.begin() as transaction:
             keyring = keyring_of(wrapped_keys(transaction, databases[layout.META], path))
         if keyring is None or keyring.wrapping is None:
@@ -313,24 +313,6 @@ def _open_copy(
         handle.close()
         raise
     return Environment(handle, databases, path, identity, is_synced, keyring)
-
-
-def _adopt(handle: lmdb.Environment, identity: StoreIdentity, data_path: str) -> "dict[bytes, _Database]":
-    """Make a copied store this node's own: check its format and cluster ID, and write `identity` into it.
-
-    Returns its open LMDB databases. The commit makes the whole file durable.
-    """
-    with handle.begin(write=True) as transaction:
-        meta = handle.open_db(layout.META, txn=transaction, create=False)
-        recovered = checked_identity(transaction, meta, data_path)
-        if recovered.cluster_id != identity.cluster_id:
-            raise IdentityError("cluster ID", identity.cluster_id, recovered.cluster_id)
-        record = records.seal(layout.IDENTITY_KEY, encoded_identity(identity))
-        transaction.put(layout.IDENTITY_KEY, record, db=meta)
-        return {
-            name: meta if name == layout.META else handle.open_db(name, txn=transaction, create=False)
-            for name in layout.DATABASES
-        }
 
 
 def _remove(directory: Path) -> None:

@@ -6,8 +6,9 @@ takeover). Until that commits, every start repeats the takeover with the same re
 
 import logging
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import NoReturn
 
 from store.entries.holders import Holders
 from store.entries.ranges import Ranges
@@ -326,17 +327,9 @@ class _NoReader:
     The takeover removes no messages, so it never needs to read any.
     """
 
-    def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
+    def block_at(self, channel_id: int, seq: int) -> NoReturn:
         raise InvariantError(
             f"unexpected read of message {seq} of channel {channel_id} while taking over the original server's database"
         )
 
-    def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
-        raise InvariantError(
-            f"unexpected read of message {seq} of channel {channel_id} while taking over the original server's database"
-        )
-
-    def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        raise InvariantError(
-            f"unexpected read of message {seq} of channel {channel_id} while taking over the original server's database"
-        )
+    sizes_from = lengths_at = block_at
