@@ -5,20 +5,26 @@
 - An exception leaves the state unusable. The node must stop before that state is written to the backend.
 """
 
-from importlib import import_module
-from pkgutil import iter_modules
 from typing import get_args
 
-from store import machine
 from store.entries.entry import Entry
 from store.entries.operations import UNRECORDED_LEVEL, Append, CleanStop, Operation
-from store.machine import cluster, messages
+from store.machine import (  # noqa: F401  importing a module registers its handlers
+    channel_moves,
+    channels,
+    clients,
+    cluster,
+    extension_state,
+    limits,
+    messages,
+    progress,
+    queue_groups,
+    subscriptions,
+)
 from store.machine.handlers import HANDLERS
 from store.machine.ports import BlockReader
 from store.machine.state import Result, State
 
-for _module in iter_modules(machine.__path__, f"{machine.__name__}."):  # importing a module registers its handlers
-    import_module(_module.name)
 assert {*HANDLERS, Append} == set(get_args(Operation)), {*HANDLERS, Append} ^ set(get_args(Operation))
 
 
