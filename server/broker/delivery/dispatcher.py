@@ -394,6 +394,8 @@ class Dispatcher(ABC):
                 self.note_lost(first - next_seq)
                 self.skip_to(first)
                 continue  # the send-ahead limit counts from the replicated position, so check it again
+            assert first == next_seq
+            assert len(messages) <= count  # within MaxInflight, the send-ahead limit and the deliverable messages
             size = self._send_new(first, messages)
             if self.next_seq <= last_seq and self.capacity() > 0:
                 scheduler.wake(self)

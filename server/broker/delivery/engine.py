@@ -48,6 +48,7 @@ class Engine:
     dispatchers: dict[int, Dispatcher] = field(default_factory=dict)
     """The dispatchers by subscription ID or queue group ID."""
     _by_subscription: dict[int, tuple[Subscription, Dispatcher]] = field(default_factory=dict)
+    """The subscriptions that are being delivered to. Each has one ack window in `core`, and one current dispatcher."""
     _groups: dict[GroupKey, QueueGroupDispatcher] = field(default_factory=dict)
     _by_channel: dict[int, dict[int, Dispatcher]] = field(default_factory=dict)
     _offline_counts: dict[int, dict[int, int]] = field(default_factory=dict)
@@ -386,6 +387,7 @@ class Engine:
         """
         dispatcher: PlainDispatcher | QueueGroupDispatcher
         window: AckWindow
+        assert record.subscription_id not in self._by_subscription
         is_new = not record.queue_group or group_key(record) not in self._groups
         subscriber = self.context.probes.add(record, self.context.store.state.clients[record.client_id])
         if record.queue_group:
@@ -426,6 +428,7 @@ class Engine:
         return self.dispatchers.get(dispatcher.key) is dispatcher
 
     def _register(self, dispatcher: Dispatcher) -> None:
+        assert dispatcher.key not in self.dispatchers
         self.dispatchers[dispatcher.key] = dispatcher
         self._by_channel.setdefault(dispatcher.channel.channel_id, {})[dispatcher.key] = dispatcher
 

@@ -63,7 +63,8 @@ class MemberChoice(Generic[C]):
         self._capacity = [0, 0]
         """How many more messages the queue members can accept before they reach MaxInflight.
 
-        There are two totals: one for the healthy members, and one for those that miss heartbeats.
+        There are two totals: one for the healthy members, and one for those that miss heartbeats. Each is the sum of
+        its members' `capacity`, and so is never negative.
         """
 
     def add(self, member: C) -> None:
@@ -84,6 +85,7 @@ class MemberChoice(Generic[C]):
         member = self.members.pop(slot)
         self._capacity[member.is_failing] -= member.capacity
         member.capacity = 0
+        assert self.members or self._capacity == [0, 0]
 
     def capacity(self) -> int:
         """Return how many new messages the queue members can accept now: 0 if all are at MaxInflight (B307)."""
@@ -96,6 +98,7 @@ class MemberChoice(Generic[C]):
         `count` must not exceed `capacity()`, the number of messages that the members can accept now.
         """
         self._refresh()
+        assert count <= (self._capacity[False] or self._capacity[True])
         chosen: list[C] = []
         while wanted := count - len(chosen):
             ready, lead = self._take_equals(wanted)

@@ -46,7 +46,7 @@ class PlainDispatcher(Dispatcher):
         self.schedule = Schedule(record.ack_wait_s * 1_000_000_000)
         self.reported = (record.last_sent, record.floor)
         """The delivery position that was last submitted for replication: the last sent sequence, and the sequence up to
-        which all messages are acknowledged."""
+        which all messages are acknowledged. Neither ever decreases."""
 
     @property
     def next_seq(self) -> int:
@@ -123,6 +123,7 @@ class PlainDispatcher(Dispatcher):
         context, window = self.context, self.window
         last = first + len(messages) - 1
         delivery_frames(self.subscriber.frame_head, messages, context.outbox.parts)
+        assert first == window.next_seq
         window.sent_to(last + 1)
         self.schedule.forget_below(window.floor)
         self.schedule.prune(window.is_any_pending)
@@ -220,6 +221,9 @@ class PlainDispatcher(Dispatcher):
         window = self.window
         floor = window.floor - 1
         last_sent = window.next_seq - 1
+        window.check()
+        assert last_sent >= self.reported[0]
+        assert floor >= self.reported[1]
         tallies, lost = self._take_report_fields()
         if (last_sent, floor) == self.reported and not (window.acked_ahead or window.skipped or tallies or lost):
             return None

@@ -74,7 +74,8 @@ class QueueGroupDispatcher(Dispatcher):
         self.window = GroupWindow(live_channel, record.holders.copy())
         self._schedule = QueueGroupSchedule(self.window.holders)
         self._members: dict[int, QueueMember] = {}
-        """The active queue members by slot (member number). `_choice` contains those that can be sent messages."""
+        """The active queue members by slot (member number). It has the same keys as `subscribers`, and none of those in
+        `_joining`. It includes `_present`, which includes `_choice`, the members that can be sent messages."""
         self._choice: MemberChoice[QueueMember] = MemberChoice(self.window.held, self.window.changed)
         self._present: set[int] = set()
         """The numbers of the reachable queue members, including any that is being tested with a single message
@@ -174,6 +175,8 @@ class QueueGroupDispatcher(Dispatcher):
     def join(self, subscriber: Subscriber) -> MemberWindow:
         """Add a queue member, and return the object that records its acks."""
         record = subscriber.record
+        assert record.slot not in self._members
+        assert record.slot not in self._joining
         window = MemberWindow(
             self.window.channel, record.subscription_id, record.max_in_flight, self.window, record.slot
         )
@@ -299,6 +302,7 @@ class QueueGroupDispatcher(Dispatcher):
         """Stop delivering to queue member number `slot`. Its unacked messages move once its removal is applied."""
         if self._joining.pop(slot, None) is not None:
             return
+        assert self.in_first_pass or self.window.held[slot] >= 0
         ack_wait_ns = self._members.pop(slot).ack_wait_ns
         self._ack_waits[ack_wait_ns] -= 1
         if not self._ack_waits[ack_wait_ns]:
@@ -383,6 +387,7 @@ class QueueGroupDispatcher(Dispatcher):
         """Choose a member for each new message (B305), and add the messages to the outbox in sequence order (B319)."""
         context = self.context
         schedule, holders = self._schedule, self.window.holders
+        assert first == holders.last + 1
         chosen = self._choice.distribute(len(messages))
         delivery_frames_to([one.subscriber.frame_head for one in chosen], messages, context.outbox.parts)
         seqs, slots = range(first, first + len(messages)), array("H", [one.slot for one in chosen])
@@ -544,6 +549,9 @@ class QueueGroupDispatcher(Dispatcher):
         group, holders = self.window, self.window.holders
         holders.advance()
         last, floor = holders.last, holders.floor
+        assert group.reported_floor <= floor <= last
+        assert group.reported_last <= last
+        assert len(self._choice.members) <= len(self._present) <= len(self._members) == len(self.subscribers)
         is_same = last == group.reported_last and floor == group.reported_floor
         tallies, lost = self._take_report_fields()
         if is_same and not (group.acked or group.moved or tallies or lost):

@@ -19,12 +19,7 @@ def forget_nothing(_seq: int) -> None:
 class AckWindow:
     """Tracks which messages a subscription outside a queue group was sent and has acked, in the leader's memory.
 
-    Every sequence below `floor` is acked or never belonged to the subscription, and `next_seq` is the next one to send.
-    For a sequence at or above the floor, `is_acked[seq - base]` is 1 if it was acked out of order; `ahead` counts these
-    sequences. `counts` maps pending sequences to their redelivery counts. `acked_ahead` and `skipped` hold the
-    out-of-order acks and the skipped ranges that have yet to be written to the Raft log.
-
-    Invariant: base <= floor <= next_seq and len(is_acked) == next_seq - base.
+    Acks change a window for every message, so its invariants are asserted only once per batch, by `check`.
     """
 
     def __init__(self, channel: LiveChannel, subscription_id: int, max_in_flight: int, next_seq: int) -> None:
@@ -32,17 +27,30 @@ class AckWindow:
         self.subscription_id: int = subscription_id
         self.max_in_flight: int = max_in_flight
         self.floor: int = next_seq
+        """The oldest pending sequence, or `next_seq` if none is pending. It never decreases."""
         self.next_seq: int = next_seq
+        """The next sequence to send. It never decreases, and base <= floor <= next_seq."""
         self.base: int = next_seq
         self.is_acked: bytearray = bytearray()
+        """One flag for each sequence from `base` to just below `next_seq`. From `floor` on, it is 1 if the sequence was
+        acked out of order. Flags below `floor` have no meaning."""
         self.ahead: int = 0
+        """The number of sequences above `floor` that are acked."""
         self.counts: dict[int, int] = {}
+        """The redelivery counts of pending sequences."""
         self.forget: Callable[[int], None] = forget_nothing
         """Callback that drops the redelivery history of an acked sequence. To keep acks cheap, it is called only while
         some pending message has a redelivery count in `counts`."""
         self.acked_ahead: list[int] = []
+        """The out-of-order acks that have yet to be written to the Raft log."""
         self.skipped: list[tuple[int, int]] = []
+        """The skipped ranges, inclusive, that have yet to be written to the Raft log."""
         self.is_touched: bool = False
+
+    def check(self) -> None:
+        """Assert the invariants between the fields, in constant time."""
+        assert self.base <= self.floor <= self.next_seq == self.base + len(self.is_acked)
+        assert 0 <= self.ahead <= self.next_seq - self.floor
 
     def pending_count(self) -> int:
         """Return the number of messages that are sent and not acked."""
@@ -60,6 +68,7 @@ class AckWindow:
     def skip_to(self, next_seq: int) -> None:
         """Skip to `next_seq`, treating messages that a limit removed before they were sent as acked (B235)."""
         skipped = next_seq - self.next_seq
+        assert skipped > 0
         if self.floor == self.next_seq:
             self.floor = self.next_seq = self.base = next_seq
             self.is_acked = bytearray()
@@ -74,6 +83,7 @@ class AckWindow:
 
         The range must already count as sent, and an earlier message must still be unacknowledged.
         """
+        assert self.floor <= first <= last < self.next_seq
         self.is_acked[first - self.base : last + 1 - self.base] = b"\x01" * (last + 1 - first)
         self.ahead += last + 1 - first
 
@@ -174,25 +184,28 @@ class MemberWindow(AckWindow):
 class GroupWindow:
     """Tracks which queue member each unacknowledged message was sent to. Exists only in the leader's memory.
 
-    A slot is the number that identifies a queue member in `holders`. `held` counts the pending messages of each slot,
-    including slots whose member has left. `changed` contains the slots whose count has changed since the dispatcher
-    last updated its choice of member. `reported_last` and `reported_floor` are the last sent sequence and the ack floor
-    as last proposed to the Raft log; `acked` and `moved` hold the sequences up to `reported_last` that have since been
-    acked or reassigned.
+    A slot is the number that identifies a queue member in `holders`.
     """
 
     def __init__(self, channel: LiveChannel, holders: Holders) -> None:
         self.channel: LiveChannel = channel
         self.holders: Holders = holders
         self.held: defaultdict[int, int] = defaultdict(int)
+        """The number of pending messages of each slot, including slots whose member has left. It agrees with `holders`
+        except during the dispatcher's first pass, when it is still being counted and may be negative."""
         self.changed: set[int] = set()
+        """The slots whose count has changed since the dispatcher last updated its choice of member."""
         self.counts: dict[int, int] = {}
         self.forget: Callable[[int], None] = forget_nothing
         """Callback that drops the redelivery history of a sequence that is no longer pending."""
         self.reported_last: int = holders.last
+        """The last sent sequence that was proposed to the Raft log. It is at most `holders.last`."""
         self.reported_floor: int = holders.floor
+        """The ack floor that was proposed to the Raft log. It is at most `holders.floor`."""
         self.acked: list[int] = []
+        """The sequences up to `reported_last` that were acked since the last proposal."""
         self.moved: set[int] = set()
+        """The sequences up to `reported_last` that were reassigned since the last proposal."""
 
     def gone(self, seq: int) -> bool:
         """Treat `seq` as acked because a limit removed it (B267) or its redelivery was abandoned.

@@ -82,6 +82,7 @@ class Clients:
     With channel partitioning, another Raft cluster that shares the cluster ID may have answered them.
     """
     connecting: set[str] = field(default_factory=set)
+    """The client IDs whose connect request is in progress. Each has exactly one, and `_probing` is a subset."""
     _probing: dict[str, bytes] = field(default_factory=dict)
     """The reply subjects of connect requests whose client ID is already in use, by client ID.
 
@@ -240,6 +241,8 @@ class Clients:
 
     def _register(self, request: ConnectRequest, reply: bytes, log_text: str = "Connected") -> None:
         """Propose the registration of a client. `log_text` describes the event in the debug log."""
+        assert request.clientID in self.connecting
+        assert request.clientID not in self._probing
         operation = ConnectClient(
             client_id=request.clientID,
             conn_id=request.connID,

@@ -19,7 +19,8 @@ AnySubscription = Subscription | Subscribe
 class Unapplied:
     """The leader's view of clients and subscriptions, including the changes it has accepted but not yet applied.
 
-    A component that proposes an operation records it here, and removes it when it is applied, refused or lost.
+    A component that proposes an operation records it here, and removes it when it is applied, refused or lost. A
+    client or an ack inbox has at most one unapplied operation of each kind.
     """
 
     state: State
@@ -44,6 +45,7 @@ class Unapplied:
 
     def begin_client_close(self, client_id: str) -> None:
         """Record that the client is being closed."""
+        assert client_id not in self._closing
         self._closing.add(client_id)
         self.on_client_closing(client_id, self.state.clients[client_id].conn_id)
 
@@ -59,6 +61,7 @@ class Unapplied:
 
     def register(self, operation: Subscribe) -> None:
         """Record an unapplied Subscribe operation, which creates a subscription or resumes a durable."""
+        assert self.registering(operation.channel_id, operation.ack_inbox) is None
         self._registering.setdefault(operation.channel_id, {})[operation.ack_inbox] = operation
         key = _key(operation)
         if key is not None:
@@ -78,6 +81,7 @@ class Unapplied:
 
     def end(self, ack_inbox: str, *, is_removed: bool) -> None:
         """Record that a subscription is ending. Unless `is_removed`, it stays as an offline durable."""
+        assert ack_inbox not in self._ending
         self._ending[ack_inbox] = is_removed
 
     def ended(self, ack_inbox: str) -> None:
