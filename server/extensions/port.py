@@ -4,9 +4,9 @@ An extension exists for one leadership. The broker and the leader's life cycle k
 knows them only as a `BrokerPort`.
 """
 
-import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 from server.broker.ingest.batches import Batches, Done
@@ -16,11 +16,11 @@ from server.broker.requests.administration import Administration
 from server.broker.requests.channels import Channels
 from server.broker.requests.partition import Partition
 from server.broker.requests.publish import PublishGate
+from server.broker.requests.transfer import ChannelTransfer
 from server.broker.shell import Shell
 from server.config.channel_limits import EffectiveLimits
 from server.config.model import Options
 from server.nats.message import Message
-from server.nats.outbox import Outbox
 from server.protocol.data_api import Request
 from server.protocol.stan_pb2 import PubMsg
 from store.entries.operations import Operation
@@ -44,11 +44,11 @@ def replying(done: Respond[T], reply: Callable[[], T]) -> Done:
 class Extension:
     """A feature outside the STAN protocol. The leader calls these methods once each, in this order.
 
-    The leadership can end at any point, so `stop` may follow any of the others, or none. The methods that return steps
-    are run in time slices.
+    The steps that a method returns are run in time slices. There is no method to stop an extension: its tasks and
+    timers belong to the shell, which cancels them, and `Shell.at_end` covers anything else.
     """
 
-    def data_handlers(self, _port: "BrokerPort", /) -> Handlers:
+    def data_handlers(self) -> Handlers:
         """Return the handlers of the extension's own data API requests. This is called only if the API is enabled."""
         return {}
 
@@ -63,9 +63,6 @@ class Extension:
         """Start the background work. The broker has also recovered its clients."""
         return iter(())
 
-    def stop(self) -> None:
-        """Stop the background work, because the leadership is ending. A graceful shutdown calls this twice."""
-
 
 @dataclass(frozen=True, slots=True)
 class BrokerPort:
@@ -77,15 +74,18 @@ class BrokerPort:
     shell: Shell
     admin: Administration
     """The changes that involve more than a log entry, such as deleting a channel or closing a client."""
+    transfer: ChannelTransfer | None
+    """The broker's operations for giving up a channel and taking one over. None without partitioning."""
     _core: Core
     _batches: Batches
     _channels: Channels
     _gate: PublishGate
     _partition: Partition | None
-    _outbox: Outbox
     _requests: Requests
     listen: Callable[[str, Callable[[Message], None]], object]
     """Passes the NATS messages on a subject to a handler until the leadership ends, but only under a valid lease."""
+    barrier: Callable[[], Awaitable[None]]
+    """Waits until NATS has processed all earlier subscriptions. Raises NatsUnavailableError."""
     observe: Callable[[Callable[[int], None]], None]
     """Registers a callback for applied entries. It receives the ID of each channel that has new messages to read."""
 
@@ -117,29 +117,34 @@ class BrokerPort:
 
     async def commit(self, operation: Operation) -> Result:
         """Propose `operation`, and return its result once it is applied or refused."""
-        applied: asyncio.Future[Result] = self._batches.loop.create_future()
-        self.propose(operation, lambda result: None if applied.done() else applied.set_result(result))
-        return await applied
+        return await self.shell.wait(partial(self.propose, operation))
 
-    def append(self, name: str, reply: str, data: bytes) -> None:
-        """Publish a message to a channel. Raises RequestError if a client's publish would be refused.
+    def check_append(self, name: str, reply: str, data: bytes) -> None:
+        """Raise RequestError if `append` would refuse the message. The channel is created if necessary."""
+        self._gate.storable(PubMsg(subject=name, reply=reply, data=data), name)
 
-        The caller must propose an operation before it yields to the event loop. That operation is in the same log entry
-        as the message, so its result tells whether the message was stored.
+    def append(self, name: str, reply: str, *payloads: bytes) -> tuple[int, int]:
+        """Publish messages to a channel, and return its ID and last sequence.
+
+        If a client's publish of any of them would be refused, this raises RequestError and publishes none. An operation
+        that the caller proposes before it yields to the event loop is in the same log entry as the messages, so its
+        result tells whether they were stored.
         """
-        channel = self._gate.storable(PubMsg(subject=name, reply=reply, data=data), name)
-        self._batches.publish(channel, reply, data)
+        channel = self._gate.storable(PubMsg(subject=name, reply=reply, data=max(payloads, key=len)), name)
+        for data in payloads:
+            self._batches.publish(channel, reply, data)
+        return channel.channel_id, channel.seq
 
     # ---- NATS
 
     def send(self, subject: str | bytes, payload: bytes, reply: bytes = b"") -> None:
         """Send a NATS message. Does nothing if `subject` is empty."""
-        self._outbox.send(subject, payload, reply)
+        self.shell.outbox.send(subject, payload, reply)
 
     async def request(self, subject: str, payload: bytes, timeout_s: float) -> bytes | None:
         """Send a NATS request, and return the reply, or None if there is none in time."""
-        answered: asyncio.Future[bytes | None] = self._batches.loop.create_future()
-        self._requests.send(
-            subject, payload, timeout_s, lambda answer: None if answered.done() else answered.set_result(answer)
-        )
-        return await answered
+        return await self.shell.wait(partial(self._requests.send, subject, payload, timeout_s))
+
+
+BuildExtensions = Callable[[BrokerPort], Sequence[Extension]]
+"""A function that builds the extensions for one leadership."""

@@ -16,11 +16,12 @@ from server.cluster.partitioning.ownership import Ownership
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
 from server.errors import NatsUnavailableError
-from server.extensions.jetstream.mirrors import Mirrors
+from server.extensions.jetstream.mirrors import JetStreamConnection
 from server.nats.connection import RECONNECT_WAIT_S, NatsConnection
 from server.node import banner
 from server.node.component_options import jetstream_security
 from server.node.early_start import EarlyStart
+from server.node.extensions import build_extensions
 from server.node.listeners import HOLD_MAX_S
 from server.node.monitoring_source import NodeMonitoringSource
 from server.node.nats_access import NatsAccess
@@ -139,9 +140,10 @@ class Server:
             self._stops.callback(auto_sync.stop)
             auto_sync.start()
         cluster = None if options.cluster is None else await self._join_cluster(options, options.cluster, nats, data)
-        mirrors = None if not options.jetstream.is_used else self._start_mirrors(options, nats)
+        jetstream = None if not options.jetstream.is_used else self._connect_jetstream(options, nats)
+        extensions = partial(build_extensions, jetstream=jetstream)
         self._role = role = RaftRole(
-            lambda: self._reloader.options, data, cluster, self._ft_group, router, self.shutdown, mirrors, exchange
+            lambda: self._reloader.options, data, cluster, self._ft_group, router, self.shutdown, extensions, exchange
         )
         self._source.raft, self._source.level = role.raft, role.level
         self._stops.push_async_callback(role.stop)
@@ -183,8 +185,8 @@ class Server:
             self._slow_stops.push_async_callback(asyncio.to_thread, data.archiving.scripts.stop)
         return data
 
-    def _start_mirrors(self, options: Options, nats: NatsAccess) -> Mirrors:
-        """Start the JetStream mirrors on a NATS connection of their own.
+    def _connect_jetstream(self, options: Options, nats: NatsAccess) -> JetStreamConnection:
+        """Open a separate NATS connection for the JetStream mirrors and sources.
 
         JetStream works at its own pace, and may run on a different NATS server.
         """
@@ -195,10 +197,10 @@ class Server:
         if options.jetstream.url:
             dialling["servers"] = (options.jetstream.url,)
             dialling["follows_announced"] = True
-        mirrors = Mirrors(options.jetstream, **dialling)
-        self._stops.push_async_callback(mirrors.close)
-        mirrors.connect()
-        return mirrors
+        connection = JetStreamConnection(**dialling)
+        self._stops.push_async_callback(connection.close)
+        connection.connect()
+        return connection
 
     async def _start_partitioning(
         self, options: Options, nats: NatsAccess, router: ClientRouter, data: Data

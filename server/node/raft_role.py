@@ -4,7 +4,6 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Callable
-from functools import partial
 from typing import Any, Final
 
 from raft.journal.sizing import trailing_bounds_for
@@ -21,10 +20,9 @@ from server.cluster.partitioning.exchange import Exchange
 from server.cluster.step_down import TRANSFER_TIMEOUT_S, StepDown
 from server.config.model import Options
 from server.errors import NatsUnavailableError
-from server.extensions.jetstream.mirrors import Mirrors
+from server.extensions.port import BuildExtensions
 from server.nats.lobby import Lobby
 from server.node import banner
-from server.node.extensions import build_extensions
 from server.node.leader.leadership import Leadership, NodeServices
 from server.node.reload_plan import ReloadPlan
 from server.node.routing import ClientRouter
@@ -61,12 +59,12 @@ class RaftRole:
         group: FtGroup | None,
         router: ClientRouter,
         shutdown: Shutdown,
-        mirrors: Mirrors | None = None,
+        extensions: BuildExtensions,
         exchange: Exchange | None = None,
     ) -> None:
         """Set up the Raft node and its leadership callbacks. `options` returns the current server options."""
         self._exchange = exchange
-        self._mirrors = mirrors
+        self._extensions = extensions
         self._options = options
         self._data = data
         self._cluster = cluster
@@ -200,7 +198,7 @@ class RaftRole:
                     loop=self._loop,
                     propose=self._gate.propose if store.is_commit_point else self.raft.propose,
                     limit_warnings=self._limit_warnings,
-                    extensions=partial(build_extensions, mirrors=self._mirrors),
+                    extensions=self._extensions,
                     claim_level=self.level.claim,
                     lobby=self._lobby,
                     missed=None if self._exchange is None else self._exchange.missed,

@@ -199,7 +199,7 @@ async def _copy_once(recipient: Recipient, name: str, origin: str, *, is_release
 
 def _begin_twice(recipient: Recipient, name: str, origin: str) -> None:
     _begin(recipient, name, origin)
-    del recipient._tasks[name]
+    recipient._moving.remove(name)
     _begin(recipient, name, origin)
 
 

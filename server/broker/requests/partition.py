@@ -46,15 +46,11 @@ class ChannelRequest:
     payload: bytes
 
 
-class Transit(Protocol):
-    """Handles the client requests for a channel while it is being moved from one Raft cluster to another."""
+class Diversion(Protocol):
+    """Receives the client requests for a channel in place of the broker."""
 
     def take(self, channel_request: ChannelRequest) -> None:
-        """Take over a client request for a channel that is being moved between two Raft clusters.
-
-        The implementation makes sure that one of the two clusters replies.
-        """
-        ...
+        """Take over a client request, and with it the responsibility for its reply."""
 
 
 class ChannelList(Protocol):
@@ -70,7 +66,7 @@ class ChannelList(Protocol):
         ...
 
     def has(self, channel: str) -> bool:
-        """Return whether this server is responsible for `channel`. False if it was moved to another Raft cluster."""
+        """Return whether this server is responsible for `channel`."""
         ...
 
 
@@ -79,65 +75,62 @@ class Partition:
     """Routes client requests on a server that owns only some of the channels.
 
     A request is handled, ignored because another server owns its channel, buffered until its client is registered, or
-    passed to the handler of a channel move.
+    passed to its channel's diversion.
     """
 
     channels: ChannelList
     gate: PublishGate
     early: EarlyRequests
     core: Core
-    _transits: dict[str, Transit] = field(default_factory=dict)
-    """The handlers of requests for the channels that are being moved between Raft clusters, by channel name."""
+    _diversions: dict[str, Diversion] = field(default_factory=dict)
     connect_if_missed: Callable[[str], None] = lambda _client_id: None
     """Called with a subscribing client's ID, to register the client if this leader missed its connect request."""
     _sids: dict[str, int] = field(default_factory=dict)
     """The IDs of the NATS subscriptions that receive publishes, by channel name or wildcard pattern.
 
-    There is one for each entry in this server's channel list, and one for each moved channel that no entry covers.
+    There is one for each entry in this server's channel list, and one for each other channel that `open_one` added.
     """
-    _is_forwarded: bool = False
-    """Whether another Raft cluster forwarded the current request during a channel move. It is not forwarded again."""
+    _is_handed_back: bool = False
+    """Whether the current request comes from a diversion, so that it must not be diverted again."""
 
     def open(self, subscribe: Callable[[str], int]) -> frozenset[int]:
         """Subscribe to the publishes for this server's channels, and return the NATS subscription IDs."""
         self._sids = {entry: subscribe(f"{self.gate.publish_prefixes[0]}.{entry}") for entry in self.channels.entries}
-        for channel in self._transits:
+        for channel in self._diversions:
             self.open_one(channel, subscribe)
         return frozenset(self._sids.values())
 
     @property
-    def transits(self) -> Mapping[str, Transit]:
-        """The handlers that `begin_transit` has installed, by channel name."""
-        return self._transits
+    def diversions(self) -> Mapping[str, Diversion]:
+        """The handlers that `divert` has installed, by channel name."""
+        return self._diversions
 
-    def begin_transit(self, channel: str, transit: Transit) -> None:
-        """Pass the client requests for `channel` to `transit`, which replaces any earlier handler."""
-        self._transits[channel] = transit
-        self.core.channel_changed(channel)
-
-    def end_transit(self, channel: str) -> None:
-        """Remove the handler of `channel`, if it has one."""
-        self._transits.pop(channel, None)
+    def divert(self, channel: str, diversion: Diversion | None) -> None:
+        """Pass the client requests for `channel` to `diversion` from now on. None ends the diversion."""
+        if diversion is None:
+            self._diversions.pop(channel, None)
+        else:
+            self._diversions[channel] = diversion
         self.core.channel_changed(channel)
 
     def acked(self, message: Message) -> None:
-        """Pass a subscriber's ack to the handler of the move if its channel is being moved to another Raft cluster.
+        """Pass a subscriber's ack to its channel's diversion, if there is one.
 
         An empty payload is not an ack. It is the "no responders" status that NATS returns for a forwarded ack.
         """
-        transit = self._transits.get(self.core.forwarded_acks.get(message.subject, ""))
-        if transit is not None and message.payload:
-            transit.take(ChannelRequest(ACK, message.subject, message.payload))
+        diversion = self._diversions.get(self.core.forwarded_acks.get(message.subject, ""))
+        if diversion is not None and message.payload:
+            diversion.take(ChannelRequest(ACK, message.subject, message.payload))
 
     def open_one(self, channel: str, subscribe: Callable[[str], int]) -> None:
-        """Subscribe to the publishes for a channel being moved between Raft clusters, unless already subscribed."""
+        """Subscribe to the publishes for one channel, unless already subscribed."""
         if not self._sid_of(channel):
             self._sids[channel] = sid = subscribe(f"{self.gate.publish_prefixes[0]}.{channel}")
             self.core.add_publish_sids([sid])
             self.core.channel_changed(channel)
 
     def close_one(self, channel: str, unsubscribe: Callable[[int], None]) -> None:
-        """Stop receiving publishes for a channel that was moved to another Raft cluster.
+        """Stop receiving publishes for a channel that is not served here.
 
         Any that still arrive through a wildcard subscription are ignored.
         """
@@ -147,30 +140,30 @@ class Partition:
             unsubscribe(sid)
 
     def publish(self, channel: str, channel_request: ChannelRequest) -> None:
-        """Handle a publish that another Raft cluster has forwarded here because the channel is moving between them."""
+        """Handle a publish that a diversion hands back."""
         subject = f"{self.gate.publish_prefixes[0]}.{channel}".encode()
         line = Line(KIND_PUBLISH, subject, self._sid_of(channel), channel_request.reply, 0)
-        self._as_forwarded(lambda: self.core.general_publish(line, channel_request.payload))
+        self._as_handed_back(lambda: self.core.general_publish(line, channel_request.payload))
 
     def request(self, handle: Callable[[Message], None], channel_request: ChannelRequest) -> None:
-        """Call `handle` for a client request that another Raft cluster has forwarded because the channel is moving."""
-        self._as_forwarded(lambda: handle(Message(0, b"", channel_request.reply, b"", channel_request.payload)))
+        """Call `handle` for a client request that a diversion hands back."""
+        self._as_handed_back(lambda: handle(Message(0, b"", channel_request.reply, b"", channel_request.payload)))
 
     def hold(self, client: str | bytes, size: int, *, retry: Callable[[], None], refuse: Callable[[], None]) -> None:
         """Buffer a request from a client that is not registered yet, because its connect may still be in progress.
 
         `retry` is called once the client is registered, and `refuse` otherwise (see `EarlyRequests.hold`). A request
-        that another Raft cluster forwarded is still treated as forwarded when it is retried.
+        that a diversion handed back is not diverted again when it is retried.
         """
-        on_registered = partial(self._as_forwarded, retry) if self._is_forwarded else retry
+        on_registered = partial(self._as_handed_back, retry) if self._is_handed_back else retry
         self.early.hold(client, size, retry=on_registered, refuse=refuse)
 
-    def _as_forwarded(self, handle: Callable[[], None]) -> None:
-        self._is_forwarded = True
+    def _as_handed_back(self, handle: Callable[[], None]) -> None:
+        self._is_handed_back = True
         try:
             handle()
         finally:
-            self._is_forwarded = False
+            self._is_handed_back = False
 
     def warn_of_others(self, channels: Iterable[str]) -> None:
         """Log a warning if any of the stored `channels` is not in this server's channel list."""
@@ -190,12 +183,12 @@ class Partition:
     def handles_locally(self, channel: str, channel_request: ChannelRequest) -> bool:
         """Return whether this server owns `channel` and should process the request itself.
 
-        If the channel is being moved between Raft clusters, pass the request to the move's handler and return False.
+        If the channel has a diversion, pass the request to it and return False.
         """
-        transit = None if self._is_forwarded else self._transits.get(channel)
-        if transit is None:
+        diversion = None if self._is_handed_back else self._diversions.get(channel)
+        if diversion is None:
             return self.has(channel)
-        transit.take(channel_request)
+        diversion.take(channel_request)
         return False
 
     def _sid_of(self, channel: str) -> int:
@@ -206,11 +199,10 @@ class Partition:
         """Validate a publish on a server that owns only some channels, and return the channel to append it to.
 
         The validation is that of `PublishGate.admit`. Returns NO_CHANNEL if the publish must not be appended now: it is
-        a duplicate, is for another server, was passed to the handler of a channel move, or must wait until its client
-        is registered.
+        a duplicate, is for another server, was diverted, or must wait until its client is registered.
         """
         name = line.subject[len(self.gate.publish_prefixes[0]) + 1 :].decode(errors="replace")
-        if self._sid_of(name) != line.sid or not (self.has(name) or name in self._transits):
+        if self._sid_of(name) != line.sid or not (self.has(name) or name in self._diversions):
             self.core.ignore(line, name)
             return NO_CHANNEL
         if not self.handles_locally(name, ChannelRequest(PUBLISH, line.reply, payload)):

@@ -65,7 +65,7 @@ class DataApi(Extension):
         for module in (channels, clients, durables, messages, republishing):
             handlers |= module.handlers(port)
         for extension in others:
-            handlers |= extension.data_handlers(port)
+            handlers |= extension.data_handlers()
         self.verbs = {kind.verb: (kind, handler) for kind, handler in handlers.items()}
 
     def listen(self) -> None:

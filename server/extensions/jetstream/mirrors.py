@@ -2,28 +2,21 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final, Unpack
 
-from server.broker.ingest.batches import Batches
-from server.broker.ingest.core import Core
-from server.broker.ingest.live_channel import LiveChannel
-from server.clock import monotonic_ns
 from server.config.channel_limits import ChannelLimits, EffectiveLimits, LimitRules
-from server.config.jetstream import JetStreamOptions
 from server.errors import NatsUnavailableError, RequestError
 from server.extensions.jetstream.api import JetStream, JetStreamError
 from server.extensions.jetstream.consumers import Progress, create_consumer
-from server.extensions.jetstream.mirror import Destination, Mirror
+from server.extensions.jetstream.mirror import RETRY_DELAYS_S, Destination, Mirror
 from server.extensions.jetstream.source import POSITION_CHANNEL_PREFIX, Source
 from server.extensions.jetstream.status import MirrorOrSource
 from server.extensions.port import BrokerPort, Extension, Handlers
 from server.nats.connection import ConnectOptions
 from server.nats.link import Link
-from server.protocol.stan_pb2 import PubMsg
-from server.runtime.time_slices import schedule_in_slices
 from store.machine.state import Channel
-from store.store import Store
 
 logger = logging.getLogger(__name__)
 
@@ -37,27 +30,18 @@ NOT_MIRRORED: Final = EffectiveLimits(0, 0, 0, 0, 0)
 MIRRORED: Final = ChannelLimits(max_msgs=1)
 
 
-class Mirrors(Extension):
-    """Owns the JetStream connection, the mirrors (channel to stream) and the sources (stream to channel).
+class JetStreamConnection:
+    """The NATS connection to JetStream. It lives as long as the process, and each leadership uses it in turn."""
 
-    It lives as long as the process, but copies messages only while this node is the leader.
-    """
-
-    def __init__(self, options: JetStreamOptions, **dialling: Unpack[ConnectOptions]) -> None:
-        self._options = options
-        self._link = Link(name="_NSS-jetstream", on_connected=self._connected, **dialling)
-        self._jetstream = JetStream(self._link, options.domain)
-        self._rules = LimitRules(NOT_MIRRORED, dict.fromkeys(options.mirror, MIRRORED))
-        self._slots = asyncio.Semaphore(SENDING_MAX)
-        self._store: Store | None = None
-        self._limits_of: Callable[[str], EffectiveLimits] = lambda _name: NOT_MIRRORED
-        self._by_channel: dict[int, Mirror | None] = {}
-        """The mirror of each channel seen so far, keyed by channel ID. None if the channel is not mirrored."""
-        self._tasks: dict[int, asyncio.Task[None]] = {}
+    def __init__(self, **dialling: Unpack[ConnectOptions]) -> None:
+        self.link = Link(name="_NSS-jetstream", on_connected=self._connected, **dialling)
+        self.observers: list[Callable[[], None]] = []
+        """The functions to call each time the connection is established."""
         self._connecting: asyncio.Task[None] | None = None
-        self._sources: list[Source] = []
-        self._other_tasks: set[asyncio.Task[None]] = set()
-        """The tasks that copy streams to channels or move durables, kept so that they are not garbage collected."""
+
+    def _connected(self) -> None:
+        for observer in self.observers:
+            observer()
 
     def connect(self) -> None:
         """Start connecting to JetStream in the background. Channels are served without waiting for it."""
@@ -66,7 +50,7 @@ class Mirrors(Extension):
     async def _connect(self) -> None:
         while True:
             try:
-                await self._link.connect()
+                await self.link.connect()
             except NatsUnavailableError as error:
                 logger.error("JetStream is unreachable: %s", error)  # noqa: TRY400  a traceback adds nothing
                 await asyncio.sleep(CONNECT_RETRY_S)
@@ -74,57 +58,49 @@ class Mirrors(Extension):
                 return
 
     async def close(self) -> None:
-        """Stop all mirrors and sources, and close the connection to JetStream."""
-        self.stop()
+        """Close the connection, or stop trying to establish it."""
         if self._connecting is not None:
             self._connecting.cancel()
-        await self._link.close()
+        await self.link.close()
 
-    def attach(
-        self, port: BrokerPort, core: Core, batches: Batches, storable: Callable[[PubMsg, str], LiveChannel]
-    ) -> None:
-        """Use the broker of a new leadership."""
-        self._broker = port, core, batches, storable
+
+class Mirrors(Extension):
+    """Runs the mirrors (channel to stream) and the sources (stream to channel) for one leadership."""
+
+    def __init__(self, port: BrokerPort, connection: JetStreamConnection) -> None:
+        self._port, self._connection = port, connection
+        self._options = options = port.options.jetstream
+        self._jetstream = JetStream(connection.link, options.domain)
+        self._rules = LimitRules(NOT_MIRRORED, dict.fromkeys(options.mirror, MIRRORED))
+        self._slots = asyncio.Semaphore(SENDING_MAX)
+        self._by_channel: dict[int, Mirror | None] = {}
+        """The mirror of each channel seen so far, keyed by channel ID. None if the channel is not mirrored."""
+        self._sources: list[Source] = []
 
     def start(self) -> Iterator[None]:
-        """Start the mirrors of existing channels and all configured sources, because this node is now the leader."""
-        port, core, batches, storable = self._broker
-        self._store = store = port.store
-        self._limits_of = port.limits_of
-        port.observe(self.note)
-        yield from self._note_in_steps(tuple(store.state.channels_by_id))
+        """Start all configured sources. The mirrors of existing channels follow in the background."""
+        port, observers = self._port, self._connection.observers
+        port.observe(self._note)
+        observers.append(self._connected)
+        port.shell.at_end(partial(observers.remove, self._connected))
+        port.shell.schedule_in_slices(map(self._note, tuple(port.store.state.channels_by_id)))
         for name, stream in self._options.sources().items():
-            source = Source(name, stream, store, core, batches, storable, self._jetstream)
-            self._sources.append(source)
-            self._spawn(source.run())
-
-    def stop(self) -> None:
-        """Stop all mirrors and sources, because this node's leadership has ended."""
-        self._store = None
-        tasks, self._tasks, self._by_channel = (*self._other_tasks, *self._tasks.values()), {}, {}
-        self._sources.clear()
-        # Cancelling in time slices is safe: a mirror that runs a little longer writes only committed messages.
-        schedule_in_slices(_cancel_in_steps(tasks), asyncio.get_running_loop(), monotonic_ns)
-
-    def _note_in_steps(self, channel_ids: Iterable[int]) -> Iterator[None]:
-        for channel_id in channel_ids:
-            self.note(channel_id)
+            self._sources.append(source := Source(name, stream, port, self._jetstream))
+            port.shell.start(source.run, f'Copying stream "{stream}" to channel "{name}"', retry_s=RETRY_DELAYS_S[-1])
             yield
 
-    def note(self, channel_id: int) -> None:
+    def _note(self, channel_id: int) -> None:
         """Wake the mirror of a channel that is new or has new messages, starting the mirror if necessary."""
-        mirror = self._by_channel.get(channel_id, self)
-        if mirror is self:
-            mirror = self._by_channel[channel_id] = self._start_mirror(channel_id)
-        if mirror is not None:
-            assert isinstance(mirror, Mirror)
+        if channel_id not in self._by_channel:
+            self._by_channel[channel_id] = self._start_mirror(channel_id)
+        if (mirror := self._by_channel[channel_id]) is not None:
             mirror.wake()
 
-    def data_handlers(self, port: BrokerPort) -> Handlers:
+    def data_handlers(self) -> Handlers:
         """Return the handlers of the operator's requests for JetStream."""
         from server.extensions.jetstream.commands import handlers  # noqa: PLC0415  its models would slow every start
 
-        return handlers(port, self)
+        return handlers(self._port, self)
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
         """Return the running mirrors of existing channels, and all sources."""
@@ -146,24 +122,12 @@ class Mirrors(Extension):
             try:
                 await mirror.wait_for_sequence(progress.last)
                 await create_consumer(self._jetstream, mirror.destination.stream, consumer, progress)
-            except (JetStreamError, NatsUnavailableError) as error:
+            except (JetStreamError, NatsUnavailableError, LookupError, ValueError) as error:  # or a malformed reply
                 done(str(error))
             else:
                 done("")
 
-        self._spawn(run())
-
-    def _spawn(self, work: Coroutine[object, object, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._other_tasks.add(task)
-        task.add_done_callback(self._ended)
-
-    def _ended(self, task: "asyncio.Task[None]") -> None:
-        self._other_tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error(
-                "copying a JetStream stream to a channel, or moving a durable to JetStream, failed", exc_info=error
-            )
+        self._port.shell.start(run, f'Creating consumer "{consumer}"', retry_s=None)  # a repetition is not safe
 
     def _mirror(self, channel: Channel) -> Mirror:
         mirror = self._by_channel.get(channel.channel_id)
@@ -181,27 +145,21 @@ class Mirrors(Extension):
         return self._rules.limits_of(name).max_msgs > 0
 
     def _start_mirror(self, channel_id: int) -> Mirror | None:
-        if self._store is None:
-            return None
-        channel = self._store.state.channels_by_id.get(channel_id)
+        port = self._port
+        channel = port.store.state.channels_by_id.get(channel_id)
         if channel is None or not self._is_mirrored(channel.name):
             return None
         destination = Destination(
             channel.name.replace(".", "-"), self._options.prefix + channel.name, self._options.replicas
         )
-        mirror = Mirror(
-            channel_id, channel.name, destination, self._store, self._jetstream, self._slots, self._limits_of
-        )
-        self._tasks[channel_id] = task = asyncio.get_running_loop().create_task(mirror.run())
-        task.add_done_callback(lambda done: self._mirror_ended(channel_id, done))
-        return mirror
+        mirror = Mirror(channel_id, channel.name, destination, port.store, self._jetstream, self._slots, port.limits_of)
 
-    def _mirror_ended(self, channel_id: int, task: "asyncio.Task[None]") -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error("a JetStream mirror failed", exc_info=error)
-        if self._tasks.get(channel_id) is task:
-            del self._tasks[channel_id]
-            self._by_channel.pop(channel_id, None)
+        async def run() -> None:
+            await mirror.run()
+            del self._by_channel[channel_id]
+
+        port.shell.start(run, f'Mirroring channel "{channel.name}"', retry_s=RETRY_DELAYS_S[-1])
+        return mirror
 
     def _connected(self) -> None:
         for mirror in self._by_channel.values():
@@ -209,9 +167,3 @@ class Mirrors(Extension):
                 mirror.wake()
         for source in self._sources:
             source.connected()
-
-
-def _cancel_in_steps(tasks: Iterable["asyncio.Task[None]"]) -> Iterator[None]:
-    for task in tasks:
-        task.cancel()
-        yield

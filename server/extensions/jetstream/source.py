@@ -6,26 +6,21 @@ same log entry that holds the copied messages, so neither a crash nor a leader c
 
 import asyncio
 import logging
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from server.broker.ingest.batches import Batches
-from server.broker.ingest.core import Core
-from server.broker.ingest.live_channel import LiveChannel
 from server.errors import RequestError
 from server.extensions.jetstream.api import REQUEST_TIMEOUT_S, JetStream, JetStreamError
 from server.extensions.jetstream.mirror import RETRY_DELAYS_S, is_mirrored_message
 from server.extensions.jetstream.reading import sequence_of
 from server.extensions.jetstream.status import CopyStatus
+from server.extensions.port import BrokerPort
 from server.nats.link import new_inbox
 from server.nats.reader import Received
-from server.protocol import responses
-from server.protocol.stan_pb2 import MsgProto, PubMsg
+from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import Expire
 from store.errors import CorruptionError
-from store.machine.state import Refusal, Result
-from store.store import Store
+from store.machine.state import Refusal
 
 logger = logging.getLogger(__name__)
 
@@ -48,11 +43,7 @@ class Source:
 
     name: str
     stream: str
-    store: Store
-    core: Core
-    batches: Batches
-    storable: Callable[[PubMsg, str], LiveChannel]
-    """Returns the channel in which a publish would be stored, or raises RequestError if it would be refused."""
+    port: BrokerPort
     jetstream: JetStream
     error_text: str = ""
     """The error that prevents copying while the source retries, or "" if copying works."""
@@ -129,10 +120,10 @@ class Source:
 
         The identity is the stream's name and creation time. The result is (0, "") if no position is stored.
         """
-        channel = self.store.state.channels.get(POSITION_CHANNEL_PREFIX + self.name)
+        channel = self.port.store.state.channels.get(POSITION_CHANNEL_PREFIX + self.name)
         if channel is None or not channel.count:
             return 0, ""
-        _, (message,) = self.store.read_messages(channel, channel.last_seq, 1, 1)
+        _, (message,) = self.port.store.read_messages(channel, channel.last_seq, 1, 1)
         proto = MsgProto.FromString(message)
         return int(proto.data), proto.reply
 
@@ -142,13 +133,13 @@ class Source:
         If the stream used to be the channel's mirror, the mirrored messages precede all others, which allows a binary
         search.
         """
-        channel = self.store.state.channels.get(self.name)
+        channel = self.port.store.state.channels.get(self.name)
         if channel is None:
             return 0
         low, high = first - 1, min(last, channel.last_seq)
         while low < high:  # invariant: messages up to `low` were mirrored, and messages after `high` were not
             middle = (low + high + 1) // 2
-            if await is_mirrored_message(self.jetstream, self.stream, self.store, channel, middle):
+            if await is_mirrored_message(self.jetstream, self.stream, self.port.store, channel, middle):
                 low = middle
             else:
                 high = middle - 1
@@ -191,20 +182,12 @@ class Source:
 
         The same Raft log entry records how far the stream has been copied, so that the two cannot diverge.
         """
-        if self.batches.is_stopped:
-            raise JetStreamError(responses.NOT_LEADER)
-        largest = max((payload for _, payload in messages), key=len)
-        channel = self.storable(PubMsg(subject=self.name, data=largest), self.name)
-        positions = self.storable(
-            PubMsg(subject=POSITION_CHANNEL_PREFIX + self.name), POSITION_CHANNEL_PREFIX + self.name
-        )
-        stored: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
-        for _, payload in messages:
-            self.batches.publish(channel, "", payload)
-        position = messages[-1][0]
-        self.batches.publish(positions, self._identity, b"%d" % position)
-        self.batches.add(Expire(positions.channel_id, positions.seq), stored.set_result)
-        result = await stored
+        port, payloads, position = self.port, [payload for _, payload in messages], messages[-1][0]
+        record = (POSITION_CHANNEL_PREFIX + self.name, self._identity, b"%d" % position)
+        port.check_append(self.name, "", max(payloads, key=len))
+        port.check_append(*record)
+        port.append(self.name, "", *payloads)
+        result = await port.commit(Expire(*port.append(*record)))  # keeps only the newest position
         if isinstance(result, Refusal):
             raise JetStreamError(result.text)
         self.position = position

@@ -10,25 +10,25 @@ import json
 import logging
 from base64 import b64encode
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST
 from server.broker.requests.partition import ChannelRequest
+from server.broker.shell import Cancellable
 from server.errors import RequestError
-from server.extensions.moves.context import (
+from server.extensions.moves.side import (
     FORWARDING_MAX_S,
+    RESTART_S,
     RETRY_S,
     ChannelNotOfferedError,
     Fields,
-    MoveContext,
     NoResponseError,
+    Side,
 )
 from server.extensions.moves.transit import IncomingTransit, OutgoingTransit
 from store.entries import block
-from store.entries.operations import OfferChannel, ReleaseChannel
+from store.entries.operations import OfferChannel
 from store.errors import CorruptionError
 from store.machine import channel_moves
 from store.machine.state import Channel, Refusal, Result
@@ -62,11 +62,10 @@ requested were already removed by channel limits. It tells the recipient that th
 
 
 @dataclass(slots=True)
-class Donor:
+class Donor(Side):
     """Moves channels from this Raft cluster to others that share its cluster ID. Exists only on the leader."""
 
-    context: MoveContext
-    _offers: dict[str, tuple[str, "asyncio.Task[None]"]] = field(default_factory=dict)
+    _offers: dict[str, tuple[str, Cancellable]] = field(default_factory=dict)
     """For each channel being moved away, the destination cluster group and the task that repeats the offer to it."""
     _progress: dict[str, Fields] = field(default_factory=dict)
     """For each offered channel, the copy progress or error that the recipient last reported."""
@@ -77,15 +76,10 @@ class Donor:
     _subscriptions: dict[str, tuple[int, bytes]] = field(default_factory=dict)
     """For each channel being moved away, the number of subscription IDs that the recipient must reserve, and the
     serialized subscriptions that it fetches in chunks."""
-    _transit_timers: dict[str, asyncio.TimerHandle] = field(default_factory=dict)
-    """For each channel that has moved away, a timer that stops forwarding client messages to the new owner.
-
-    It is a fallback: normally the new owner sends an `end` request first, once it receives those messages directly.
-    """
 
     def recover(self) -> Iterator[None]:
         """Resume the unfinished outgoing channel moves that the Raft log records, yielding after each channel."""
-        state = self.context.store.state
+        state = self.state
         for name, recipient in tuple(state.homes.items()):
             if self._is_released(name) and name in state.channels and name not in state.arriving:
                 self._begin_transit(name, recipient)
@@ -94,13 +88,6 @@ class Donor:
         for name, recipient in tuple(state.offered.items()):
             self._begin(name, recipient, is_new=False)
             yield
-
-    def stop(self) -> None:
-        """Cancel all offer tasks and timers, because the leadership has ended."""
-        for _, task in self._offers.values():
-            task.cancel()
-        for timer in self._transit_timers.values():
-            timer.cancel()
 
     # ---- requests from the operator
 
@@ -111,9 +98,8 @@ class Donor:
         """
         if (name, recipient) in self._refusals:
             raise RequestError(self._refusals.pop((name, recipient)), field="channel", value=name)
-        if name not in self._offers:  # otherwise a move is already in progress
-            self._begin(name, recipient, is_new=True)
-        channel = self.context.store.state.channels[name]
+        self._begin(name, recipient, is_new=True)
+        channel = self.state.channels[name]
         known = {"state": "moving", "first": channel.first_seq, "last": channel.last_seq}
         return known | self._progress.get(name, {})
 
@@ -122,9 +108,9 @@ class Donor:
 
         Raises RequestError if it is too late to cancel.
         """
-        channel = self.context.store.state.channels[name]
-        has_just_arrived = isinstance(self.context.partition.transits.get(name), IncomingTransit)
-        if self._is_released(name) or (name in self.context.channels.deleting and not has_just_arrived):
+        channel = self.state.channels[name]
+        has_just_arrived = isinstance(self.transfer.diversions.get(name), IncomingTransit)
+        if self._is_released(name) or (self.transfer.is_frozen(name) and not has_just_arrived):
             raise RequestError("too late to cancel: the move is committed", field="channel", value=name)
 
         def cancelled(result: Result) -> None:
@@ -132,31 +118,32 @@ class Donor:
             done(result if isinstance(result, Refusal) else {"state": "here"})
 
         if name in self._offers:
-            self._refuse(name, self._offers[name][0], "the move was cancelled")
-            self._offers[name][1].cancel()
-        elif name not in self.context.store.state.offered:
+            recipient, task = self._offers.pop(name)
+            task.cancel()
+            self._progress.pop(name, None)
+            self._refuse(name, recipient, "the move was cancelled")
+        elif name not in self.state.offered:
             done({"state": "here"})
             return
         self._cancelling.add(name)
-        self.context.batches.add(OfferChannel(channel.channel_id, ""), cancelled)
+        self.port.propose(OfferChannel(channel.channel_id, ""), cancelled)
 
     def _refuse(self, name: str, recipient: str, text: str) -> None:
         """Record why the move to `recipient` failed, for the operator who is polling its progress."""
         self._refusals[name, recipient] = text
-        self.context.loop.call_later(REFUSAL_TTL_S, self._refusals.pop, (name, recipient), None)
+        self.port.shell.call_later(REFUSAL_TTL_S, partial(self._refusals.pop, (name, recipient), None))
 
     def _begin(self, name: str, recipient: str, *, is_new: bool) -> None:
-        """Start the task that offers the channel. `is_new` is False when a move is resumed after a leader change."""
-        task = self.context.loop.create_task(self._offer(name, recipient, is_new=is_new))
-        self._offers[name] = (recipient, task)
-        task.add_done_callback(partial(self._ended, name))
+        """Start the task that offers the channel, unless it runs. `is_new` is False for a resumed move."""
 
-    def _ended(self, name: str, task: "asyncio.Task[None]") -> None:
-        if name in self._offers and self._offers[name][1] is task:
-            del self._offers[name]
+        async def offer() -> None:
+            await self._offer(name, recipient, is_new=is_new)
+            self._offers.pop(name, None)
             self._progress.pop(name, None)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            logger.error("failed to move a channel to another cluster group", exc_info=error)
+
+        if name not in self._offers:
+            task = self.port.shell.start(offer, f'Moving channel "{name}" to group "{recipient}"', retry_s=RESTART_S)
+            self._offers[name] = (recipient, task)
 
     async def _offer(self, name: str, recipient: str, *, is_new: bool) -> None:
         """Repeatedly ask the Raft cluster `recipient` to take over the channel, until the move is complete.
@@ -164,26 +151,25 @@ class Donor:
         This first waits for any earlier move or cancellation of the channel to finish. If the recipient refuses or does
         not respond, a new move (`is_new`) is abandoned unless it is already committed; a resumed one is retried.
         """
-        context, state = self.context, self.context.store.state
-        grace_ends_at = context.loop.time() + ELECTION_GRACE_S
+        state = self.state
+        grace_ends_at = self.now() + ELECTION_GRACE_S
         while (channel := state.channels.get(name)) is not None:
-            if name in self._cancelling or (name in context.partition.transits and not self._is_released(name)):
+            if name in self._cancelling or (name in self.transfer.diversions and not self._is_released(name)):
                 await asyncio.sleep(RETRY_S)
                 continue
             if not self._is_released(name) and state.offered.get(name) != recipient:
-                grace_ends_at = context.loop.time() + ELECTION_GRACE_S
-                with suppress(RequestError):  # the channel is being deleted
-                    await context.commit(OfferChannel(channel.channel_id, recipient))
+                grace_ends_at = self.now() + ELECTION_GRACE_S
+                await self.port.commit(OfferChannel(channel.channel_id, recipient))  # refused if it is being deleted
             try:
-                answer = await context.request(
-                    recipient, "offer", channel=name, origin=context.group, first=channel.first_seq
+                answer = await self.request(
+                    recipient, "offer", channel=name, origin=self.group, first=channel.first_seq
                 )
             except (NoResponseError, RequestError) as error:
                 text = error.wire_text if isinstance(error, RequestError) else str(error)
-                may_be_electing = isinstance(error, NoResponseError) and context.loop.time() < grace_ends_at
+                may_be_electing = isinstance(error, NoResponseError) and self.now() < grace_ends_at
                 if is_new and not may_be_electing and not self._is_released(name):
                     self._refuse(name, recipient, text)
-                    context.batches.add(OfferChannel(channel.channel_id, ""))
+                    self.port.propose(OfferChannel(channel.channel_id, ""))
                     return
                 self._progress[name] = {"trouble": text}
             else:
@@ -207,7 +193,7 @@ class Donor:
         no_messages = b"{}" if first == wanted else json.dumps({"first": first}).encode()
         if first > channel.deliverable_seq:
             return no_messages
-        store, max_payload = self.context.store, self.context.core.max_payload
+        store, max_payload = self.port.store, self.port.max_payload
         max_bytes = min(CHUNK_MAX_BYTES, max_payload // 2)
         try:
             found_at, messages = store.read_messages(channel, first, CHUNK_MAX_COUNT, max_bytes)
@@ -227,9 +213,9 @@ class Donor:
         """
         channel, offset = self._channel(request), request["offset"]
         if not offset:
-            self._subscriptions[channel.name] = channel_moves.encode(self.context.store.state, channel)
+            self._subscriptions[channel.name] = channel_moves.encode(self.state, channel)
         ids, content = self._subscriptions.get(channel.name, (0, b""))
-        chunk = content[offset : offset + min(CHUNK_MAX_BYTES, self.context.core.max_payload // 2)]
+        chunk = content[offset : offset + min(CHUNK_MAX_BYTES, self.port.max_payload // 2)]
         return json.dumps({"ids": ids, "size": len(content), "data": b64encode(chunk).decode()}).encode()
 
     def release(self, request: Fields, reply: bytes) -> None:
@@ -238,27 +224,24 @@ class Donor:
         The request field `to` names the Raft cluster that becomes the owner. The reply is sent once that Raft log entry
         is applied. A repeated request gets the same reply.
         """
-        context, name, recipient = self.context, request["channel"], request["to"]
+        name, recipient = request["channel"], request["to"]
 
         def released(result: Result) -> None:
             self._listen_for_acks(name)  # again, for subscriptions that were still being created
             answer = {"error": result.text} if isinstance(result, Refusal) else {}
-            context.outbox.send(reply, json.dumps(answer).encode())
+            self.port.send(reply, json.dumps(answer).encode())
 
-        if context.store.state.homes.get(name) == recipient:
-            transit = context.partition.transits.get(name)
+        if self.state.homes.get(name) == recipient:
+            transit = self.transfer.diversions.get(name)
             if isinstance(transit, OutgoingTransit):
                 transit.copy = request["copy"]
             released(None)
             return
         channel = self._channel(request)
-        if name in context.channels.deleting:
+        if self.transfer.is_frozen(name):
             return  # an earlier request's reply is pending, or the channel is being deleted
-        context.channels.close(name)
         self._begin_transit(name, recipient, request["copy"])
-        for progress in context.engine.detach_channel(channel):
-            context.batches.add(progress)
-        context.batches.add(ReleaseChannel(channel.channel_id, recipient), released)
+        self.transfer.release(channel, recipient, released)
 
     def taken(self, request: Fields) -> bytes:
         """Handle the notice from a moved channel's new owner that it now serves the channel.
@@ -277,7 +260,7 @@ class Donor:
         The reply is sent after all forwarded messages.
         """
         name = request["channel"]
-        transit = self.context.partition.transits.get(name)
+        transit = self.transfer.diversions.get(name)
         if isinstance(transit, OutgoingTransit) and transit.copy in (0, request["copy"]):
             self._taken(name, request["copy"])  # in case the "taken" request was lost
             self._end_transit(name, transit)
@@ -287,28 +270,23 @@ class Donor:
 
     def _is_released(self, name: str) -> bool:
         """Return whether the log assigns the channel to another cluster group, which may not serve it yet."""
-        return self.context.store.state.homes.get(name, self.context.group) != self.context.group
+        return self.state.homes.get(name, self.group) != self.group
 
     def _channel(self, request: Fields) -> Channel:
-        state, name = self.context.store.state, request["channel"]
+        state, name = self.state, request["channel"]
         channel = state.channels.get(name)
         is_recipient = request["to"] in (state.offered.get(name), state.homes.get(name))
         if channel is None or name in state.arriving or name in self._cancelling or not is_recipient:
             raise ChannelNotOfferedError(
-                f'group "{self.context.group}" offers no channel "{name}"', field="channel", value=name
+                f'group "{self.group}" offers no channel "{name}"', field="channel", value=name
             )
         return channel
 
     def _begin_transit(self, name: str, recipient: str, copy: int = 0) -> None:
-        context = self.context
+        def forward(request: ChannelRequest) -> None:
+            self.port.send(self.subject(recipient, f"passed.{request.kind}.{name}"), request.payload, request.reply)
 
-        def forward(client_message: ChannelRequest) -> None:
-            reply = client_message.reply
-            context.outbox.send(
-                context.subject(recipient, f"passed.{client_message.kind}.{name}"), client_message.payload, reply
-            )
-
-        context.partition.begin_transit(name, OutgoingTransit(forward, copy=copy))
+        self.transfer.divert(name, OutgoingTransit(forward, copy=copy))
         self._listen_for_acks(name)
 
     def _listen_for_acks(self, name: str) -> None:
@@ -316,19 +294,16 @@ class Donor:
 
         The new owner may not have subscribed to their ack subjects yet, so the acks would otherwise be lost.
         """
-        state, transit = self.context.store.state, self.context.partition.transits.get(name)
-        if isinstance(transit, OutgoingTransit) and name in state.channels:
-            known = [state.subscriptions[number] for number in state.channels[name].subscription_ids]
-            transit.ack_inboxes = [one.ack_inbox.encode() for one in known if one.is_online]
-            self.context.core.forward_acks(transit.ack_inboxes, name)
+        if isinstance(self.transfer.diversions.get(name), OutgoingTransit) and name in self.state.channels:
+            self.transfer.divert_acks(self.state.channels[name])
 
     def _taken(self, name: str, copy: int) -> bool:
         """Forward the buffered client messages and delete the local channel, now that its new owner serves it.
 
         Returns False, and does nothing, if `copy` (the channel's ID at the new owner) belongs to an earlier move.
         """
-        context, state = self.context, self.context.store.state
-        channel, transit = state.channels.get(name), context.partition.transits.get(name)
+        state = self.state
+        channel, transit = state.channels.get(name), self.transfer.diversions.get(name)
         if channel is None or not isinstance(transit, OutgoingTransit) or transit.is_open:
             return True
         if not self._is_released(name) or transit.copy not in (0, copy):
@@ -337,16 +312,11 @@ class Donor:
         transit.open()
         self._subscriptions.pop(name, None)
         logger.info('Channel "%s" has moved to group "%s"', name, state.homes[name])
-        cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
-        context.channels.delete(name, lambda _result: None, cost=cost)
+        self.transfer.discard(channel)
         # Stop forwarding eventually, even if the recipient never sends "end".
-        self._transit_timers[name] = context.loop.call_later(2 * FORWARDING_MAX_S, self._end_transit, name, transit)
+        self.port.shell.call_later(2 * FORWARDING_MAX_S, partial(self._end_transit, name, transit))
         return True
 
     def _end_transit(self, name: str, transit: OutgoingTransit) -> None:
-        if self.context.partition.transits.get(name) is transit:
-            if name in self._transit_timers:
-                self._transit_timers.pop(name).cancel()
-            self.context.core.stop_forwarding_acks(transit.ack_inboxes)
-            self.context.partition.close_one(name, self.context.listener.unsubscribe)
-        self.context.end_transit(name, transit)
+        if self.transfer.diversions.get(name) is transit:
+            self.transfer.stop_listening(name)

@@ -18,27 +18,28 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from server.broker.requests.clients import DUPLICATE_PROBE_S
-from server.broker.requests.partition import ACK, ChannelRequest
+from server.broker.requests.partition import ChannelRequest
 from server.broker.retention.removal_steps import first_seq_steps
 from server.errors import NatsUnavailableError, RequestError
-from server.extensions.moves.context import (
+from server.extensions.moves.donor import BLOCK_AFTER_GAP_PREFIX, BLOCK_PREFIX, CHUNK_MAX_BYTES
+from server.extensions.moves.side import (
     FORWARDING_MAX_S,
     PROPAGATION_S,
+    RESTART_S,
     RETRY_S,
     ChannelNotOfferedError,
     Fields,
-    MoveContext,
     NoResponseError,
+    Side,
+    raise_if_refused,
 )
-from server.extensions.moves.donor import BLOCK_AFTER_GAP_PREFIX, BLOCK_PREFIX, CHUNK_MAX_BYTES
 from server.extensions.moves.transit import IncomingTransit
 from server.nats.message import Message
 from server.protocol.stan_pb2 import Ack
-from server.runtime.time_slices import run_in_slices
 from store.entries import block
 from store.entries.message import lost, timestamp_ns
 from store.entries.message import seq as sequence_of
-from store.entries.operations import AdoptChannel, Expire, Progress
+from store.entries.operations import Expire, Progress
 from store.machine import channel_moves
 from store.machine.state import Refusal, Result, Subscription
 
@@ -71,14 +72,12 @@ the direct copy of a forwarded publish has not yet arrived.
 
 
 @dataclass(slots=True)
-class Recipient:
+class Recipient(Side):
     """Takes over channels that are moved to this Raft cluster (cluster group) from another, while this node leads."""
 
-    context: MoveContext
-    _tasks: dict[str, "asyncio.Task[None]"] = field(default_factory=dict)
+    _moving: set[str] = field(default_factory=set)
+    """The names of the channels for which a task is running."""
     _errors: dict[str, str] = field(default_factory=dict)
-    _ack_sids: dict[str, dict[str, int]] = field(default_factory=dict)
-    """The NATS subscription IDs that receive subscribers' acks for channels moving here, by channel and ack inbox."""
     _durables: dict[str, dict[bytes, Subscription]] = field(default_factory=dict)
     """The non-queue durable subscriptions of each channel that has just moved here from another Raft cluster.
 
@@ -88,21 +87,15 @@ class Recipient:
 
     def recover(self) -> Iterator[None]:
         """Resume the incoming moves that the log records as unfinished, yielding after each channel."""
-        for name, origin in tuple(self.context.store.state.arriving.items()):
+        for name, origin in tuple(self.state.arriving.items()):
             self._begin(name, origin)
             yield
-
-    def stop(self) -> None:
-        """Cancel the tasks of all incoming moves, because the leadership has ended."""
-        for task in self._tasks.values():
-            task.cancel()
 
     # ---- requests from the donor
 
     def offered(self, request: Fields, reply: bytes) -> None:
         """Handle another cluster group's offer to move a channel here: start copying if needed, and report progress."""
-        context, name, origin = self.context, request["channel"], request["origin"]
-        state = context.store.state
+        state, name, origin = self.state, request["channel"], request["origin"]
 
         def answer(result: Result = None) -> None:
             found: Fields = {"error": result.text} if isinstance(result, Refusal) else {"state": "copying"}
@@ -110,46 +103,39 @@ class Recipient:
                 found["copied"] = state.channels[name].last_seq
             if name in self._errors:
                 found["trouble"] = self._errors[name]
-            context.outbox.send(reply, json.dumps(found).encode())
+            self.port.send(reply, json.dumps(found).encode())
 
         def received(result: Result) -> None:
             if not isinstance(result, Refusal):
                 self._begin(name, origin)
             answer(result)
 
-        if name in state.arriving or name in context.channels.deleting:
+        if name in state.arriving or self.transfer.is_frozen(name):
             answer()
-        elif state.homes.get(name) == context.group:
+        elif state.homes.get(name) == self.group:
             copy = state.channels[name].channel_id if name in state.channels else 0
-            context.outbox.send(reply, json.dumps({"state": "taken", "copy": copy}).encode())
-        elif name in context.channels.by_name:
-            raise RequestError(f'group "{context.group}" has an old channel "{name}"', field="channel", value=name)
-        elif name not in self._tasks:
-            context.channels.receive(name, request["first"], origin, received)
+            self.port.send(reply, json.dumps({"state": "taken", "copy": copy}).encode())
+        elif self.transfer.exists(name):
+            raise RequestError(f'group "{self.group}" has an old channel "{name}"', field="channel", value=name)
+        elif name not in self._moving:
+            self.transfer.create(name, request["first"], origin, received)
 
     def forwarded(self, kind: str, name: str, message: Message) -> None:
         """Accept a client message forwarded by a channel's old owner. Ignore it unless the channel is moving here."""
-        transit = self.context.partition.transits.get(name)
+        transit = self.transfer.diversions.get(name)
         if isinstance(transit, IncomingTransit):
             transit.take_forwarded(ChannelRequest(kind, message.reply, message.payload))
 
     # ---- the stages of a move
 
     def _begin(self, name: str, origin: str) -> None:
-        if name in self._tasks:
-            return  # the channel was offered again before `recover` reached it
-
-        def ended(task: "asyncio.Task[None]") -> None:
-            if self._tasks.get(name) is task:
-                del self._tasks[name]
-            if not task.cancelled() and (error := task.exception()) is not None:
-                logger.error("failed to take over a channel from another cluster group", exc_info=error)
-
-        self._tasks[name] = task = self.context.loop.create_task(self._receive(name, origin))
-        task.add_done_callback(ended)
+        if name not in self._moving:  # otherwise the channel was offered again before `recover` reached it
+            self._moving.add(name)
+            label = f'Moving channel "{name}" from group "{origin}"'
+            self.port.shell.start(partial(self._receive, name, origin), label, retry_s=RESTART_S)
 
     async def _receive(self, name: str, origin: str) -> None:
-        while name in self.context.store.state.arriving:
+        while name in self.state.arriving:
             try:
                 await self._try_receive(name, origin)
             except ChannelNotOfferedError:
@@ -162,34 +148,28 @@ class Recipient:
                     logger.warning('Cannot move channel "%s" from group "%s" yet: %s', name, origin, text)
                 await asyncio.sleep(RETRY_S)
         self._errors.pop(name, None)
-        if self.context.store.state.homes.get(name) == self.context.group:
-            await self._serve(name, origin)
+        if self.state.homes.get(name) == self.group:
+            # Serving cannot be repeated, because it hands the subscriptions and the buffered requests to the broker.
+            self.port.shell.start(partial(self._serve, name, origin), f'Serving channel "{name}"', retry_s=None)
+        else:
+            self._moving.discard(name)
 
     async def _try_receive(self, name: str, origin: str) -> None:
-        context = self.context
         await self._copy(name, origin, is_released=False)
-        context.partition.open_one(name, context.listener.subscribe)
-        context.partition.begin_transit(name, IncomingTransit(partial(self._handle, name), context.loop.time))
-        await context.barrier()
+        self.transfer.listen_for_publishes(name)
+        self.transfer.divert(name, IncomingTransit(partial(self._handle, name), self.now))
+        await self.port.barrier()
         # Let the subscription reach all NATS servers: every message sent after the release must also arrive here.
         await asyncio.sleep(PROPAGATION_S)
         await self._copy(name, origin, is_released=False)
-        copy = context.store.state.channels[name].channel_id
-        known = {one.client_id: one.conn_id for one in context.store.state.clients.values()}
-        await context.request(origin, "release", channel=name, to=context.group, copy=copy)
+        copy = self.state.channels[name].channel_id
+        known = {one.client_id: one.conn_id for one in self.state.clients.values()}
+        await self.request(origin, "release", channel=name, to=self.group, copy=copy)
         await self._copy(name, origin, is_released=True)
         ids, content = await self._fetch_subscriptions(name, origin)
-        self._listen_for_acks(name, content)
-        unapplied, users = context.subscriptions.unapplied, channel_moves.clients_of(content)
-        await self._await_reconnects(users)
-        clients = [one for one in users if unapplied.client(one) is None]
-        channel_id = context.store.state.channels[name].channel_id
-        await context.commit(AdoptChannel(channel_id, context.group, unapplied.new_subscription_id(ids), content))
-        for client_id in clients:
-            if known.get(client_id) == context.store.state.clients[client_id].conn_id:  # it closed in the meantime
-                context.disconnects.begin(client_id, lambda _result: None)
-            else:
-                context.heartbeat_sender.start(client_id)
+        self.transfer.listen_for_acks(name, content)
+        await self._await_reconnects(channel_moves.clients_of(content))
+        raise_if_refused(await self.port.shell.wait(partial(self.transfer.adopt, name, ids, content, known)))
 
     async def _await_reconnects(self, clients: Sequence[str]) -> None:
         """Wait until any of `clients` that are reconnecting have been registered.
@@ -197,11 +177,9 @@ class Recipient:
         Otherwise a client's old registration would receive the subscriptions that arrive with the channel, and they
         would be closed when that registration is replaced.
         """
-        for one in clients:
-            self.context.clients.connect_if_missed(one)
-        self.context.finish_iteration()
+        self.transfer.register_missed(clients)
         for _ in range(round(RECONNECT_WAIT_MAX_S / RECONNECT_POLL_S)):
-            if self.context.clients.connecting.isdisjoint(clients):
+            if not self.transfer.is_connecting(clients):
                 break
             await asyncio.sleep(RECONNECT_POLL_S)
 
@@ -210,18 +188,13 @@ class Recipient:
 
         Delivery to its subscriptions resumes first. The client messages sent during the move are then processed.
         """
-        context, transit = self.context, self.context.partition.transits[name]
+        shell, channel, transit = self.port.shell, self.state.channels[name], self.transfer.diversions[name]
         assert isinstance(transit, IncomingTransit)
-        channel, live = context.store.state.channels[name], context.channels.open(name)
-        is_ending = context.subscriptions.unapplied.is_ending
-        await run_in_slices(context.engine.attach_channel(channel, live, is_ending), context.monotonic_ns)
-        self._ack_sids.pop(name, None)
-        context.note_messages(channel.channel_id)
-        known = [context.store.state.subscriptions[number] for number in channel.subscription_ids]
+        await shell.run_in_slices(self.transfer.unfreeze(channel))
+        known = filter(None, map(self.state.subscriptions.get, channel.subscription_ids))
         self._durables[name] = {
             one.ack_inbox.encode(): one for one in known if one.durable_name and not one.queue_group
         }
-        context.finish_iteration()
         logger.info('Channel "%s" has arrived from group "%s" and is now served here', name, origin)
 
         async def notify_donor(verb: str) -> None:
@@ -231,21 +204,25 @@ class Recipient:
             forwarded get no reply.
             """
             with suppress(NoResponseError, RequestError):
-                await context.request(origin, verb, channel=name, copy=channel.channel_id)
+                await self.request(origin, verb, channel=name, copy=channel.channel_id)
 
-        await asyncio.gather(notify_donor("taken"), self._start_buffering(transit))
+        is_buffering = asyncio.Event()
+        shell.start(partial(self._start_buffering, transit, is_buffering), f'Serving channel "{name}"', retry_s=None)
+        await notify_donor("taken")
+        await is_buffering.wait()
         await asyncio.sleep(PROPAGATION_S)
         await notify_donor("end")
         transit.open()
-        context.finish_iteration()
         for _ in range(round(FORWARDING_MAX_S / DEDUPLICATION_S)):
             await asyncio.sleep(DEDUPLICATION_S)
             if not transit.awaits_direct:
                 break
         self._durables.pop(name, None)
-        context.end_transit(name, transit)
+        self._moving.discard(name)
+        if self.transfer.diversions.get(name) is transit:
+            self.transfer.divert(name, None)
 
-    async def _start_buffering(self, transit: IncomingTransit) -> None:
+    async def _start_buffering(self, transit: IncomingTransit, is_buffering: asyncio.Event) -> None:
         """During a channel move, start buffering the messages that clients send here directly, once that is safe.
 
         Until then they are ignored, and only the copies that the channel's old owner forwards are used. It is not safe
@@ -257,31 +234,28 @@ class Recipient:
             if not transit.is_slow():
                 break
         transit.start_buffering()
+        is_buffering.set()
 
     def _handle(self, name: str, client_message: ChannelRequest) -> None:
         """Process a client's request or ack for a channel that has just moved here from another Raft cluster.
 
         A durable subscription's ack is recorded even if its client closed before the ack arrived (B126).
         """
-        context = self.context
-        durable = self._durables.get(name, {}).get(client_message.reply) if client_message.kind == ACK else None
-        if durable is None or client_message.reply in context.core.ack_subjects:
-            context.serve(name, client_message)
+        if self.transfer.serve(name, client_message):
+            return
+        if (durable := self._durables.get(name, {}).get(client_message.reply)) is None:
             return
         with suppress(DecodeError):
             ack = Ack.FromString(client_message.payload)
             if ack.subject == name and durable.floor < ack.sequence <= durable.last_sent:
                 acked = ((ack.sequence, ack.sequence),)
-                context.batches.add(Progress(durable.subscription_id, last_sent=0, floor=0, acked=acked))
+                self.port.propose(Progress(durable.subscription_id, last_sent=0, floor=0, acked=acked))
 
     def _drop(self, name: str) -> None:
         """Discard the partial copy of a channel, because the donor has cancelled the move or deleted the channel."""
-        context = self.context
-        context.partition.end_transit(name)
-        context.partition.close_one(name, context.listener.unsubscribe)
-        for sid in self._ack_sids.pop(name, {}).values():
-            context.listener.unsubscribe(sid)
-        context.channels.delete(name, lambda _result: None)
+        self._moving.discard(name)
+        self.transfer.stop_listening(name)
+        self.transfer.discard(self.state.channels[name])
 
     # ---- messages
 
@@ -291,11 +265,11 @@ class Recipient:
         If `is_released` (the old owner has stopped serving the channel), copy all of them. Otherwise stop when few are
         left.
         """
-        caught_up_bytes = CAUGHT_UP_FRACTION * min(CHUNK_MAX_BYTES, self.context.core.max_payload // 2)
+        caught_up_bytes = CAUGHT_UP_FRACTION * min(CHUNK_MAX_BYTES, self.port.max_payload // 2)
         answer = await self._read(name, origin)
         while answer != b"{}":
             if answer.startswith(b"{"):
-                found, time_ns = json.loads(answer), self.context.store.state.channels[name].last_timestamp_ns
+                found, time_ns = json.loads(answer), self.state.channels[name].last_timestamp_ns
                 if "first" in found:
                     await self._skip(name, found["first"], time_ns)
                 else:
@@ -311,45 +285,43 @@ class Recipient:
                 await self._skip(name, first, time_ns)
             await self._mark_lost(name, first - 1, time_ns)
             if not is_released and len(answer) < caught_up_bytes:
-                await self._add(name, messages)
+                await self._add(name, messages).wait()
                 return
-            if not is_released and (refusal := self.context.partition.gate.refusal):
+            if not is_released and (refusal := self.transfer.refusal):
                 # The move can pause while the donor still serves the channel. After the release neither cluster
                 # group serves it, so the rest is copied even while publishes are refused (O605).
                 raise RequestError(refusal, field="channel", value=name)
-            _, answer = await asyncio.gather(self._add(name, messages), self._read(name, origin, after=messages))
+            is_applied = self._add(name, messages)
+            answer = await self._read(name, origin)
+            await is_applied.wait()
 
-    async def _read(self, name: str, origin: str, after: Sequence[bytes] = ()) -> bytes:
-        """Fetch the next messages of a channel that is moving here from its old owner, the Raft cluster `origin`.
+    async def _read(self, name: str, origin: str) -> bytes:
+        """Fetch the next messages of a channel that is moving here from its old owner, the Raft cluster `origin`."""
+        return await self.request(origin, "read", channel=name, first=self.transfer.last_seq(name) + 1, to=self.group)
 
-        `after` holds messages that were already fetched but not yet stored, and reading continues after them.
-        """
-        first = sequence_of(after[-1]) if after else self.context.channels.by_name[name].seq
-        return await self.context.request(origin, "read", channel=name, first=first + 1, to=self.context.group)
-
-    async def _add(self, name: str, messages: list[bytes]) -> None:
-        """Append `messages` unchanged to the local copy of the channel, and wait until they are applied."""
-        context, live = self.context, self.context.channels.by_name[name]
-        if context.batches.is_stopped:
+    def _add(self, name: str, messages: list[bytes]) -> asyncio.Event:
+        """Append `messages` unchanged to the local copy of the channel. The event is set once they are applied."""
+        if self.port.has_ended:
             raise asyncio.CancelledError
-        context.batches.append(live, messages)
-        await context.commit(Expire(live.channel_id, 0))  # removes nothing; returns once the messages are applied
+        is_applied, channel_id = asyncio.Event(), self.state.channels[name].channel_id
+        self.transfer.append(name, messages)
+        self.port.propose(Expire(channel_id, 0), lambda _result: is_applied.set())  # removes nothing
+        return is_applied
 
     async def _mark_lost(self, name: str, last: int, time_ns: int) -> None:
         """Append placeholders up to `last` for messages that the channel's old owner has lost, to keep sequences equal.
 
         A block holds either placeholders or real messages, so the placeholders are committed separately.
         """
-        live = self.context.channels.by_name[name]
-        while live.seq < last:
-            await self._add(name, [lost(time_ns)] * min(last - live.seq, LOST_MAX))
+        while (missing := last - self.transfer.last_seq(name)) > 0:
+            await self._add(name, [lost(time_ns)] * min(missing, LOST_MAX)).wait()
 
     async def _skip(self, name: str, first: int, time_ns: int) -> None:
         """Advance the local copy to begin at sequence `first`, because limits removed the donor's earlier messages."""
         await self._mark_lost(name, first - 1, time_ns)
-        channel = self.context.store.state.channels[name]
+        channel = self.state.channels[name]
         for end in first_seq_steps(channel, first):
-            await self.context.commit(Expire(channel.channel_id, end))
+            raise_if_refused(await self.port.commit(Expire(channel.channel_id, end)))
 
     # ---- subscriptions
 
@@ -358,9 +330,7 @@ class Recipient:
         content, size, ids = b"", 1, 0
         while len(content) < size:
             found = json.loads(
-                await self.context.request(
-                    origin, "subscriptions", channel=name, offset=len(content), to=self.context.group
-                )
+                await self.request(origin, "subscriptions", channel=name, offset=len(content), to=self.group)
             )
             content += b64decode(found["data"])
             if found["size"] < len(content) or not (found["data"] or found["size"] == 0):
@@ -369,15 +339,3 @@ class Recipient:
                 )
             size, ids = found["size"], found["ids"]
         return ids, content
-
-    def _listen_for_acks(self, name: str, subscriptions: bytes) -> None:
-        """Subscribe to the ack inboxes of a moving channel's subscriptions, so that old and new owner both get acks.
-
-        Inboxes that this cluster group created when it owned the channel earlier are already covered.
-        """
-        core, known = self.context.core, self._ack_sids.setdefault(name, {})
-        own = f"{self.context.subscriptions.ack_inbox_prefix}."
-        for inbox in channel_moves.ack_inboxes_of(subscriptions):
-            if inbox not in known and not inbox.startswith(own):
-                known[inbox] = sid = self.context.listener.listen(inbox, self.context.partition.acked)
-                core.add_ack_sids([sid])

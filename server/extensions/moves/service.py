@@ -6,13 +6,13 @@ It dispatches each request from another cluster to the side that gives up the ch
 
 import json
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from typing import Final
 
+from server.broker.requests.transfer import ChannelTransfer
 from server.errors import RequestError
-from server.extensions.moves.context import ChannelNotOfferedError, Fields, MoveContext
 from server.extensions.moves.donor import Donor
 from server.extensions.moves.recipient import Recipient
+from server.extensions.moves.side import ChannelNotOfferedError, Fields
 from server.extensions.port import BrokerPort, Extension, Handlers
 from server.nats.message import Message
 
@@ -23,22 +23,19 @@ The kind of message and the channel name follow it in the subject.
 """
 
 
-@dataclass(slots=True)
 class Moves(Extension):
     """Runs the transfers of channels to and from other Raft clusters (channel moves) while this node is the leader."""
 
-    context: MoveContext
-    donor: Donor = field(init=False)
-    recipient: Recipient = field(init=False)
+    def __init__(self, port: BrokerPort, transfer: ChannelTransfer) -> None:
+        self.port = port
+        self.donor, self.recipient = Donor(port, transfer), Recipient(port, transfer)
+        self._prefix = self.donor.subject(self.donor.group, "")
 
-    def __post_init__(self) -> None:
-        self.donor, self.recipient = Donor(self.context), Recipient(self.context)
-
-    def data_handlers(self, port: BrokerPort) -> Handlers:
+    def data_handlers(self) -> Handlers:
         """Return the handler of the operator's request to move a channel."""
         from server.extensions.moves.commands import handlers  # noqa: PLC0415  its models would slow every start
 
-        return handlers(port, self.donor)
+        return handlers(self.port, self.donor)
 
     def recover(self) -> Iterator[None]:
         """Resume the outgoing moves, so that client requests for a released channel are buffered from the start."""
@@ -46,25 +43,15 @@ class Moves(Extension):
 
     def listen(self) -> None:
         """Receive the requests of other cluster groups."""
-        self.context.listener.listen(self.subject, self.handle)
+        self.port.listen(f"{self._prefix}>", self.handle)
 
     def start(self) -> Iterator[None]:
         """Resume the incoming moves."""
         return self.recipient.recover()
 
-    def stop(self) -> None:
-        """Cancel the tasks and timers of all moves, because the leadership is ending."""
-        self.donor.stop()
-        self.recipient.stop()
-
-    @property
-    def subject(self) -> str:
-        """The wildcard NATS subject on which this Raft cluster receives channel move requests from other clusters."""
-        return self.context.subject(self.context.group, ">")
-
     def handle(self, message: Message) -> None:
         """Handle a channel move request, or a forwarded client message, from another Raft cluster."""
-        verb = message.subject.decode(errors="replace").removeprefix(self.subject[:-1])
+        verb = message.subject.decode(errors="replace").removeprefix(self._prefix)
         if verb.startswith(FORWARDED_PREFIX):
             _, kind, name = verb.split(".", 2)
             self.recipient.forwarded(kind, name, message)
@@ -77,7 +64,7 @@ class Moves(Extension):
                 {"error": error.wire_text, "is_gone": isinstance(error, ChannelNotOfferedError)}
             ).encode()
         if answer:
-            self.context.outbox.send(message.reply, answer)
+            self.port.send(message.reply, answer)
 
     def _dispatch(self, verb: str, request: Fields, reply: bytes) -> bytes:
         """Run the handler of `verb` and return the reply, or b"" if the handler replies later or not at all."""
@@ -95,5 +82,5 @@ class Moves(Extension):
             case "offer":
                 self.recipient.offered(request, reply)
             case _:
-                raise RequestError(f'group "{self.context.group}" cannot "{verb}"', field="verb", value=verb)
+                raise RequestError(f'group "{self.donor.group}" cannot "{verb}"', field="verb", value=verb)
         return b""

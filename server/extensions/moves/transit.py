@@ -36,8 +36,6 @@ class OutgoingTransit:
     """Buffers the client messages for a channel that is moving away, and forwards them once the new owner serves it."""
 
     forward: Callable[[ChannelRequest], None]
-    ack_inboxes: list[bytes] = field(default_factory=list)
-    """The subjects on which the moving channel's subscribers send acks. These are forwarded to the new owner too."""
     copy: int = 0
     """The ID of the moving channel's copy in the destination cluster. It identifies this move.
 

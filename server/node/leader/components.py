@@ -27,14 +27,14 @@ from server.broker.requests.partition import Partition
 from server.broker.requests.publish import PublishGate
 from server.broker.requests.refusal_log import RefusedRequests
 from server.broker.requests.subscriptions import Subscriptions
+from server.broker.requests.transfer import ChannelTransfer, SubjectListener
 from server.broker.requests.unapplied import Unapplied
 from server.broker.retention.limit_warnings import LimitWarnings
 from server.broker.retention.sweeper import Sweeper
 from server.cluster.partitioning.missed_connects import MissedConnects
 from server.cluster.partitioning.ownership import Ownership
 from server.config.model import Options
-from server.extensions.moves.context import SubjectListener
-from server.extensions.port import BrokerPort, Extension
+from server.extensions.port import BrokerPort, BuildExtensions
 from server.nats.connection import NatsConnection
 from server.nats.lobby import Lobby
 from server.node.leader.applied import AppliedEntries
@@ -64,8 +64,7 @@ class NodeServices:
     on_fatal: Callable[[BaseException], None]
     on_unreadable: Callable[[CorruptionError], None]
     """Called on every failed attempt to read a message from the store (B238)."""
-    extensions: Callable[[BrokerPort, "Components"], Sequence[Extension]]
-    """Builds the extensions for one leadership."""
+    extensions: BuildExtensions
     claim_level: Callable[[int], str] = lambda _level: ""
     """`FeatureLevel.claim`. The default suits a node without other cluster members."""
     refusal: str = ""
@@ -199,13 +198,16 @@ class Components:
             on_fatal=ports.on_fatal,
             on_backlog_changed=self.flow.update,
         )
-        self.ports, self.listener, self.finish_iteration = ports, listener, shell.finish_iteration
         admin = Administration(
             state, shell, self.batches, self.channels, self.clients, self.departures, self.engine, self.subscriptions,
             self.sweeper, self.unapplied,
         )  # fmt: skip
-        broker = BrokerPort(
-            options, store, shell, admin, core, self.batches, self.channels, self.gate, self.partition, outbox,
-            self.requests, listener.listen, self.applied.observers.append,
+        transfer = None if self.partition is None else ChannelTransfer(
+            state, core, self.batches, self.channels, self.partition, self.engine, self.subscriptions, self.clients,
+            self.prober, listener, self.applied.note_messages,
         )  # fmt: skip
-        self.extensions = ports.extensions(broker, self)
+        port = BrokerPort(
+            options, store, shell, admin, transfer, core, self.batches, self.channels, self.gate, self.partition,
+            self.requests, listener.listen, ports.connection.barrier, self.applied.observers.append,
+        )  # fmt: skip
+        self.extensions = ports.extensions(port)

@@ -146,8 +146,6 @@ class Leadership:
 
     def _stop_serving(self) -> None:
         self.is_serving = self._is_delivering = False
-        for extension in self.components.extensions:
-            extension.stop()
 
     def _discard_state(self) -> None:
         components, core = self.components, self._ports.core

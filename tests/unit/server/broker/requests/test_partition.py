@@ -272,7 +272,7 @@ def test_requests_for_a_channel_that_has_moved_here_may_come_early(leader):
             roles.partition.request(roles.subscriptions.subscribe, asked)
 
     transit = IncomingTransit(serve, leader.loop.time)
-    roles.partition.begin_transit("foo", transit)
+    roles.partition.divert("foo", transit)
     transit.open()
     client = Client(leader, "new")
     leader.feed(client.publish_bytes("foo") + client.subscribe_bytes("foo", "in"))

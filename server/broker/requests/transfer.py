@@ -1,0 +1,195 @@
+"""The operations with which a channel leaves this broker or joins it, together with its subscriptions.
+
+The broker does not know where the channel goes, or when each operation is safe. It knows only that a channel can be
+*frozen*, which means that it is stored here but not served, and that its client requests can be *diverted* to a
+handler.
+"""
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from server.broker.delivery.engine import Engine
+from server.broker.heartbeats.sender import HeartbeatSender
+from server.broker.ingest.batches import Batches, Done
+from server.broker.ingest.core import Core
+from server.broker.requests.channels import Channels
+from server.broker.requests.clients import Clients
+from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST
+from server.broker.requests.partition import (
+    ACK,
+    CLOSE,
+    PUBLISH,
+    SUBSCRIBE,
+    UNSUBSCRIBE,
+    ChannelRequest,
+    Diversion,
+    Partition,
+)
+from server.broker.requests.subscriptions import Subscriptions
+from server.nats.message import Message
+from store.entries.operations import AdoptChannel, ReleaseChannel
+from store.machine import channel_moves
+from store.machine.state import Channel, Refusal, Result, State
+
+
+class SubjectListener(Protocol):
+    """Manages the NATS subscriptions that this node holds while it is the leader."""
+
+    def listen(self, subject: str, handler: Callable[[Message], None]) -> int:
+        """Subscribe to `subject`, pass its messages to `handler`, and return the NATS subscription ID."""
+
+    def subscribe(self, subject: str) -> int:
+        """Subscribe to a subject whose messages the parser handles itself, and return the NATS subscription ID."""
+
+    def unsubscribe(self, sid: int) -> None:
+        """Cancel the NATS subscription `sid`."""
+
+
+@dataclass(frozen=True, slots=True)
+class ChannelTransfer:
+    """Releases and adopts channels on a server with partitioning."""
+
+    _state: State
+    _core: Core
+    _batches: Batches
+    _channels: Channels
+    _partition: Partition
+    _engine: Engine
+    _subscriptions: Subscriptions
+    _clients: Clients
+    _heartbeats: HeartbeatSender
+    _listener: SubjectListener
+    _note_messages: Callable[[int], None]
+    _diverted_acks: dict[str, list[bytes]] = field(default_factory=dict)
+    """The ack inboxes that `divert_acks` has diverted, by channel name."""
+    _ack_sids: dict[str, dict[str, int]] = field(default_factory=dict)
+    """The NATS subscriptions that `listen_for_acks` has made for frozen channels, by channel name and ack inbox."""
+
+    def is_frozen(self, name: str) -> bool:
+        """Return whether clients cannot use the channel, because it is incomplete, released or being deleted."""
+        return name in self._channels.deleting
+
+    def exists(self, name: str) -> bool:
+        """Return whether the channel exists, even if its creation is not applied yet."""
+        return name in self._channels.by_name
+
+    def last_seq(self, name: str) -> int:
+        """Return the channel's last sequence, including the messages that are not applied yet."""
+        return self._channels.by_name[name].seq
+
+    @property
+    def refusal(self) -> str:
+        """The error with which publishes are refused because storage is nearly full, or ""."""
+        return self._partition.gate.refusal
+
+    # ---- client requests
+
+    @property
+    def diversions(self) -> Mapping[str, Diversion]:
+        """The handlers that `divert` has installed, by channel name."""
+        return self._partition.diversions
+
+    def divert(self, name: str, diversion: Diversion | None) -> None:
+        """Pass the channel's client requests to `diversion` instead of serving them. None ends the diversion."""
+        self._partition.divert(name, diversion)
+
+    def divert_acks(self, channel: Channel) -> None:
+        """Divert the acks of the channel's online subscriptions too, once this broker no longer delivers to them."""
+        known = [self._state.subscriptions[number] for number in channel.subscription_ids]
+        self._diverted_acks[channel.name] = inboxes = [one.ack_inbox.encode() for one in known if one.is_online]
+        self._core.forward_acks(inboxes, channel.name)
+
+    def listen_for_publishes(self, name: str) -> None:
+        """Receive the channel's publishes, even if it is not in this server's channel list."""
+        self._partition.open_one(name, self._listener.subscribe)
+
+    def listen_for_acks(self, name: str, subscriptions: bytes) -> None:
+        """Receive the acks of serialized subscriptions. Inboxes that this broker created are already covered."""
+        known, own = self._ack_sids.setdefault(name, {}), f"{self._subscriptions.ack_inbox_prefix}."
+        for inbox in channel_moves.ack_inboxes_of(subscriptions):
+            if inbox not in known and not inbox.startswith(own):
+                known[inbox] = sid = self._listener.listen(inbox, self._partition.acked)
+                self._core.add_ack_sids([sid])
+
+    def stop_listening(self, name: str) -> None:
+        """Stop receiving and diverting the client requests for a channel that is not served here."""
+        self._core.stop_forwarding_acks(self._diverted_acks.pop(name, ()))
+        self._partition.close_one(name, self._listener.unsubscribe)
+        for sid in self._ack_sids.pop(name, {}).values():
+            self._listener.unsubscribe(sid)
+        self.divert(name, None)
+
+    def serve(self, name: str, request: ChannelRequest) -> bool:
+        """Serve a request without diverting it. Return False for an ack that no online subscription expects."""
+        if request.kind == PUBLISH:
+            self._partition.publish(name, request)
+        elif request.kind == ACK:
+            if (window := self._core.ack_subjects.get(request.reply)) is None:
+                return False
+            self._core.general_ack(window, request.payload)
+        else:
+            served = self._subscriptions
+            handlers = {SUBSCRIBE: served.subscribe, UNSUBSCRIBE: served.unsubscribe, CLOSE: served.close}
+            self._partition.request(handlers[request.kind], request)
+        return True
+
+    # ---- giving a channel up
+
+    def release(self, channel: Channel, home: str, done: Done) -> None:
+        """Freeze the channel, stop its deliveries, and log its final progress and then its new owner."""
+        self._channels.close(channel.name)
+        for progress in self._engine.detach_channel(channel):
+            self._batches.add(progress)
+        self._batches.add(ReleaseChannel(channel.channel_id, home), done)
+
+    def discard(self, channel: Channel) -> None:
+        """Delete a frozen channel with its subscriptions."""
+        cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
+        self._channels.delete(channel.name, lambda _result: None, cost=cost)
+
+    # ---- taking a channel over
+
+    def create(self, name: str, first_seq: int, origin: str, done: Done) -> None:
+        """Create an empty, frozen channel that begins at `first_seq`. Raises RequestError if that is not allowed."""
+        self._channels.receive(name, first_seq, origin, done)
+
+    def append(self, name: str, messages: list[bytes]) -> None:
+        """Append encoded messages to a frozen channel, unchanged. They must have the channel's next sequences."""
+        self._batches.append(self._channels.by_name[name], messages)
+
+    def register_missed(self, client_ids: Collection[str]) -> None:
+        """Begin to register those of the clients whose connect requests this leader has missed."""
+        for client_id in client_ids:
+            self._clients.connect_if_missed(client_id)
+
+    def is_connecting(self, client_ids: Collection[str]) -> bool:
+        """Return whether the connect request of any of the clients is still in progress."""
+        return not self._clients.connecting.isdisjoint(client_ids)
+
+    def adopt(self, name: str, ids: int, subscriptions: bytes, earlier: Mapping[str, bytes], done: Done) -> None:
+        """Log that a frozen channel belongs here, with serialized `subscriptions` that need `ids` subscription IDs.
+
+        That also registers their clients. `earlier` holds the connection IDs of the clients that were registered here
+        before the subscriptions were serialized. Those that have closed since then are closed again.
+        """
+        state, unapplied = self._state, self._subscriptions.unapplied
+        unknown = [one for one in channel_moves.clients_of(subscriptions) if unapplied.client(one) is None]
+
+        def adopted(result: Result) -> None:
+            for client in () if isinstance(result, Refusal) else filter(None, map(state.clients.get, unknown)):
+                if earlier.get(client.client_id) == client.conn_id:
+                    self._clients.departures.begin(client.client_id, lambda _result: None)
+                else:
+                    self._heartbeats.start(client.client_id)
+            done(result)
+
+        channel_id, first_id = state.channels[name].channel_id, unapplied.new_subscription_id(ids)
+        self._batches.add(AdoptChannel(channel_id, self._channels.group, first_id, subscriptions), adopted)
+
+    def unfreeze(self, channel: Channel) -> Iterator[None]:
+        """Start serving an adopted channel, and resume its deliveries, one subscription per step."""
+        live = self._channels.open(channel.name)
+        self._ack_sids.pop(channel.name, None)
+        yield from self._engine.attach_channel(channel, live, self._subscriptions.unapplied.is_ending)
+        self._note_messages(channel.channel_id)
