@@ -177,7 +177,7 @@ class ChannelTransfer:
         unknown = [one for one in channel_moves.clients_of(subscriptions) if unapplied.client(one) is None]
 
         def adopted(result: Result) -> None:
-            for client in () if isinstance(result, Refusal) else filter(None, map(state.clients.get, unknown)):
+            for client in () if isinstance(result, Refusal) else filter(None, map(unapplied.client, unknown)):
                 if earlier.get(client.client_id) == client.conn_id:
                     self._clients.departures.begin(client.client_id, lambda _result: None)
                 else:

@@ -87,14 +87,14 @@ def history(leader: Leader, chance: random.Random) -> Iterator[object]:
                 leader.core.set_max_payload(chance.choice([100, 1000, 1000]))
             case "log":
                 leader.log.is_applying_at_once = chance.random() < 0.7
-            case "move" if parts.partition is not None and name in parts.partition.transits:
+            case "move" if parts.partition is not None and name in parts.partition.diversions:
                 state.homes[name] = chance.choice(["", "", "elsewhere"])
                 if state.homes[name] and name == "moved":
                     parts.partition.close_one(name, leader.nats.unsubscribe)
-                parts.partition.end_transit(name)
+                parts.partition.divert(name, None)
             case "move" if parts.partition is not None:
                 parts.partition.open_one(name, leader.nats.subscribe)
-                parts.partition.begin_transit(name, SimpleNamespace(take=taken.append))
+                parts.partition.divert(name, SimpleNamespace(take=taken.append))
         if leader.log.proposed and chance.random() < 0.5:
             leader.log.apply_next()
         inboxes |= {one.ack_inbox: state.channels_by_id[one.channel_id].name for one in state.subscriptions.values()}
