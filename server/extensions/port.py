@@ -42,7 +42,7 @@ def replying(done: Respond[T], reply: Callable[[], T]) -> Done:
 
 
 class Extension:
-    """A feature outside the STAN protocol. The leader calls these methods once each, in this order.
+    """A feature outside the STAN protocol. A new leader calls `recover`, `listen` and `start`, in this order.
 
     The steps that a method returns are run in time slices. There is no method to stop an extension: its tasks and
     timers belong to the shell, which cancels them, and `Shell.at_end` covers anything else.

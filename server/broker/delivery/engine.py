@@ -105,10 +105,10 @@ class Engine:
     def attach_channel(
         self, channel: Channel, live: LiveChannel, is_ending: Callable[[Subscription], bool]
     ) -> Iterator[None]:
-        """Start delivering a channel that was moved here from another Raft cluster, one subscription per step.
+        """Start delivering an adopted channel, one subscription per step.
 
         Pending messages are treated as if they had just been sent. Subscriptions for which `is_ending` is true are
-        skipped, because their client was closed during the move.
+        skipped, because their client was closed in the meantime.
         """
         state = self.context.store.state
         for record in [state.subscriptions[number] for number in channel.subscription_ids]:
@@ -120,7 +120,7 @@ class Engine:
             yield
 
     def detach_channel(self, channel: Channel) -> list[AnyProgress]:
-        """Stop delivering a channel that is being moved to another Raft cluster.
+        """Stop delivering a channel that is being released to another cluster group.
 
         Return the operations that replicate its remaining deliveries and acks. The subscriptions stay online, and the
         other cluster continues them.

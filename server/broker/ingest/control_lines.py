@@ -72,7 +72,7 @@ class LineParser:
         self.ack_subjects: Final[Mapping[bytes, AckWindow]] = MappingProxyType(self._windows)
         """The windows of the online subscriptions, by ack inbox."""
         self.forwarded_acks: Final[Mapping[bytes, str]] = MappingProxyType(self._forwarded_acks)
-        """The channel names of the subscriptions that are moving to another cluster group, by ack inbox."""
+        """The channel names of the subscriptions whose acks are diverted, by ack inbox."""
 
     # ---- changes of state
 
@@ -100,7 +100,7 @@ class LineParser:
         self._invalidate(("inbox", inbox))
 
     def forward_acks(self, inboxes: Iterable[bytes], channel: str) -> None:
-        """Pass the acks on those of `inboxes` that have no window to the request handler, because `channel` moves."""
+        """Pass the acks on those of `inboxes` that have no window to the diversion of `channel`."""
         self._forwarded_acks.update(dict.fromkeys(inboxes, channel))
 
     def stop_forwarding_acks(self, inboxes: Iterable[bytes]) -> None:

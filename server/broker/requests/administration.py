@@ -76,14 +76,14 @@ class Administration:
         return channel
 
     def channel_to_change(self, name: str, channel_id: int) -> Channel | None:
-        """Return the channel with this name and ID, or None. Raises RequestError while it is being deleted or moved."""
-        if name in self._channels.deleting:  # checked first: the store may show a deletion that is not durable yet
+        """Return the channel with this name and ID, or None. Raises RequestError while it is frozen."""
+        if name in self._channels.frozen:  # checked first: the store may show a deletion that is not durable yet
             raise RequestError(responses.CHANNEL_IS_BEING_DELETED, field="channel", value=name)
         channel = self._state.channels.get(name)
         return channel if channel is not None and channel.channel_id == channel_id else None
 
     def is_open(self, channel: Channel) -> bool:
-        """Return whether the channel still exists, and is not being deleted or moved."""
+        """Return whether the channel still exists, and is not frozen."""
         return self._channels.get(channel.name) is not None and channel.channel_id in self._state.channels_by_id
 
     def delete_channel(self, channel: Channel, last: int | None, done: Done) -> None:

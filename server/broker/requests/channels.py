@@ -44,12 +44,12 @@ class Channels:
     """
     by_name: dict[str, LiveChannel] = field(default_factory=dict)
     by_folded_name: dict[str, str] = field(default_factory=dict)
-    deleting: set[str] = field(default_factory=set)
-    """Names of the channels that are unavailable because they are being deleted or moved."""
+    frozen: set[str] = field(default_factory=set)
+    """Names of the channels that are stored but not served: they are being deleted, incomplete or released."""
     _limits: dict[str, EffectiveLimits] = field(default_factory=dict)
     """The effective limits of each channel in `by_name`."""
     _receiving: dict[str, Callable[[Result], None]] = field(default_factory=dict)
-    """For each channel that is moving here from another Raft cluster, the callback for the creation of its copy."""
+    """The callbacks of the `receive` calls whose results are outstanding, by channel name."""
     _next_id: int = 0
 
     def recover(self) -> Iterator[None]:
@@ -58,7 +58,7 @@ class Channels:
         for channel in tuple(self.state.channels.values()):
             self._remember(LiveChannel(channel.name, channel.channel_id, channel.last_seq))
             if channel.name in self.state.arriving or self.state.homes.get(channel.name, self.group) != self.group:
-                self.deleting.add(channel.name)  # another cluster group serves this channel
+                self.frozen.add(channel.name)  # another cluster group serves this channel
             yield
 
     def clear_in_steps(self) -> Iterator[None]:
@@ -81,8 +81,8 @@ class Channels:
             yield
 
     def get(self, name: str) -> LiveChannel | None:
-        """Return the channel, or None if it does not exist or is being deleted or moved."""
-        return None if name in self.deleting else self.by_name.get(name)
+        """Return the channel, or None if it does not exist or is frozen."""
+        return None if name in self.frozen else self.by_name.get(name)
 
     def limits_of(self, name: str) -> EffectiveLimits:
         """Return the effective limits of a known channel, even while it is being created or deleted (B333)."""
@@ -135,7 +135,7 @@ class Channels:
         """
         channel = self.by_name.get(name)
         if channel is not None:
-            if name in self.deleting:
+            if name in self.frozen:
                 raise RequestError(responses.CHANNEL_IS_BEING_DELETED, field="channel", value=name)
             return channel
         channel = self._create(name, 0)
@@ -154,25 +154,25 @@ class Channels:
         return channel
 
     def receive(self, name: str, first_seq: int, origin: str, done: Callable[[Result], None]) -> None:
-        """Create the copy of a channel that is moving here from the cluster group `origin`.
+        """Create an empty copy of a channel of the cluster group `origin`.
 
-        Clients cannot use the channel until `open` is called. Raises RequestError if it cannot be created.
+        The copy is frozen until `open` is called. Raises RequestError if it cannot be created.
         """
         channel = self._create(name, first_seq - 1)
-        self.deleting.add(name)
+        self.frozen.add(name)
 
         self._receiving[name] = done
         limits = self.stored_limits(name)
         self.batches.create_channel(ReceiveChannel(channel.channel_id, name, limits, first_seq, origin))
 
     def open(self, name: str) -> LiveChannel:
-        """Allow clients to use a channel whose move here from another Raft cluster is complete, and return it."""
-        self.deleting.discard(name)
+        """Allow clients to use a frozen channel, and return it."""
+        self.frozen.discard(name)
         return self.by_name[name]
 
     def close(self, name: str) -> None:
-        """Refuse requests for the channel until its deletion is applied or refused (B339)."""
-        self.deleting.add(name)
+        """Freeze the channel: refuse its requests until its deletion is applied or refused (B339)."""
+        self.frozen.add(name)
         self.core.channel_changed(name)
 
     def delete(self, name: str, done: Callable[[Result], None], *, cost: int = 1) -> None:
@@ -208,7 +208,7 @@ class Channels:
         for operation, result in zip(creations, results, strict=True):
             if isinstance(result, Refusal):
                 self.refused.channel(operation.name, result.text)
-                self.deleting.discard(operation.name)
+                self.frozen.discard(operation.name)
                 self._forget(operation.name)
             if isinstance(operation, ReceiveChannel):
                 self._receiving.pop(operation.name)(result)
@@ -224,7 +224,7 @@ class Channels:
     def _deleted(self, channel: LiveChannel, keys: list[int], result: Result) -> None:
         """Handle the result of a deletion. `keys` holds the IDs of the channel's subscriptions and queue groups."""
         name = channel.name
-        self.deleting.discard(name)
+        self.frozen.discard(name)
         if isinstance(result, Refusal):
             if result.text not in responses.LOST:
                 logger.error('Error deleting channel "%s": %s', name, result.text)

@@ -260,7 +260,7 @@ class Clients:
         """Reply to a connect request, once Raft has applied or refused the client's registration (B42, B43)."""
         self.connecting.discard(request.clientID)
         if result == refusals.DUPLICATE_CLIENT_ID:
-            # A channel move has meanwhile registered the client's previous connection here, so start over.
+            # An adopted channel has meanwhile registered the client's previous connection here, so start over.
             self.connect(Message(0, b"", reply, b"", request.SerializeToString()))
             return
         if isinstance(result, Refusal):

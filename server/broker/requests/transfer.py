@@ -68,7 +68,7 @@ class ChannelTransfer:
 
     def is_frozen(self, name: str) -> bool:
         """Return whether clients cannot use the channel, because it is incomplete, released or being deleted."""
-        return name in self._channels.deleting
+        return name in self._channels.frozen
 
     def exists(self, name: str) -> bool:
         """Return whether the channel exists, even if its creation is not applied yet."""

@@ -102,7 +102,7 @@ class AppliedEntries:
     def _warn_of_limits(self, channel_id: int) -> None:
         """Log a warning if the channel has started to lose messages to its limits.
 
-        A channel that is arriving from another cluster group starts at the donor's first sequence, which is not a loss.
+        The copy of another cluster group's channel starts at that channel's first sequence, which is not a loss.
         """
         state, warnings = self.store.state, self.sweeper.limit_warnings
         channel = state.channels_by_id.get(channel_id)

@@ -88,7 +88,7 @@ class Leadership:
         state, options = ports.store.state, ports.options
         await self.shell.run_in_slices(channels.recover())
         if components.partition is not None:
-            components.partition.warn_of_others(channels.by_name.keys() - channels.deleting)
+            components.partition.warn_of_others(channels.by_name.keys() - channels.frozen)
         await preamble.write(state, channels, components.batches, options.cluster_id, is_clustered=ports.is_clustered)
         components.subscriptions.ack_inbox_prefix = f"_INBOX.{state.ack_inbox_token}"
         self._is_preamble_applied = True

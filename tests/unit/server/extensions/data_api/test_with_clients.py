@@ -174,7 +174,7 @@ def test_nothing_is_left_over(seed, is_told_late):
         assert {name: one.channel_id for name, one in roles.channels.by_name.items()} == {
             name: one.channel_id for name, one in state.channels.items()
         }
-        assert (roles.channels.deleting, leader.fatal) == (set(), [])
+        assert (roles.channels.frozen, leader.fatal) == (set(), [])
         unapplied = roles.unapplied
         assert (unapplied._registering, unapplied._by_key, unapplied._ending, unapplied._closing) == ({}, {}, {}, set())
         assert sorted(state.clients) == sorted(roles.departures.heartbeats.sessions)

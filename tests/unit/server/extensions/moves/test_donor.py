@@ -1,8 +1,7 @@
 """The donor gives up a channel only once the recipient has copied all of it (O476)."""
 
-import asyncio
 import json
-from collections.abc import Coroutine, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -11,27 +10,24 @@ from server.broker.ingest.live_channel import LiveChannel
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
+from server.extensions.moves.side import RESTART_S
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import DeleteChannel, OfferChannel, Subscribe
 from store.machine import channels
-from tests.support.leader_harness import CLUSTER_ID, Leader, leading
-from tests.support.moved_loop import MovedLoop
+from tests.support.leader_harness import CLUSTER_ID, Leader, assert_ended, leading
 
 
 @pytest.fixture
-def leader(monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
-    """Yield the donor's leader. Its tasks do not run, so it sends no requests to the recipient on its own."""
-
-    def create_task(loop: MovedLoop, work: Coroutine[object, object, None]) -> "asyncio.Future[None]":
-        work.close()
-        return loop.create_future()
-
-    monkeypatch.setattr(MovedLoop, "create_task", create_task)
+def leader() -> Iterator[Leader]:
+    """Yield the donor's leader."""
     limits = StoreLimits(channels={"foo": ChannelLimits()})
     with leading(
         limits=limits, partitioning=True, store="FILE", dir="unused", cluster=ClusterOptions(group="us")
     ) as leader:
         yield leader
+        leader.lose()
+        leader.loop.run()
+        assert_ended(leader)
 
 
 def ask(leader: Leader, verb: str, **fields: object) -> Any:
@@ -56,6 +52,19 @@ def test_only_whom_it_is_offered_may_copy_a_channel(leader: Leader) -> None:
         assert answer == {"error": 'group "us" offers no channel "foo"', "is_gone": True}
         offer(leader, "")
     assert leader.store.state.homes == {}
+
+
+def test_an_offer_that_fails_unexpectedly_is_repeated(leader: Leader) -> None:
+    """A malformed reply must not leave the move unfinished until the next leader change."""
+    offers = f"_STAN.raft.{CLUSTER_ID}.move.eu.offer"
+    leader.client().publish("foo", 3)
+    offer(leader, "eu")
+    leader.crash()
+    leader.restart()
+    (request,) = leader.take(offers)
+    leader.feed(leader.message(request.reply, b"{}", ""))
+    leader.loop.move(RESTART_S)
+    assert (len(leader.take(offers)), leader.fatal) == (1, [])
 
 
 def test_the_end_of_an_earlier_move_ends_no_later_one(leader: Leader) -> None:
