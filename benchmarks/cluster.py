@@ -5,11 +5,10 @@ Every node keeps its directories on disk (FILE) and fsyncs before it acknowledge
 
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
-from types import TracebackType
-from typing import Final, Self
+from typing import Final
 
 import lmdb
 
@@ -17,37 +16,24 @@ from benchmarks.processes import cpu_s, settle
 from store.errors import CorruptionError
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb import layout, records
+from tests.support import three_nodes
+from tests.support.cluster.leadership import BECAME_TEXT, LEADS_TEXT
 from tests.support.nats_process import NatsProcess
-from tests.support.server_process import ServerProcess
 
 CLUSTER_ID: Final = "three"
 NODE_NAMES: Final = ("a", "b", "c")
 
-STARTS_TEXT: Final = "Starting nats-streaming-server"
-"""Marks the start of a process. Earlier lines in a node's log belong to a process that has exited."""
-
 OPENED_TEXT: Final = "Message store is"
 """O208: a follower prints no later line of its start (O424)."""
 
-BECAME_TEXT: Final = "server became leader"
-LEADS_TEXT: Final = "finished leader promotion actions"
-LOST_TEXT: Final = "server lost leadership"
-
 LEADER_TIMEOUT_S: Final = 60.0
 CAUGHT_UP_TIMEOUT_S: Final = 600.0
-POLL_S: Final = 0.01
-"""The interval in seconds at which logs and stores are polled."""
 
-_TERM: Final = re.compile(r"\bterm=(\d+)")
 _STAMP: Final = re.compile(r"\[\d+\] (\d{4}/\d\d/\d\d \d\d:\d\d:\d\d\.\d{6}) ")
 """O190: local time."""
 
 
-class ClusterError(Exception):
-    """The cluster did not do what the benchmark waits for."""
-
-
-class ThreeNodes:
+class ThreeNodes(three_nodes.ThreeNodes):
     """The nodes by name, or one only. Use as a context manager: all are started, and there is a leader."""
 
     def __init__(
@@ -61,64 +47,21 @@ class ThreeNodes:
         environment: Mapping[str, str] | None = None,
         names: Sequence[str] = NODE_NAMES,
     ) -> None:
-        self.nats = nats
-        self.cluster_id = cluster_id
-        self.nodes = {
-            name: ServerProcess(
-                directory=directory / name / "data",
-                nats_url=nats.url,
-                cluster_id=cluster_id,
-                command=command,
-                environment=environment,
-                options=(
-                    *("-clustered", "-cluster_node_id", name, "-cluster_peers", ",".join(names)),
-                    *("-cluster_log_path", str(directory / name / "log"), *options),
-                ),
-            )
-            for name in names
-        }
-
-    def __enter__(self) -> Self:
-        try:
-            for node in self.nodes.values():
-                node.spawn()
-            for node in self.nodes.values():
-                node.wait_for_log(OPENED_TEXT)
-            self.leader()
-        except BaseException:
-            self.kill()
-            raise
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.kill()
-
-    def kill(self) -> None:
-        """Kill all running nodes. The directories are discarded anyway."""
+        super().__init__(names, cluster_id=cluster_id, options=options, nats=nats, directory=directory / "nodes")
         for node in self.nodes.values():
-            node.kill()
+            node.command, node.environment = tuple(command), environment
+
+    def start(self) -> None:
+        """Start all nodes, and wait until there is a leader and every store is open."""
+        super().start()
+        for node in self.nodes.values():
+            node.wait_for_log(OPENED_TEXT)
 
     # ---- who leads
 
-    def find_leader(self) -> str | None:
-        """The running node that most recently logged that it leads, and has not lost the leadership."""
-        terms = {name: _leads_in(node.log) for name, node in self.nodes.items() if node.is_running}
-        leading = {name: term for name, term in terms.items() if term is not None}
-        return max(leading, key=lambda name: leading[name]) if leading else None
-
-    def leader(self, *, other_than: str | None = None) -> str:
-        """Waits for a leader, for another one than the given node; raises ClusterError."""
-        wait_until(lambda: self.find_leader() not in (None, other_than), LEADER_TIMEOUT_S, "no leader")
-        name = self.find_leader()
-        assert name is not None
-        return name
-
-    def followers(self) -> list[str]:
-        """The running nodes that do not lead."""
-        leader = self.leader()
-        return [name for name, node in self.nodes.items() if name != leader and node.is_running]
+    def leader(self, *, other_than: str = "") -> str:
+        """Wait for a leader other than the given node, and return its name. Raises WaitError."""
+        return self.wait_leader(other_than=self.nodes.get(other_than), timeout_s=LEADER_TIMEOUT_S).name
 
     def leads_since_s(self, name: str) -> float:
         """The monotonic time in seconds at which this node last began its promotion actions, according to its log."""
@@ -148,22 +91,10 @@ class ThreeNodes:
         return durable_index(self.nodes[name].directory / STORE_DIRECTORY)
 
     def wait_caught_up(self, name: str, index: int) -> None:
-        """Waits until this node's store has entry `index` on disk; raises ClusterError."""
-        wait_until(
-            lambda: self.durable_index(name) >= index, CAUGHT_UP_TIMEOUT_S, f"node {name} did not reach entry {index}"
+        """Waits until this node's store has entry `index` on disk; raises WaitError."""
+        self.wait_until(
+            lambda: self.durable_index(name) >= index, f"entry {index} on node {name}", timeout_s=CAUGHT_UP_TIMEOUT_S
         )
-
-
-def _leads_in(log: str) -> int | None:
-    """The term in which a node with this log leads; None when it does not."""
-    for line in reversed(log.splitlines()):
-        if LOST_TEXT in line or STARTS_TEXT in line:
-            return None
-        if LEADS_TEXT in line:
-            found = _TERM.search(line)
-            assert found is not None
-            return int(found.group(1))
-    return None
 
 
 def durable_index(directory: Path) -> int:
@@ -179,15 +110,6 @@ def durable_index(directory: Path) -> int:
         return 0 if record is None else records.decode_applied(records.unseal(layout.APPLIED_KEY, record, "store"))[0]
     except (lmdb.Error, OSError, CorruptionError):
         return 0
-
-
-def wait_until(condition: Callable[[], bool], timeout_s: float, what: str) -> None:
-    """Poll every POLL_S. Raises ClusterError with `what` at the deadline."""
-    deadline = time.monotonic() + timeout_s
-    while not condition():
-        if time.monotonic() > deadline:
-            raise ClusterError(f"{what} within {timeout_s:.0f} s")
-        time.sleep(POLL_S)
 
 
 def last_logged_s(log: str, text: str) -> float:

@@ -5,11 +5,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
-from benchmarks.cluster import wait_until
 from benchmarks.loads import Row
 from benchmarks.processes import cpu_s, memory, settle
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
+from tests.support.processes import wait_until
 from tests.support.raw_nats import RawNats
 
 ROUTED_TEXT: Final = "Route connection created"
@@ -36,7 +36,9 @@ def two_connected(configuration: str) -> Iterator[tuple[NatsProcess, NatsProcess
             stack.enter_context(NatsProcess(configuration=configuration + cluster_section(port, ports)))
             for port in ports
         )
-        wait_until(lambda: ROUTED_TEXT in first.log and ROUTED_TEXT in second.log, ROUTED_TIMEOUT_S, "no route")
+        wait_until(
+            lambda: ROUTED_TEXT in first.log and ROUTED_TEXT in second.log, "a route", timeout_s=ROUTED_TIMEOUT_S
+        )
         settle(first.pid, second.pid)
         yield first, second
 

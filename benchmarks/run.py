@@ -390,7 +390,7 @@ class Benchmark:
         with self.three_nodes() as nodes:
             self.add(number, catchup.memory_row(nodes, count, "all alive"))
         with self.three_nodes() as nodes:
-            away = nodes.followers()[0]
+            away = nodes.followers()[0].name
             nodes.nodes[away].stop()
             row = catchup.memory_row(nodes, count, f"one of {len(NODE_NAMES)} dead")
             self.add(number, row)

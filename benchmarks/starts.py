@@ -26,9 +26,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from server.nats.embedded.binary import find
 from tests.support.ports import HOST, free_port
+from tests.support.processes import START_TIMEOUT_S
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NoRespondersError
-from tests.support.server_process import INTERPRETER, REPOSITORY, START_TIMEOUT_S
+from tests.support.server_process import INTERPRETER, REPOSITORY
 
 CONNECT_TIMEOUT_S: Final = 5.0
 

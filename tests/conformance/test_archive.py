@@ -135,4 +135,4 @@ async def test_each_node_archives(tmp_path: Path, script: Path) -> None:
     with ThreeNodes(options=options(script)) as nodes:
         await publish(nodes.url, 1, 35, "foo", cluster_id=nodes.cluster_id)
         for node in nodes.nodes.values():
-            node.wait_for(f"Output of archive script for foo ({node.directory}/archive/foo/msgs.1.dat.bak and ")
+            node.wait_for_log(f"Output of archive script for foo ({node.directory}/archive/foo/msgs.1.dat.bak and ")

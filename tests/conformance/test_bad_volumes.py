@@ -13,6 +13,8 @@ import pytest
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, payloads, settle
 from tests.conformance.test_start_and_stop import MIB, fatal_line, mount_tmpfs, refused_start
+from tests.support.cluster import capabilities
+from tests.support.cluster.capabilities import Capability
 from tests.support.ports import HOST, free_port
 from tests.support.raw_nats import ConnectionLostError, NoRespondersError
 from tests.support.server_process import REPOSITORY, ServerProcess
@@ -169,15 +171,14 @@ async def test_limited_address_space(tmp_path: Path, channel: str) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.skipif(Capability.NAMESPACES in capabilities.missing(), reason="mounting a small file system needs root")
 async def test_full_memory(tmp_path: Path, channel: str) -> None:
     """O532, B124: a full memory store does not stop the server. Messages that limits remove free space."""
-    disk = tmp_path / "disk"
-    disk.mkdir()
-    mount_tmpfs(disk, "size=400m")
-    small = "mount -t tmpfs -o size=64m tmpfs /dev/shm && exec"
+    mount = "mount -t tmpfs tmpfs -o"
+    small = f'{mount} size=64m /dev/shm && mkdir -p "$TMPDIR" && {mount} size=400m "$TMPDIR" && exec'
     command = ("unshare", "-m", "sh", "-c", f'{small} "$@"', "sh", *SERVER)
     server = ServerProcess(
-        store="MEMORY", options=("-mm", "200"), command=command, environment={**os.environ, "TMPDIR": str(disk)}
+        store="MEMORY", options=("-mm", "200"), command=command, environment={**os.environ, "TMPDIR": str(tmp_path)}
     )
     try:
         server.start()
@@ -195,7 +196,6 @@ async def test_full_memory(tmp_path: Path, channel: str) -> None:
             assert (await client.ping()).error == ""
     finally:
         server.kill()
-        subprocess.run(["umount", str(disk)], check=True)
 
 
 def test_names_that_do_not_resolve(tmp_path: Path) -> None:

@@ -27,15 +27,17 @@ async def test_leader_that_cannot_read_a_message_lets_another_one_lead() -> None
             assert await asyncio.to_thread(damaged.stop) == SIGTERM_STATUS
             assert damage(damaged.directory) >= 1
             damaged.spawn()
-            await asyncio.to_thread(damaged.wait_for, "Store location")
+            await asyncio.to_thread(damaged.wait_for_log, "Store location")
             await make_lead(nodes, client, damaged, b"taken")
             term = damaged.leads_in
             subscription = await client.subscribe("kept", durable_name="d", start=pb.First)
             await subscription.wait_count(7)
             assert [message.data for message in subscription.received] == [b"1", b"2", b"3", PAYLOAD, b"5", b"6", b"7"]
             assert await leader_of(nodes) is not damaged
-            await asyncio.to_thread(damaged.wait_for, "Error looking up message kept:")
-            await asyncio.to_thread(damaged.wait_for, "transferring leadership because this node cannot read a message")
+            await asyncio.to_thread(damaged.wait_for_log, "Error looking up message kept:")
+            await asyncio.to_thread(
+                damaged.wait_for_log, "transferring leadership because this node cannot read a message"
+            )
             await publish_numbered(client, "kept", 3, first=8)
             await subscription.wait_count(10)
             assert damaged.is_running

@@ -27,8 +27,6 @@ MAX_PAYLOAD = 4 * 1024 * 1024
 LARGE_BYTES = 2 * 1024 * 1024
 MAC_BYTES = 32
 
-ALLOWED = ("reason=", "two processes appear to use node ID")
-
 
 @pytest.fixture(scope="module")
 def nats() -> Iterator[NatsProcess]:
@@ -47,11 +45,11 @@ def secret_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def run(nats: NatsProcess, cluster_id: str, *options: str) -> Iterator[ThreeNodes]:
-    """Run a cluster whose nodes must stay up and may warn only about frames."""
-    with ThreeNodes(nats=nats, cluster_id=cluster_id, options=("-mc", "0", *options)) as running:
+    """Run a cluster whose nodes must stay up, with healthy logs at the end."""
+    with ThreeNodes(nats=nats, cluster_id=cluster_id, options=("-mc", "0", *options), is_patient=True) as running:
         yield running
         assert len(running.running) == 3
-        assert bad_lines(running.nodes.values(), allowed=ALLOWED) == []
+        assert bad_lines(running.nodes.values()) == []
 
 
 @pytest.fixture(scope="module")
@@ -116,6 +114,7 @@ def spoilt(frame: bytes, seed: int) -> list[bytes]:
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log("reason=", "two processes appear to use node ID")
 async def test_garbage(plain: ThreeNodes, clients: Clients) -> None:
     """O441: empty, random, cut and turned frames, and such of 2 MB."""
     frames = await recorded(plain, clients, 60)
@@ -131,6 +130,7 @@ async def test_garbage(plain: ThreeNodes, clients: Clients) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log("reason=", "two processes appear to use node ID")
 async def test_recorded_frames(plain: ThreeNodes, clients: Clients) -> None:
     """O441: frames that were heard before, to whomever they were sent, in their order and in another one."""
     frames = await recorded(plain, clients, 200)
@@ -139,6 +139,7 @@ async def test_recorded_frames(plain: ThreeNodes, clients: Clients) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log("reason=", "two processes appear to use node ID")
 async def test_frames_of_another_cluster(plain: ThreeNodes, sealed: ThreeNodes, clients: Clients) -> None:
     """O412, O441: frames of another cluster with the same node IDs are rejected.
 
@@ -153,6 +154,7 @@ async def test_frames_of_another_cluster(plain: ThreeNodes, sealed: ThreeNodes, 
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log("reason=")
 async def test_node_with_another_secret(sealed: ThreeNodes, clients: Clients) -> None:
     """O441: a node with valid names and framing but the wrong secret is not authenticated and cannot join."""
 
@@ -166,6 +168,7 @@ async def test_node_with_another_secret(sealed: ThreeNodes, clients: Clients) ->
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log("reason=")
 async def test_hellos_of_invented_nodes(plain: ThreeNodes, clients: Clients) -> None:
     """O441: a cluster without a secret accepts any well-formed frame. Hundreds of fake nodes do not harm it."""
 
@@ -178,6 +181,7 @@ async def test_hellos_of_invented_nodes(plain: ThreeNodes, clients: Clients) -> 
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log("reason=", "two processes appear to use node ID")
 async def test_hello_in_the_name_of_a_member(plain: ThreeNodes, clients: Clients) -> None:
     """O441: a hello with a member's name and a fake journal is not treated as that member.
 

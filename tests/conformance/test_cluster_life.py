@@ -18,24 +18,7 @@ from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NoRespondersError
 from tests.support.server_process import READY_TEXT, SIGTERM_STATUS
-from tests.support.three_nodes import CLUSTER_ID, NODE_IDS, ClusterNode, ThreeNodes, bad_lines
-
-ALLOWED = (
-    "no majority confirms this leader: not serving clients until quorum is restored",
-    "cannot be reached for 10 seconds",
-    "is stored, --cluster_node_id",
-    # A node that comes back empty before its silence was noticed:
-    "two processes appear to use node ID",
-    "join with a new journal: a node with that ID is still running",
-    "the cluster refused this node's join request: another running node has the id",
-    'streaming state was recovered but cluster log path "',
-    "[FTL] STREAM: Failed to start: node ID of the journal in",
-    "entries between them are missing and are fetched from the leader",
-    "is its volume mounted?",
-    # All nodes stop one after the other, and the one that is asked to lead may just have done so:
-    "leadership transfer timed out",
-)
-"""Warnings and errors that the tests of this module provoke."""
+from tests.support.three_nodes import CLUSTER_ID, NO_QUORUM, NODE_IDS, ClusterNode, ThreeNodes, bad_lines
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +34,7 @@ def nodes(nats: NatsProcess) -> Iterator[ThreeNodes]:
     with ThreeNodes(nats=nats, options=("-mc", "0", "-cluster_trailing_logs", "0")) as running:
         yield running
         assert len(running.running) == 3
-        assert bad_lines(running.nodes.values(), allowed=ALLOWED) == []
+        assert bad_lines(running.nodes.values()) == []
 
 
 @pytest_asyncio.fixture
@@ -70,7 +53,7 @@ async def test_what_nodes_say_and_store(nodes: ThreeNodes, client: RawClient, ch
     """O406, O416-O418, O423, O424: own id among the peers, directories, store names, and only the leader is ready."""
     await publish_numbered(client, channel, 1)
     leader = await leader_of(nodes)
-    await asyncio.to_thread(leader.wait_for, READY_TEXT)
+    await asyncio.to_thread(leader.wait_for_log, READY_TEXT)
     for node in nodes.nodes.values():
         assert (READY_TEXT in node.log) == (node is leader)
         others = [node_id for node_id in NODE_IDS if node_id != node.node_id]
@@ -97,6 +80,7 @@ async def test_no_membership_requests_without_the_option(nodes: ThreeNodes, clie
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM, "is stored, --cluster_node_id")
 async def test_stored_configuration_and_id_count(nodes: ThreeNodes, client: RawClient, channel: str) -> None:
     """O404, O405: other peers and another id at a later start are ignored, with a warning for the id."""
     await publish_numbered(client, channel, 1)
@@ -112,8 +96,8 @@ async def test_stored_configuration_and_id_count(nodes: ThreeNodes, client: RawC
         "-cluster_bootstrap",
     )
     node.spawn()
-    await asyncio.to_thread(node.wait_for, 'node ID "c" is stored, --cluster_node_id "renamed" is ignored')
-    assert "Cluster Node ID : c" in await asyncio.to_thread(node.wait_for, "Cluster Node ID")
+    await asyncio.to_thread(node.wait_for_log, 'node ID "c" is stored, --cluster_node_id "renamed" is ignored')
+    assert "Cluster Node ID : c" in await asyncio.to_thread(node.wait_for_log, "Cluster Node ID")
     node.options = given
     if (await leader_of(nodes)) is not node:
         await make_lead(nodes, client, node, b"stored")
@@ -122,6 +106,7 @@ async def test_stored_configuration_and_id_count(nodes: ThreeNodes, client: RawC
 
 @pytest.mark.parametrize("order", list(permutations(NODE_IDS)), ids="".join)
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM, "leadership transfer timed out")  # the chosen successor may have just stopped
 async def test_restart_in_every_order(
     nodes: ThreeNodes, client: RawClient, channel: str, order: tuple[str, ...]
 ) -> None:
@@ -143,7 +128,7 @@ async def test_restart_in_every_order(
     seen = len(subscription.received)
     for node_id in order:
         nodes[node_id].spawn()
-        await asyncio.to_thread(nodes[node_id].wait_for, "Store location")
+        await asyncio.to_thread(nodes[node_id].wait_for_log, "Store location")
     await leader_of(nodes)
     assert (await publish_again(client, channel, b"21")).error == ""
     await subscription.wait_until(lambda: set(range(11, 22)) <= set(subscription.sequences[seen:]))
@@ -153,13 +138,14 @@ async def test_restart_in_every_order(
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_no_majority_no_answers(nodes: ThreeNodes, client: RawClient, channel: str) -> None:
     """O413, B398: one running node of three serves no client. Service resumes by itself when a second node starts."""
     await publish_numbered(client, channel, 5)
     for node_id in NODE_IDS:
         await asyncio.to_thread(nodes[node_id].kill)
     nodes["b"].spawn()
-    await asyncio.to_thread(nodes["b"].wait_for, "Store location")
+    await asyncio.to_thread(nodes["b"].wait_for_log, "Store location")
     assert await nobody_answers(client, client.connect_subject, b"")
     assert READY_TEXT not in "\n".join(nodes["b"].lines)
     nodes["c"].spawn()
@@ -171,6 +157,14 @@ async def test_no_majority_no_answers(nodes: ThreeNodes, client: RawClient, chan
 
 @pytest.mark.parametrize("lost", ["store", "both"])
 @pytest.mark.asyncio
+@pytest.mark.may_log(
+    NO_QUORUM,
+    "entries between them are missing and are fetched from the leader",
+    "is its volume mounted?",
+    "two processes appear to use node ID",
+    "join with a new journal: a node with that ID is still running",
+    "the cluster refused this node's join request: another running node has the id",
+)
 async def test_lost_data_is_refilled(nodes: ThreeNodes, client: RawClient, channel: str, lost: str) -> None:
     """O410, O426: a node that lost its store, or its store and log, is restored by a snapshot from the leader."""
     subscription = await client.subscribe(channel, durable_name="d", auto_ack=False)
@@ -185,7 +179,7 @@ async def test_lost_data_is_refilled(nodes: ThreeNodes, client: RawClient, chann
         shutil.rmtree(node.directory)
     await publish_numbered(client, channel, 100, first=301)
     node.spawn()
-    await asyncio.to_thread(node.wait_for, "done restoring from snapshot")
+    await asyncio.to_thread(node.wait_for_log, "done restoring from snapshot")
     if lost == "both":
         await asyncio.to_thread(
             nodes.wait_until,
@@ -201,6 +195,7 @@ async def test_lost_data_is_refilled(nodes: ThreeNodes, client: RawClient, chann
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_follower_that_is_late_is_restored(nodes: ThreeNodes, client: RawClient, channel: str) -> None:
     """O426: a node that was down catches up from a snapshot if the leader's log does not reach back far enough."""
     node = (await asyncio.to_thread(nodes.followers))[-1]
@@ -214,6 +209,7 @@ async def test_follower_that_is_late_is_restored(nodes: ThreeNodes, client: RawC
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM, "is its volume mounted?", 'streaming state was recovered but cluster log path "')
 async def test_store_without_log_is_refused(nodes: ThreeNodes, client: RawClient, channel: str) -> None:
     """O409: every start fails with the error, until the node's log is restored."""
     await publish_numbered(client, channel, 1)
@@ -235,6 +231,9 @@ async def test_store_without_log_is_refused(nodes: ThreeNodes, client: RawClient
 
 @pytest.mark.parametrize("part", ["data", "log"])
 @pytest.mark.asyncio
+@pytest.mark.may_log(
+    NO_QUORUM, "is stored, --cluster_node_id", "[FTL] STREAM: Failed to start: node ID of the journal in"
+)
 async def test_data_of_another_node_is_refused(nodes: ThreeNodes, client: RawClient, part: str) -> None:
     """O405, O417: nodes whose stores or logs were swapped refuse to start, and the attempt changes no data."""
     ours, theirs = await asyncio.to_thread(nodes.followers)
@@ -266,7 +265,7 @@ async def test_formation_in_any_order(nats: NatsProcess, nodes: ThreeNodes) -> N
             cluster[node_id].spawn()
         for node_id in ("c", "a"):
             await asyncio.to_thread(
-                cluster[node_id].wait_for, "waiting for all peers before forming a new cluster; missing: b"
+                cluster[node_id].wait_for_log, "waiting for all peers before forming a new cluster; missing: b"
             )
         async with Clients(nats.url) as clients:
             with pytest.raises(NoRespondersError):
@@ -280,7 +279,7 @@ async def test_formation_in_any_order(nats: NatsProcess, nodes: ThreeNodes) -> N
             await publish_numbered(there, "here", 1)
             assert (await subscription.next()).sequence == 1
             for node in cluster.nodes.values():
-                assert "configuration members=a, b, c" in await asyncio.to_thread(node.wait_for, "configuration")
+                assert "configuration members=a, b, c" in await asyncio.to_thread(node.wait_for_log, "configuration")
         assert bad_lines(cluster.nodes.values()) == []
     finally:
         await asyncio.to_thread(cluster.close)

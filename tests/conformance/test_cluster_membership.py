@@ -19,7 +19,7 @@ from tests.conformance.hostile import payloads
 from tests.conformance.steps import Clients, listen, publish_numbered, until
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NatsMessage
-from tests.support.three_nodes import ClusterNode, ThreeNodes, bad_lines
+from tests.support.three_nodes import NO_QUORUM, ClusterNode, ThreeNodes, bad_lines
 
 CLUSTER_ID = "grown"
 ADD, REMOVE, JOIN = (f"_STAN.raft.{CLUSTER_ID}.{name}" for name in ("node.add", "node.remove", "join"))
@@ -28,31 +28,18 @@ OK = b"+OK"
 CHANGE_S = 20.0
 """Deadline for one change of the members, seconds."""
 
-ALLOWED = (
-    "Error adding node",
-    "Error removing node",
-    "refused a malformed or incompatible join request",
-    "join with a new journal: a node with that ID is still running",
-    "two processes appear to use node ID",
-    "another running node uses this node's ID",
-    "the cluster refused this node's join request: another running node has the id",
-    "failed to join Raft group",
-    "no majority confirms this leader: not serving clients until quorum is restored",
-    "this node was removed from its cluster",
-    "cannot be reached for 10 seconds",
-    "this node is not a member of its cluster",
-)
-"""Warnings and errors that the tests of this module provoke."""
+REMOVAL = ("this node was removed from its cluster", "this node is not a member of its cluster", NO_QUORUM)
+"""The warnings that removing a node provokes."""
 
 
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[ThreeNodes]:
     """A cluster that starts with only its first node. The tests create the other nodes."""
     options = ("-mc", "0", "-cluster_allow_add_remove_node")
-    with ThreeNodes((), cluster_id=CLUSTER_ID, options=options, peers=False) as running:
+    with ThreeNodes((), cluster_id=CLUSTER_ID, options=options, peers=False, is_patient=True) as running:
         yield running
         assert {node.node_id for node in running.running} == {"a", "b", "c"}
-        assert bad_lines(running.nodes.values(), allowed=ALLOWED) == []
+        assert bad_lines(running.nodes.values()) == []
 
 
 @pytest_asyncio.fixture
@@ -83,6 +70,7 @@ async def needs_both(
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log("Error adding node", "Error removing node")
 async def test_one_node_alone(nodes: ThreeNodes, client: RawClient) -> None:
     """O402, O431: it serves at once; it cannot be removed, and no absent node may take its majority."""
     await publish_numbered(client, "kept", 10)
@@ -95,6 +83,7 @@ async def test_one_node_alone(nodes: ThreeNodes, client: RawClient) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_grown_to_three(nodes: ThreeNodes, client: RawClient) -> None:
     """O402, O403: empty nodes ask the leader to join, become cluster members, and receive the messages."""
     subscription = await client.subscribe("kept", durable_name="d")
@@ -103,7 +92,7 @@ async def test_grown_to_three(nodes: ThreeNodes, client: RawClient) -> None:
         await wait_said(nodes, f'node "{node_id}" has caught up and becomes a member')
     members = "configuration members=a, b, c"
     for node in nodes.nodes.values():
-        await asyncio.to_thread(node.wait_for, members)
+        await asyncio.to_thread(node.wait_for_log, members)
     first = nodes["a"]
     assert await leader_of(nodes) is first
     await publish_numbered(client, "kept", 1, first=21)
@@ -117,6 +106,7 @@ async def test_grown_to_three(nodes: ThreeNodes, client: RawClient) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log("Error adding node")
 async def test_answers_to_requests(nodes: ThreeNodes, client: RawClient) -> None:
     """O431, O432: the exact texts; present nodes are added, unknown ones removed, with nothing done."""
     for wrong in ("", "two words", "a.*", "a/b", "join", "node.add", "x" * 300):
@@ -131,6 +121,7 @@ async def test_answers_to_requests(nodes: ThreeNodes, client: RawClient) -> None
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log("Error adding node")
 async def test_id_that_is_no_text(nodes: ThreeNodes, client: RawClient) -> None:
     """O431: an ID that is not UTF-8 is refused, so no such member counts towards the quorum."""
     answer = (await client.nats.request(ADD, b"\xff\xfe", timeout_s=CHANGE_S)).data
@@ -141,13 +132,14 @@ async def test_id_that_is_no_text(nodes: ThreeNodes, client: RawClient) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(*REMOVAL)
 async def test_removed_node_runs_on_and_can_come_back(nodes: ThreeNodes, client: RawClient) -> None:
     """O432, O433: a removed follower runs on, and gets no more entries; added again, it has its old state."""
     leader = await leader_of(nodes)
     removed, other = await asyncio.to_thread(nodes.followers)
     mark = removed.mark()
     assert await change(client, REMOVE, removed.node_id) == OK
-    await asyncio.to_thread(leader.wait_for, f'Removed node "{removed.node_id}"')
+    await asyncio.to_thread(leader.wait_for_log, f'Removed node "{removed.node_id}"')
     frames: list[NatsMessage] = []
     for node_id in nodes.nodes:
         client.nats.subscribe(f"_STAN.raft.{CLUSTER_ID}.{node_id}", frames.append)
@@ -156,14 +148,14 @@ async def test_removed_node_runs_on_and_can_come_back(nodes: ThreeNodes, client:
     await publish_numbered(client, "without", 50)
     await until_frames(client, frames, other, 20)
     assert removed.is_running
-    assert bad_lines([removed], allowed=ALLOWED) == []
+    assert bad_lines([removed]) == []
     assert [one for one in frames if is_append(one, removed)] == []
     assert [one for one in frames if is_append(one, other)] != []
     await asyncio.to_thread(other.kill)  # of two members: nothing is served any more
     other.spawn()
     await publish_again(client, "without", b"51")
     assert await change(client, ADD, removed.node_id) == OK
-    await asyncio.to_thread(removed.wait_for, "configuration members=a, b, c", since=mark)
+    await asyncio.to_thread(removed.wait_for_log, "configuration members=a, b, c", since=mark)
     await needs_both(nodes, client, other, removed, "without")
     stored = await read_all(client, "without", b"needs %s" % removed.node_id.encode())
     assert [one.data for one in stored][:51] == [b"%d" % number for number in range(1, 52)]
@@ -187,6 +179,7 @@ async def until_frames(client: RawClient, frames: list[NatsMessage], target: Clu
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(*REMOVAL)
 async def test_removed_node_that_restarts_waits_to_be_added(nodes: ThreeNodes, client: RawClient) -> None:
     """O404, O433: its old state does not disrupt the cluster, and it is added again on request."""
     removed = (await asyncio.to_thread(nodes.followers))[0]
@@ -196,17 +189,18 @@ async def test_removed_node_that_restarts_waits_to_be_added(nodes: ThreeNodes, c
     leader = await leader_of(nodes)
     term = leader.leads_in
     removed.spawn()
-    await asyncio.to_thread(removed.wait_for, "Store location")
+    await asyncio.to_thread(removed.wait_for_log, "Store location")
     await publish_numbered(client, "meanwhile", 20, first=21)
     mark = removed.mark()
     assert await change(client, ADD, removed.node_id) == OK
-    await asyncio.to_thread(removed.wait_for, "configuration members=a, b, c", since=mark)
+    await asyncio.to_thread(removed.wait_for_log, "configuration members=a, b, c", since=mark)
     assert (await leader_of(nodes)).leads_in == term
     other = next(node for node in nodes.nodes.values() if node not in (leader, removed))
     await needs_both(nodes, client, other, removed, "meanwhile")
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(*REMOVAL)
 async def test_leader_removes_itself(nodes: ThreeNodes, client: RawClient) -> None:
     """O433: the leader responds and then exits gracefully with status 0.
 
@@ -218,18 +212,20 @@ async def test_leader_removes_itself(nodes: ThreeNodes, client: RawClient) -> No
     assert await change(client, REMOVE, leader.node_id) == OK
     assert await asyncio.to_thread(leader.wait_end) == 0
     assert any("Shutting down." in line for line in leader.lines)
-    await leader_of(nodes, other_than=leader)
+    successor = await leader_of(nodes, other_than=leader)
+    mark = successor.mark()
     await publish_again(client, "self", b"11")
     await subscription.wait_until(lambda: subscription.received[-1].data == b"11")
     assert await change(client, ADD, leader.node_id) == OK
     leader.spawn()
-    await wait_said(nodes, f'node "{leader.node_id}" has caught up and becomes a member')
+    await asyncio.to_thread(successor.wait_for_log, f'node "{leader.node_id}" has caught up', since=mark)
     other = next(node for node in await asyncio.to_thread(nodes.followers) if node is not leader)
     await needs_both(nodes, client, other, leader, "self")
     assert len(await read_all(client, "self", b"needs %s" % leader.node_id.encode())) >= 12
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(*REMOVAL)
 async def test_absent_node_is_added_then_started(nodes: ThreeNodes, client: RawClient) -> None:
     """O430, O432, O434: its place counts before it comes, its journal fills it; changes at once are made one by one."""
     assert await change(client, ADD, "late") == OK
@@ -237,6 +233,7 @@ async def test_absent_node_is_added_then_started(nodes: ThreeNodes, client: RawC
     late = nodes.make("late")
     late.spawn()
     await wait_said(nodes, 'node "late" has caught up and becomes a member')
+    await asyncio.to_thread(late.wait_for_log, "configuration members=a, b, c, late")  # it stops asking to join
     answers = await asyncio.gather(*(change(client, REMOVE, node_id) for node_id in ("late", "none", "late")))
     assert answers == [OK, OK, OK]
     await asyncio.to_thread(late.stop)
@@ -245,6 +242,7 @@ async def test_absent_node_is_added_then_started(nodes: ThreeNodes, client: RawC
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM, "Error removing node")
 async def test_no_change_that_costs_the_majority(nodes: ThreeNodes, client: RawClient) -> None:
     """O431, O434: with one of three nodes down, removing another is refused. The cluster keeps serving."""
     down, needed = await asyncio.to_thread(nodes.followers)
@@ -269,6 +267,7 @@ async def test_no_change_that_costs_the_majority(nodes: ThreeNodes, client: RawC
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log("refused a malformed or incompatible join request")
 async def test_foreign_requests_to_join(nodes: ThreeNodes, client: RawClient) -> None:
     """O441: a request that no node of this server sent is logged, gets no response, and does no harm."""
     leader = await leader_of(nodes)
@@ -291,7 +290,7 @@ async def test_foreign_requests_to_join(nodes: ThreeNodes, client: RawClient) ->
         client.nats.publish(JOIN, payload, reply=inbox)
     await publish_numbered(client, "foreign", 10)
     assert (await client.ping()).error == ""
-    await asyncio.to_thread(leader.wait_for, "refused a malformed or incompatible join request")
+    await asyncio.to_thread(leader.wait_for_log, "refused a malformed or incompatible join request")
     assert answers == []
     assert leader.leads_in == term
 
@@ -307,6 +306,14 @@ def is_acceptable(payload: bytes) -> bool:
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(
+    NO_QUORUM,
+    "join with a new journal: a node with that ID is still running",
+    "two processes appear to use node ID",
+    "another running node uses this node's ID",
+    "the cluster refused this node's join request: another running node has the id",
+    "failed to join Raft group",
+)
 async def test_second_process_with_the_id_of_a_running_node(nodes: ThreeNodes, client: RawClient) -> None:
     """O403: the leader rejects the duplicate, which exits after its retries.
 

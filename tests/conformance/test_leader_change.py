@@ -46,11 +46,9 @@ from tests.support.nats_process import NatsProcess
 from tests.support.ports import free_port
 from tests.support.raw_client import ClientIdentity, RawClient
 from tests.support.raw_nats import NatsMessage, NoRespondersError
-from tests.support.three_nodes import CLUSTER_ID, STEPPED_DOWN_TEXT, ThreeNodes, bad_lines
+from tests.support.three_nodes import CLUSTER_ID, NO_QUORUM, STEPPED_DOWN_TEXT, ThreeNodes, bad_lines
 
 EVERY_WAY = pytest.mark.parametrize("way", WAYS)
-
-HELD_TEXT = "no majority confirms this leader: not serving clients until quorum is restored"
 
 MONITORING_PORT = free_port()
 
@@ -68,7 +66,7 @@ def nodes(nats: NatsProcess) -> Iterator[ThreeNodes]:
     with ThreeNodes(nats=nats, options=("-st", "FILE", "-mc", "0")) as running:
         yield running
         assert len(running.running) == 3
-        assert bad_lines(running.nodes.values(), allowed=(HELD_TEXT, "cannot be reached for 10 seconds")) == []
+        assert bad_lines(running.nodes.values()) == []
 
 
 @pytest_asyncio.fixture
@@ -87,6 +85,7 @@ async def connect(clients: Clients) -> RawClient:
 
 @EVERY_WAY
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_everything_goes_on(nodes: ThreeNodes, clients: Clients, channel: str, way: Way) -> None:
     """B132, B390, B392, B403: subjects, subscriptions, durables and ack inboxes survive a leader change.
 
@@ -120,6 +119,7 @@ async def test_everything_goes_on(nodes: ThreeNodes, clients: Clients, channel: 
 
 @pytest.mark.parametrize("way", ["killed", "stopped"])
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_acked_messages_do_not_come_again(nodes: ThreeNodes, clients: Clients, channel: str, way: Way) -> None:
     """B381, B394: acks are replicated soon; what comes again is unacked or of the last moment, and marked."""
     client = await connect(clients)
@@ -146,6 +146,7 @@ async def test_acked_messages_do_not_come_again(nodes: ThreeNodes, clients: Clie
 
 @pytest.mark.parametrize("way", ["killed"])
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_unacked_messages_come_again_in_time(nodes: ThreeNodes, clients: Clients, channel: str, way: Way) -> None:
     """B392: what is unacked comes again from the new leader by ack wait, flagged, counted; acks stop it."""
     client = await connect(clients)
@@ -167,6 +168,7 @@ async def test_unacked_messages_come_again_in_time(nodes: ThreeNodes, clients: C
 
 @pytest.mark.parametrize("way", ["killed", "paused"])
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_queue_group_loses_nothing(nodes: ThreeNodes, clients: Clients, channel: str, way: Way) -> None:
     """B390, B394: all pending messages are redelivered, flagged, to any queue member.
 
@@ -192,6 +194,7 @@ async def test_queue_group_loses_nothing(nodes: ThreeNodes, clients: Clients, ch
 
 @pytest.mark.parametrize("way", ["killed", "stopped"])
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_what_is_registered_stays_so(nodes: ThreeNodes, clients: Clients, channel: str, way: Way) -> None:
     """B380, B395: the new leader has the same clients, closed subscriptions and names in use as the old one."""
     client, closed = await connect(clients), await connect(clients)
@@ -239,6 +242,7 @@ async def test_only_the_leader_serves(nodes: ThreeNodes, clients: Clients, nats:
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_former_leader_is_silent_when_it_wakes_up(
     nodes: ThreeNodes, clients: Clients, nats: NatsProcess, channel: str
 ) -> None:
@@ -261,7 +265,7 @@ async def test_former_leader_is_silent_when_it_wakes_up(
     await pending.wait_until(lambda: set(pending.sequences[seen:]) >= everything)
     mark = old.mark()
     old.resume()
-    await asyncio.to_thread(old.wait_for, STEPPED_DOWN_TEXT, since=mark)
+    await asyncio.to_thread(old.wait_for_log, STEPPED_DOWN_TEXT, since=mark)
     ticks = await start_ticks(client)
     await ticks.take(2)
     after = (await client_connections(nats, MONITORING_PORT, CLUSTER_ID))[number]
@@ -275,6 +279,7 @@ async def test_former_leader_is_silent_when_it_wakes_up(
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_short_pause_changes_nothing(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
     """B390: a leader that stalls briefly continues. No message is lost, and every duplicate is flagged."""
     client = await connect(clients)
@@ -293,6 +298,7 @@ async def test_short_pause_changes_nothing(nodes: ThreeNodes, clients: Clients, 
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_nobody_answers_in_the_gap(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
     """B130, B133, B391: without a leader, NATS reports "no responders" at once.
 
@@ -335,6 +341,7 @@ async def test_nobody_answers_in_the_gap(nodes: ThreeNodes, clients: Clients, ch
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_no_majority_no_service(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
     """B398, B401: a leader without a quorum answers no request and steps down.
 
@@ -351,7 +358,7 @@ async def test_no_majority_no_service(nodes: ThreeNodes, clients: Clients, chann
         await asyncio.to_thread(follower.kill)
     ack = client.publish_nowait(channel, b"alone")
     assert await nobody_answers(client, client.subjects.pingRequests, pb.Ping().SerializeToString())
-    await asyncio.to_thread(leader.wait_for, STEPPED_DOWN_TEXT, since=mark)
+    await asyncio.to_thread(leader.wait_for_log, STEPPED_DOWN_TEXT, since=mark)
     await until(lambda: has_no_responders(client, client.subjects.pingRequests), "end of listening")
     assert not (ack.done() and not ack.result().error)
     followers[0].spawn()
@@ -363,6 +370,7 @@ async def test_no_majority_no_service(nodes: ThreeNodes, clients: Clients, chann
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_unknown_outcome_is_no_success(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
     """B402, B403, B404: an uncommitted proposal is not acknowledged.
 
@@ -381,7 +389,7 @@ async def test_unknown_outcome_is_no_success(nodes: ThreeNodes, clients: Clients
         await late.register(timeout_s=0.2)
     with pytest.raises((TimeoutError, NoRespondersError)):
         await client.subscribe(channel, durable_name="d", timeout_s=0.2)
-    await asyncio.to_thread(leader.wait_for, STEPPED_DOWN_TEXT, since=mark)
+    await asyncio.to_thread(leader.wait_for_log, STEPPED_DOWN_TEXT, since=mark)
     await client.nats.flush()
     errors = [ack.result().error for ack in acks if ack.done()]
     assert set(errors) <= {"leadership lost while committing log", "node is not the leader"}
@@ -398,6 +406,7 @@ async def test_unknown_outcome_is_no_success(nodes: ThreeNodes, clients: Clients
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_rapid_changes_settle(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
     """B397, B403: leaders that are paused as soon as they lead, one after the other; nothing acked is lost, no gap."""
     client, other = await connect(clients), await connect(clients)
@@ -419,6 +428,7 @@ async def test_rapid_changes_settle(nodes: ThreeNodes, clients: Clients, channel
 
 @pytest.mark.parametrize("way", ["killed", "stopped"])
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_changes_under_load_lose_nothing(nodes: ThreeNodes, clients: Clients, channel: str, way: Way) -> None:
     """B390, B394, B403: while it is published as fast as acks come; all acked are delivered, unmarked only once."""
     client, other = await connect(clients), await connect(clients)
@@ -436,6 +446,7 @@ async def test_changes_under_load_lose_nothing(nodes: ThreeNodes, clients: Clien
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_subscription_made_at_once_is_complete(nodes: ThreeNodes, clients: Clients, channel: str) -> None:
     """B134: the first subscription that the new leader confirms receives messages, and its acks count."""
     client = await connect(clients)
@@ -454,6 +465,7 @@ async def test_subscription_made_at_once_is_complete(nodes: ThreeNodes, clients:
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM)
 async def test_leadership_that_comes_back_starts_from_the_store(
     nodes: ThreeNodes, clients: Clients, channel: str
 ) -> None:
@@ -470,7 +482,7 @@ async def test_leadership_that_comes_back_starts_from_the_store(
     await stalled.wait_until(lambda: {3, 4} <= set(stalled.sequences))
     mark = first.mark()
     first.resume()
-    await asyncio.to_thread(first.wait_for, STEPPED_DOWN_TEXT, since=mark)
+    await asyncio.to_thread(first.wait_for_log, STEPPED_DOWN_TEXT, since=mark)
     await (await start_ticks(client)).next()  # a second later the acks are replicated
     await all_follow(nodes, client.nats)
     await asyncio.to_thread(third.kill)
@@ -494,10 +506,11 @@ def aging(nats: NatsProcess) -> Iterator[ThreeNodes]:
     options = ("-hbi", "1s", "-hbt", "1s", "-hbf", "1", "-ma", "2s")
     with ThreeNodes(nats=nats, cluster_id="aging", options=options) as running:
         yield running
-        assert bad_lines(running.nodes.values(), allowed=("Timed out on heartbeats", HELD_TEXT)) == []
+        assert bad_lines(running.nodes.values()) == []
 
 
 @pytest.mark.asyncio
+@pytest.mark.may_log(NO_QUORUM, "Timed out on heartbeats")
 async def test_timers_go_on_with_the_new_leader(aging: ThreeNodes, channel: str) -> None:
     """B392, B340, B341, B328: heartbeats come, who does not answer them is closed, and messages expire by age."""
     async with Clients(aging.url) as clients:

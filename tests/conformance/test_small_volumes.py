@@ -285,7 +285,7 @@ async def test_followers_fill_before_the_leader() -> None:
         async with Clients(nodes.url) as clients:
             client = await clients.connect(cluster_id=CLUSTER_ID)
             await fill_up(client, at_least_mib=64, window=100)
-            nodes["a"].wait_for("no quorum has free space, publishes are refused: disk space is low on ")
+            nodes["a"].wait_for_log("no quorum has free space, publishes are refused: disk space is low on ")
             await change(nodes["a"], "delete")
             await wait_accepted(client)
             assert len(nodes.running) == 3
@@ -303,9 +303,9 @@ async def test_member_that_needs_a_snapshot_is_not_part_of_the_quorum_with_room(
             for _ in range(80):
                 assert (await client.publish(CHANNEL, BODY, timeout_s=30)).error == ""
             nodes["b"].spawn()
-            nodes["b"].wait_for("failed to write a snapshot")
+            nodes["b"].wait_for_log("failed to write a snapshot")
             await publish_until(client)
-            nodes["a"].wait_for('no quorum has free space, publishes are refused: disk space is low on "c"')
+            nodes["a"].wait_for_log('no quorum has free space, publishes are refused: disk space is low on "c"')
             await change(nodes["a"], "delete")
             await wait_accepted(client)
 
@@ -318,7 +318,7 @@ async def test_one_full_follower_pauses_and_catches_up() -> None:
             client = await clients.connect(cluster_id=CLUSTER_ID)
             for _ in range(140):  # more than its volume holds
                 assert (await client.publish(CHANNEL, BODY, timeout_s=30)).error == ""
-            small.wait_for("replication to this node is paused")
+            small.wait_for_log("replication to this node is paused")
             assert health(small)[1]["error"].startswith("replication to this node is paused: disk space is low in ")
             assert health(nodes["a"]) == (200, {"status": "ok"})
             await change(nodes["a"], "delete")
@@ -335,11 +335,11 @@ async def test_paused_follower_survives_the_loss_of_another_member() -> None:
             client = await clients.connect(cluster_id=CLUSTER_ID)
             for _ in range(140):
                 assert (await client.publish(CHANNEL, BODY, timeout_s=30)).error == ""
-            small.wait_for("replication to this node is paused")
+            small.wait_for_log("replication to this node is paused")
             nodes["b"].stop()
-            small.wait_for("replication to this node resumes")
+            small.wait_for_log("replication to this node resumes")
             mark = small.mark()
             nodes["b"].spawn()
-            small.wait_for("replication to this node is paused", since=mark)
+            small.wait_for_log("replication to this node is paused", since=mark)
             await wait_accepted(client)  # the leader may hear from b later than c does, and refuses until then
             assert small in nodes.running

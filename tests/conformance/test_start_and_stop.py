@@ -23,7 +23,7 @@ from tests.conformance.steps import (
     until,
 )
 from tests.support.history import History, Outcome, check
-from tests.support.log_reader import LogWaitError
+from tests.support.log_reader import WaitError
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawSubscription
@@ -38,7 +38,7 @@ def refused_start(process: ServerProcess) -> str:
     process.spawn()
     try:
         process.wait_for_log(READY_TEXT)
-    except LogWaitError as error:
+    except WaitError as error:
         log = error.log
         status = process.wait_end()
     else:

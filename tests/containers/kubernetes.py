@@ -8,7 +8,6 @@ import json
 import os
 import shutil
 import subprocess
-import threading
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -18,7 +17,7 @@ import trustme
 
 from tests.containers.podman import IMAGE, ROOT, podman, retry, run
 from tests.support.cluster.namespaces import CLIENTS, Network, entering
-from tests.support.cluster.processes import LoggedProcess
+from tests.support.processes import LoggedProcess
 
 PROGRAMS: Final = os.environ.get("KUBERNETES_PROGRAMS", "")
 """The directory with kubectl, helm, kubelet, etcd and the other programs. tools/check_containers sets it."""
@@ -80,7 +79,6 @@ class Kubernetes:
     def __init__(self, machines: int, folder: Path) -> None:
         self._folder = folder
         self._login = folder / "login.json"
-        self._changed = threading.Condition()
         self._programs: list[LoggedProcess] = []
         self.network = Network([f"machine-{number}" for number in range(1, machines + 1)])
         self.clients_namespace = self.network.clients_namespace
@@ -142,7 +140,7 @@ class Kubernetes:
     def report_ended(self) -> str:
         """For a failure report: the log tails of the cluster's programs that have exited unexpectedly."""
         ended = (program for program in self._programs if not program.is_running)
-        return "\n".join("\n".join([f"--- {program.name} has ended", *program.texts()[-60:]]) for program in ended)
+        return "\n".join("\n".join([f"--- {program.name} has ended", *program.lines[-60:]]) for program in ended)
 
     def _command(self, program: str, *arguments: str, stdin: str = "") -> str:
         done = subprocess.run(
@@ -173,8 +171,8 @@ class Kubernetes:
         namespace = self.network.places[machine].namespace if machine else self.clients_namespace
         path = shutil.which(name, path=f"{PROGRAMS}:{os.environ['PATH']}")
         assert path is not None, name
-        program = LoggedProcess(f"{name} {machine}", self._changed)
-        program.spawn([*entering(namespace), path, *arguments], directory=self._folder)
+        program = LoggedProcess(f"{name} {machine}")
+        program.execute([*entering(namespace), path, *arguments], directory=self._folder)
         self._programs.append(program)
         return program
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import shutil
-import threading
 from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
@@ -13,7 +12,7 @@ import aiohttp
 from tests.deploy.pods import Manifest, Pod, Secrets, prepare
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.namespaces import Network
-from tests.support.cluster.processes import LoggedProcess
+from tests.support.processes import LoggedProcess, wait_until
 
 MONITORING_PORT: Final = 8222
 READY_TIMEOUT_S: Final = 90.0
@@ -34,8 +33,7 @@ class RunningPods:
         except BaseException:
             self.network.close()
             raise
-        self._changed = threading.Condition()
-        self.processes = {name: LoggedProcess(name, self._changed) for name in names}
+        self.processes = {name: LoggedProcess(name) for name in names}
         self._directory = directory
 
     def __enter__(self) -> Self:
@@ -71,15 +69,10 @@ class RunningPods:
         return old
 
     def wait_members(self) -> None:
-        """Return when all pods are members of the cluster. Raises NotReadyError."""
+        """Return when all pods are members of the cluster. Raises WaitError."""
         wanted = f"configuration members={', '.join(self.processes)}"
-        with self._changed:
-            if self._changed.wait_for(
-                lambda: any(wanted in line.text for process in self.processes.values() for line in process.lines),
-                READY_TIMEOUT_S,
-            ):
-                return
-        raise NotReadyError(f"no line {wanted!r}\n" + "\n".join(self.processes[min(self.processes)].texts()[-40:]))
+        pods = self.processes.values()
+        wait_until(lambda: any(wanted in pod.log for pod in pods), wanted, *pods, timeout_s=READY_TIMEOUT_S)
 
     def lose_volume(self, name: str) -> None:
         """Simulate the loss of a pod's machine and disk. The pod next starts with an empty volume."""
@@ -89,7 +82,9 @@ class RunningPods:
     def start(self, pod: Pod) -> None:
         """Start its process."""
         prefix = self.network.places[pod.name].prefix
-        self.processes[pod.name].spawn([*prefix, *pod.command], environment=pod.environment, directory=self._directory)
+        self.processes[pod.name].execute(
+            [*prefix, *pod.command], environment=pod.environment, directory=self._directory
+        )
 
     def wait_ready(self, pod: Pod) -> None:
         """Return when its readiness probe succeeds. Raises NotReadyError."""
@@ -99,7 +94,7 @@ class RunningPods:
         try:
             self.clients.call(_wait_served(url, answers, process), timeout_s=READY_TIMEOUT_S)
         except TimeoutError:
-            log = "\n".join(process.texts()[-40:])
+            log = "\n".join(process.lines[-40:])
             raise NotReadyError(f"{url}: {answers[-1]}\n{log}") from None
 
     def _restart(self, pod: Pod) -> int | None:

@@ -75,7 +75,7 @@ def start(nodes: ThreeNodes, node: ClusterNode, release: Release) -> None:
     assert node.stop() in (None, SIGTERM_STATUS)
     node.command, node.environment = release.command, release.environment
     node.spawn()
-    node.wait_for(f"Git commit: [{release.commit}]")
+    node.wait_for_log(f"Git commit: [{release.commit}]")
     nodes.wait_until(lambda: is_ready(node), f"{node.node_id} is ready")
 
 

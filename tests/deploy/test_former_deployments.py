@@ -16,8 +16,9 @@ import pytest
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import fetch, page
 from tests.support.ports import HOST, free_port
+from tests.support.processes import START_TIMEOUT_S
 from tests.support.raw_client import RawClient
-from tests.support.server_process import READY_TEXT, REPOSITORY, START_TIMEOUT_S, ServerProcess
+from tests.support.server_process import READY_TEXT, REPOSITORY, ServerProcess
 
 POLL_S = 0.02
 """The interval in seconds between readiness checks."""

@@ -124,7 +124,7 @@ def test_script_gets_encrypted_what_limits_remove(tmp_path: Path) -> None:
         call = pods.clients.call
         load = SteadyLoad(pods.urls, "stan")
         call(load.start(), timeout_s=TIMEOUT_S)
-        pods.processes[NAMES[0]].wait_for_line("Output of archive script for orders", timeout_s=TIMEOUT_S)
+        pods.processes[NAMES[0]].wait_for_log("Output of archive script for orders", timeout_s=TIMEOUT_S)
         call(load.finish(), timeout_s=TIMEOUT_S)
     archived = (tmp_path / NAMES[0] / "data/msgs.1.dat.bak").read_bytes()
     assert (archived.count(CHANNEL.encode()), archived.count(b"publisher-")) == (10, 0)

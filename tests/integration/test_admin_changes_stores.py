@@ -16,7 +16,7 @@ from tests.support.client_worker import ClientWorker, data_of, publish_all
 from tests.support.databases import created
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes, bad_lines
+from tests.support.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
 
 LARGE = b"x" * 1_000_000
 COUNT = 80
@@ -52,7 +52,7 @@ async def test_leader_dies_during_a_purge():
                 assert reader.sequences[:2] == [first, first + 1]
             deleted = await asyncio.to_thread(run, "channels", "delete", "orders")
             assert deleted.out.startswith("deleted: 1 channel, ")
-        assert bad_lines(nodes.running, allowed=("no majority confirms this leader", "cannot be reached")) == []
+        assert bad_lines(nodes.running, allowed=(NO_QUORUM,)) == []
 
 
 def test_what_a_database_has_afterwards(names):

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import time
 import urllib.request
 
 import pytest
@@ -10,8 +9,8 @@ import pytest
 from server.admin.monitoring_client import Monitor
 from server.monitoring.endpoints.health import NOT_A_MEMBER
 from server.version import UNKNOWN_COMMIT, VERSION
-from tests.conformance.cluster_steps import publish_again, read_all
-from tests.support.admin_process import TIMEOUT_S, Terminal, in_process, stan_admin
+from tests.conformance.cluster_steps import all_follow, publish_again, read_all
+from tests.support.admin_process import Terminal, in_process, stan_admin
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
@@ -21,7 +20,7 @@ from tests.support.three_nodes import ThreeNodes, bad_lines
 @pytest.fixture(scope="module")
 def nodes():
     """Three nodes that accept operator requests."""
-    with ThreeNodes(options=("-cluster_allow_add_remove_node", "-m", "-1")) as running:
+    with ThreeNodes(options=("-cluster_allow_add_remove_node", "-m", "-1"), is_patient=True) as running:
         yield running
 
 
@@ -46,31 +45,19 @@ async def test_leadership_is_transferred(nodes):
     async with await RawClient.connect(nodes.url, "me", cluster_id=nodes.cluster_id) as client:
         for _ in range(2):
             wanted = (await asyncio.to_thread(nodes.followers))[0].node_id
-            moving = asyncio.create_task(until_leads(nodes, wanted))
+            await all_follow(nodes, client.nats)  # the leader transfers only to a node that it has heard from
+            moving = asyncio.create_task(asyncio.to_thread(cluster, nodes, "transfer", wanted, "--yes", "--json"))
             while not moving.done():
                 data = b"%d" % len(published)
                 published[data] = client.publish_nowait("orders", data)
                 await asyncio.sleep(0.01)
-            assert moving.result()["leader"] == wanted
+            assert moving.result().document["leader"] == wanted
         await publish_again(client, "orders", b"last")
         acked = {data for data, answer in published.items() if answer.done() and not answer.result().error}
         assert acked
         assert acked <= {one.data for one in await read_all(client, "orders", b"last")}
-    allowed = ("no majority confirms this leader", "transferring leadership", "together with --nats_server: -p")
+    allowed = ("together with --nats_server: -p",)
     assert bad_lines(nodes.nodes.values(), allowed=allowed) == []
-
-
-async def until_leads(nodes, wanted):
-    """Retry the command until it succeeds, and return its output.
-
-    On a busy machine, nodes can appear unreachable and a leader can lose its leadership.
-    """
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
-        done = await asyncio.to_thread(cluster, nodes, "transfer", wanted, "--yes", "--json")
-        if done.status == 0:
-            return json.loads(done.out)
-        assert time.monotonic() < deadline, done
 
 
 def test_members_are_removed_and_added(nodes):
@@ -110,11 +97,11 @@ def test_dry_runs_change_no_member(nodes):
 def test_removed_node_is_not_shown_as_healthy(nodes):
     """O640, O647: health, metrics, the console's events and `status` agree, until the node is added again."""
     gone = nodes.followers()[0]
-    url = f"http://{gone.wait_for('Starting http monitor on ').rpartition(' ')[2]}"
+    url = f"http://{gone.wait_for_log('Starting http monitor on ').rpartition(' ')[2]}"
     mark = gone.mark()
     removed = cluster(nodes, "remove", gone.node_id, "--yes", "--json", how=in_process)
     assert removed.document == {"removed": gone.node_id, "changed": True}
-    gone.wait_for("this node was removed from its cluster", since=mark)
+    gone.wait_for_log("this node was removed from its cluster", since=mark)
     monitor = Monitor(url)
     assert monitor.health() == ("not ready", NOT_A_MEMBER)
     assert monitor.fetch("/healthz", kind="live")[0] == 200

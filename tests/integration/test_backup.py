@@ -149,10 +149,10 @@ async def test_backup_of_a_follower_begins_a_new_cluster() -> None:
             assert bad_lines([first]) == []
             for node_id in ("second", "third"):
                 new.make(node_id).spawn()
-                await asyncio.to_thread(new[node_id].wait_for, "done restoring from snapshot", timeout_s=DEADLINE_S)
+                await asyncio.to_thread(new[node_id].wait_for_log, "done restoring from snapshot", timeout_s=DEADLINE_S)
             assert len(await read(new.url, CLUSTER_ID, 50)) == 50
             members = "configuration members=first, second, third"  # before that the first one is needed
-            await asyncio.to_thread(new["third"].wait_for, members, timeout_s=DEADLINE_S)
+            await asyncio.to_thread(new["third"].wait_for_log, members, timeout_s=DEADLINE_S)
             first.kill()
             await asyncio.to_thread(new.wait_leader, other_than=first, timeout_s=DEADLINE_S)
             assert len(await read(new.url, CLUSTER_ID, 50)) == 50

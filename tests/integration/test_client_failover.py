@@ -13,7 +13,7 @@ import pytest
 from tests.support.client_builds import ClientProgram
 from tests.support.client_worker import ClientWorker, Event, data_of
 from tests.support.history import History, Outcome, check
-from tests.support.three_nodes import CLUSTER_ID, ThreeNodes, bad_lines
+from tests.support.three_nodes import CLUSTER_ID, NO_QUORUM, ThreeNodes, bad_lines
 
 KILLS = int(os.environ.get("STREAMING_TEST_LEADER_KILLS", "2"))
 ACKS_BETWEEN_KILLS = 200
@@ -28,7 +28,7 @@ def nodes() -> Iterator[ThreeNodes]:
     with ThreeNodes(options=("-mc", "0")) as running:
         yield running
         assert len(running.running) == 3
-        assert bad_lines(running.nodes.values(), allowed=("no majority confirms this leader",)) == []
+        assert bad_lines(running.nodes.values()) == []
 
 
 def kill_leader(nodes: ThreeNodes) -> None:
@@ -85,6 +85,7 @@ def loaded(program: ClientProgram, nodes: ThreeNodes, name: str) -> Iterator[Cli
     assert check(history, {name: read}) == []
 
 
+@pytest.mark.may_log(NO_QUORUM)
 def test_leader_is_killed_under_load(program: ClientProgram, nodes: ThreeNodes, names: str) -> None:
     """B390, B394, B403: the load continues without any action by the client.
 
@@ -96,6 +97,7 @@ def test_leader_is_killed_under_load(program: ClientProgram, nodes: ThreeNodes, 
             client.wait_acked(len(client.acked) + ACKS_BETWEEN_KILLS)
 
 
+@pytest.mark.may_log(NO_QUORUM)
 def test_durable_and_group_go_on(program: ClientProgram, nodes: ThreeNodes, names: str) -> None:
     """B390, B392, B394: the pending messages of two queue members and a durable are redelivered and flagged.
 

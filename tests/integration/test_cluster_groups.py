@@ -14,25 +14,24 @@ from tests.support.client_builds import ClientProgram, c_client
 from tests.support.client_worker import ClientWorker, data_of, publish_all
 from tests.support.nats_process import NatsProcess
 from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes, bad_lines
+from tests.support.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
 
 CLUSTER_ID = "shared"
 GROUPS = {"eu": ("orders.eu", "bills.*"), "us": ("orders.us", "stock")}
-ALLOWED = ("no majority confirms this leader", "cannot be reached for 10 seconds", "must exit: its channel")
 
 
-def configuration(folder: Path, *channels: str) -> tuple[str, str]:
-    """Write a configuration file with this channel list, and return the options that name it."""
+def configuration(folder: Path, *channels: str, more: str = "") -> tuple[str, str]:
+    """Write a configuration file with this channel list and `more` settings, and return the options that name it."""
     folder.mkdir(exist_ok=True)
     entries = ", ".join(f'"{channel}": {{}}' for channel in channels)
     file = folder / f"{channels[0]}.conf"
-    file.write_text(f"streaming {{ partitioning: true, store_limits {{ channels {{ {entries} }} }} }}")
+    file.write_text(f"streaming {{ partitioning: true, store_limits {{ channels {{ {entries} }} }}, {more} }}")
     return "-c", str(file)
 
 
-def group_of(nats: NatsProcess, folder: Path, name: str, channels: Sequence[str]) -> ThreeNodes:
+def group_of(nats: NatsProcess, folder: Path, name: str, channels: Sequence[str], more: str = "") -> ThreeNodes:
     """Create a cluster group of three nodes. Every cluster group uses the same node IDs."""
-    options = (*configuration(folder, *channels), "-cluster_group", name, "-allow_data_requests")
+    options = (*configuration(folder, *channels, more=more), "-cluster_group", name, "-allow_data_requests")
     return ThreeNodes(nats=nats, cluster_id=CLUSTER_ID, options=options)
 
 
@@ -47,9 +46,10 @@ def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Three
         }
         yield found
         for group in found.values():
-            assert bad_lines(group.nodes.values(), allowed=ALLOWED) == []
+            assert bad_lines(group.nodes.values()) == []
 
 
+@pytest.mark.may_log(NO_QUORUM)
 def test_clients_see_one_cluster(groups: dict[str, ThreeNodes], program: ClientProgram, names: str) -> None:
     """O474: each channel is served by its cluster group.
 
@@ -73,6 +73,7 @@ def test_clients_see_one_cluster(groups: dict[str, ThreeNodes], program: ClientP
         assert us.wait_leader().leads_in == term
 
 
+@pytest.mark.may_log(NO_QUORUM)
 def test_client_that_connects_during_an_election(
     groups: dict[str, ThreeNodes], program: ClientProgram, names: str
 ) -> None:
@@ -146,6 +147,7 @@ def test_operators_see_groups(tmp_path: Path) -> None:
         ]  # fmt: skip
 
 
+@pytest.mark.may_log("must exit: its channel")
 def test_conflict(groups: dict[str, ThreeNodes], tmp_path: Path) -> None:
     """O467, O474: neither a node of another group nor a single server may start with a channel that a group has."""
     url = groups["eu"].url

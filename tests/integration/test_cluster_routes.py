@@ -4,11 +4,11 @@ The NATS servers are embedded (`--cluster`, `--routes`, docker-compose.yml) or e
 """
 
 import asyncio
-import os
+import re
 import shlex
-import signal
 from collections.abc import Iterator
 from contextlib import ExitStack
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -25,11 +25,11 @@ from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.raw_nats import NoRespondersError
-from tests.support.routed_nodes import RoutedNodes
 from tests.support.server_process import SIGTERM_STATUS, ServerProcess
-from tests.support.three_nodes import ThreeNodes
+from tests.support.three_nodes import ClusterNode, ThreeNodes
 
 NODES = ("node-1", "node-2", "node-3")
+ROUTE_PORTS = {name: free_port() for name in NODES}
 LOGIN = "router:p%40ss-w0rd"
 DEADLINE_S = 30.0
 
@@ -46,12 +46,31 @@ def compose_commands() -> dict[str, list[str]]:
     return {name: shlex.split(str(one["command"])) for name, one in nodes.items()}
 
 
+def routed(commands: dict[str, list[str]]) -> ThreeNodes:
+    """Nodes that run these command lines, with free loopback ports, and temporary directories in place of /data.
+
+    Addresses in `-routes` must name nodes by their ID.
+    """
+    nodes = ThreeNodes(tuple(commands), cluster_id="test-cluster", nats=NatsProcess())  # that one is never started
+
+    def local(node: ClusterNode, before: str, word: str) -> str:
+        if before in ("-cluster", "-routes"):
+            own = node.name if before == "-cluster" else ""
+            return re.sub(r"(?<=[/@])([\w.-]+):\d+", lambda host: f"{HOST}:{ROUTE_PORTS[own or host[1]]}", word)
+        return str(free_port()) if before in ("-m", "-p") else re.sub(r"^/data\b", str(node.home), word)
+
+    for name, words in commands.items():
+        nodes[name].nats_url = None
+        nodes[name].options = tuple(local(nodes[name], *pair) for pair in pairwise(["", *words]))
+    return nodes
+
+
 @pytest.fixture
-def nodes(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RoutedNodes]:
+def nodes(request: pytest.FixtureRequest) -> Iterator[ThreeNodes]:
     """Three nodes whose routes require credentials. The fixture's parameter, if any, is an additional option."""
     more = [request.param] if hasattr(request, "param") else []
     commands = {node: [*COMMAND.format(node=node, login=LOGIN).split(), *more] for node in NODES}
-    with RoutedNodes(commands, tmp_path, data="/data") as running:
+    with routed(commands) as running:
         yield running
 
 
@@ -92,13 +111,13 @@ def child_command_lines(server: ServerProcess) -> list[str]:
 
 
 @pytest.mark.asyncio
-async def test_nodes_with_their_own_nats_servers_outlive_the_leader(nodes: RoutedNodes) -> None:
+async def test_nodes_with_their_own_nats_servers_outlive_the_leader(nodes: ThreeNodes) -> None:
     """O102, O103, O414: messages published at one NATS server are delivered at another.
 
     This still holds after the leader dies together with its embedded NATS server.
     """
-    leader, term = await asyncio.to_thread(nodes.wait_leader)
-    here, there = (server for name, server in nodes.servers.items() if name != leader)
+    leader = await asyncio.to_thread(nodes.wait_leader)
+    here, there = (node for node in nodes.nodes.values() if node is not leader)
     before, after = ([b"%b %d" % (word, number) for number in range(20)] for word in (b"before", b"after"))
     async with (
         await connect(here, "publisher") as publisher,
@@ -107,17 +126,17 @@ async def test_nodes_with_their_own_nats_servers_outlive_the_leader(nodes: Route
         subscription = await subscriber.subscribe("orders", start=pb.First, durable_name="d")
         await publish(publisher, before)
         await received(subscription, before)
-        await asyncio.to_thread(nodes.servers[leader].kill)
+        await asyncio.to_thread(leader.kill)
         await publish(publisher, after)
         await received(subscription, before + after)
         fresh = [message.sequence for message in subscription.received if not message.redelivered]
         assert fresh == sorted(set(fresh))
-    successor, term = await asyncio.to_thread(nodes.wait_leader, after_term=term)
-    nodes.servers[leader].spawn()
-    await asyncio.to_thread(nodes.servers[leader].wait_for_log, "Recovered 1 channel(s)")
-    await asyncio.to_thread(nodes.servers[successor].kill)
-    await asyncio.to_thread(nodes.wait_leader, after_term=term)
-    async with await connect(nodes.servers[leader], "late") as late:
+    successor = await asyncio.to_thread(nodes.wait_leader)
+    leader.spawn()
+    await asyncio.to_thread(leader.wait_for_log, "Recovered 1 channel(s)")
+    await asyncio.to_thread(successor.kill)
+    await asyncio.to_thread(nodes.wait_leader)
+    async with await connect(leader, "late") as late:
         everything = await late.subscribe("orders", start=pb.First)
         await received(everything, before + after)
 
@@ -150,40 +169,37 @@ async def test_nodes_at_external_nats_servers_outlive_one_of_these_and_the_leade
 
 
 @pytest.mark.parametrize("nodes", ["-DV"], indirect=True)
-def test_login_of_routes_is_in_no_command_line_and_no_log(nodes: RoutedNodes) -> None:
+def test_login_of_routes_is_in_no_command_line_and_no_log(nodes: ThreeNodes) -> None:
     """O115: the NATS server gets it in a file, and neither it nor we print it, even when everything is traced."""
-    nodes.wait_leader()
-    lines = [line for server in nodes.servers.values() for line in child_command_lines(server)]
+    lines = [line for server in nodes.nodes.values() for line in child_command_lines(server)]
     assert any("nats-server" in line for line in lines)
-    shown = "\n".join([*lines, nodes.log])
+    shown = "\n".join([*lines, *(node.log for node in nodes.running)])
     assert "Route connection created" in shown
     for secret in ("p%40ss-w0rd", "p@ss-w0rd"):
         assert secret not in shown
 
 
-def test_route_without_the_login_is_refused(nodes: RoutedNodes) -> None:
+def test_route_without_the_login_is_refused(nodes: ThreeNodes) -> None:
     """O103: a route without the credentials is refused, whatever its cluster ID."""
-    nodes.wait_leader()
-    options = ("-cluster", "nats://127.0.0.1:-1", "-routes", f"nats://{HOST}:{nodes.route_ports['node-1']}")
+    options = ("-cluster", "nats://127.0.0.1:-1", "-routes", f"nats://{HOST}:{ROUTE_PORTS['node-1']}")
     stranger = ServerProcess(store="MEMORY", cluster_id="other", options=options)
     try:
         stranger.spawn()
-        nodes.servers["node-1"].wait_for_log("authentication error")
+        nodes["node-1"].wait_for_log("authentication error")
     finally:
         stranger.kill()
         stranger.remove()
 
 
 @pytest.mark.asyncio
-async def test_compose_file_makes_a_cluster(tmp_path: Path) -> None:
+async def test_compose_file_makes_a_cluster() -> None:
     """The commands of docker-compose.yml start, form a cluster, serve clients and stop gracefully.
 
     Only the ports and directories differ.
     """
-    with RoutedNodes(compose_commands(), tmp_path, data="/data") as nodes:
-        await asyncio.to_thread(nodes.wait_leader)
+    with routed(compose_commands()) as nodes:
         data = [b"%d" % number for number in range(5)]
-        first, *_, last = nodes.servers.values()
+        first, *_, last = nodes.nodes.values()
         async with (
             await connect(first, "publisher") as publisher,
             await connect(last, "subscriber") as subscriber,
@@ -192,26 +208,26 @@ async def test_compose_file_makes_a_cluster(tmp_path: Path) -> None:
             await publish(publisher, data)
             await received(subscription, data)
         for name in NODES:
-            assert (tmp_path / name / "store").is_dir()
-            assert (tmp_path / name / "log").is_dir()
-        assert await asyncio.to_thread(nodes.stop) == [SIGTERM_STATUS] * 3
+            assert (nodes[name].home / "store").is_dir()
+            assert (nodes[name].home / "log").is_dir()
+        assert [await asyncio.to_thread(node.stop) for node in nodes.running] == [SIGTERM_STATUS] * 3
 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("nodes", ["-allow_data_requests"], indirect=True)
-async def test_operators_go_on_at_the_next_leader(nodes: RoutedNodes) -> None:
+async def test_operators_go_on_at_the_next_leader(nodes: ThreeNodes) -> None:
     """O583: a change survives the loss of the leader and its NATS server.
 
     A command that is given several URLs needs only one to be reachable.
     """
-    leader, _ = await asyncio.to_thread(nodes.wait_leader)
-    dying, (other, third) = nodes.servers[leader], (one for name, one in nodes.servers.items() if name != leader)
+    other, third = nodes.followers()
+    dying = nodes.wait_leader()
     async with await connect(other, "me") as client:
         await publish(client, [b"x"])
     async with connected((dying.url,), Security()) as link:
         data = DataLink(link, "test-cluster")
         (channel,) = (await data.request(ReadChannels(channel="orders"))).channels
-        os.kill(dying.pid, signal.SIGSTOP)  # so that the request dies with it
+        dying.pause()  # so that the request dies with it
         changing = asyncio.create_task(data.request(DeleteChannel(channel="orders", id=channel.id)))
         await asyncio.sleep(0)  # the task writes
         await link.connection.barrier()

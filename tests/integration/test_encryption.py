@@ -214,7 +214,7 @@ async def test_cluster_of_different_keys(tmp_path: Path) -> None:
                 await publish(nodes.url, last + 1, last + 20, cluster_id=CLUSTER_ID)
                 last += 20
                 node.spawn()
-                await asyncio.to_thread(node.wait_for, "done restoring from snapshot")
+                await asyncio.to_thread(node.wait_for_log, "done restoring from snapshot")
 
             await replace(first)
             assert files_with(first.home) == files_with(leader.home) == []

@@ -23,9 +23,10 @@ from tests.support.databases import created
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import fetch, page
 from tests.support.ports import HOST, free_port, is_served, wait_served
+from tests.support.processes import START_TIMEOUT_S
 from tests.support.raw_client import ClientIdentity, RawClient
 from tests.support.raw_nats import NoRespondersError, RawNats
-from tests.support.server_process import READY_TEXT, REPOSITORY, START_TIMEOUT_S, ServerProcess, StoreType
+from tests.support.server_process import READY_TEXT, REPOSITORY, ServerProcess, StoreType
 
 PAUSING: Final = """
 import json, sys

@@ -234,7 +234,7 @@ def nodes():
 
 def monitor(node: ClusterNode) -> str:
     """Return the monitoring address of a node."""
-    return f"http://{node.wait_for('Starting http monitor on ').rpartition(' ')[2]}"
+    return f"http://{node.wait_for_log('Starting http monitor on ').rpartition(' ')[2]}"
 
 
 @pytest.mark.asyncio

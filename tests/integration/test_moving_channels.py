@@ -20,30 +20,25 @@ from tests.support.load import Worker, id_of, read_channel
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes, bad_lines
+from tests.support.three_nodes import NO_QUORUM, PATIENT, ThreeNodes, bad_lines
 
 CLUSTER_ID = "shared"
 GROUPS = {"eu": ("orders.>",), "us": ("stock",)}
 
 
 @pytest.fixture(scope="module")
-def provoked() -> list[str]:
-    """Log lines, with their timestamps, that a test has caused on purpose."""
-    return []
-
-
-@pytest.fixture(scope="module")
-def groups(tmp_path_factory: pytest.TempPathFactory, provoked: list[str]) -> Iterator[dict[str, ThreeNodes]]:
+def groups(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, ThreeNodes]]:
     """Two cluster groups on one NATS server."""
     folder = tmp_path_factory.mktemp("groups")
     with ExitStack() as running:
         nats = running.enter_context(NatsProcess())
         found = {
-            name: running.enter_context(group_of(nats, folder, name, channels)) for name, channels in GROUPS.items()
+            name: running.enter_context(group_of(nats, folder, name, channels, PATIENT))
+            for name, channels in GROUPS.items()
         }
         yield found
         for group in found.values():
-            assert bad_lines(group.nodes.values(), allowed=provoked) == []
+            assert bad_lines(group.nodes.values()) == []
 
 
 def command(url: str, *names: str, to: str, run: Callable[..., Done] = in_process) -> Done:
@@ -158,7 +153,7 @@ def test_refused_by_another(groups: dict[str, ThreeNodes], names: str) -> None:
         client.connect(eu.url, names, CLUSTER_ID)
         publish_all(client, channel, "one")
         other = pool.submit(command, eu.url, channel, to="nobody", run=stan_admin)
-        eu.wait_leader().wait_for(f'"{channel}", "to": "nobody"')
+        eu.wait_leader().wait_for_log(f'"{channel}", "to": "nobody"')
         move(eu.url, channel, to="us")
         assert other.result().err == 'stan-admin: group "nobody" does not answer\n'
 
@@ -170,13 +165,14 @@ def test_taken_back(groups: dict[str, ThreeNodes], names: str) -> None:
         client.connect(eu.url, names, CLUSTER_ID)
         publish_all(client, channel, "one")
         first = pool.submit(command, eu.url, channel, to="nobody", run=stan_admin)
-        eu.wait_leader().wait_for(f'"{channel}", "to": "nobody"')
+        eu.wait_leader().wait_for_log(f'"{channel}", "to": "nobody"')
         move(eu.url, channel, to="eu")
         assert first.result().err == "stan-admin: the move was cancelled\n"
         move(eu.url, channel, to="us")
 
 
-def test_nodes_that_were_away(groups: dict[str, ThreeNodes], names: str, provoked: list[str]) -> None:
+@pytest.mark.may_log(NO_QUORUM)
+def test_nodes_that_were_away(groups: dict[str, ThreeNodes], names: str) -> None:
     """O476: a node that missed a channel move can start.
 
     After a restart of all nodes, each channel stays in its cluster group.
@@ -195,7 +191,7 @@ def test_nodes_that_were_away(groups: dict[str, ThreeNodes], names: str, provoke
         for node in eu.nodes.values():
             if node is not leader:
                 node.stop()
-        provoked.append(leader.wait_for("no majority confirms this leader", since=since))
+        leader.wait_for_log("no majority confirms this leader", since=since)
         leader.stop()
         for node in eu.nodes.values():
             node.spawn()

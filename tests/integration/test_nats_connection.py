@@ -257,7 +257,7 @@ async def test_revoked_login_is_tried_again_for_ever() -> None:
     with NatsProcess(port=port, options=("--user", "u", "--pass", "p")):
         await recorder.connection.connect()
     with NatsProcess(port=port, options=("--user", "u", "--pass", "other")) as process:
-        refused = asyncio.to_thread(process._log.wait_for, "authentication error", timeout_s=20.0)
+        refused = asyncio.to_thread(process.wait_for_log, "authentication error", timeout_s=20.0)
         await refused
         assert not recorder.connection.is_connected
     with NatsProcess(port=port, options=("--user", "u", "--pass", "p")):

@@ -125,7 +125,7 @@ def nodes() -> Iterator[ThreeNodes]:
 
 def target(node: ClusterNode) -> str:
     """`host:port` of a node's monitoring."""
-    return node.wait_for("Starting http monitor on ").rpartition(" ")[2]
+    return node.wait_for_log("Starting http monitor on ").rpartition(" ")[2]
 
 
 @contextmanager

@@ -259,7 +259,7 @@ async def test_nodes_of_a_cluster_adopt_limits(tmp_path: Path) -> None:
             path.write_text("streaming { limits { max_msgs: 3 } }")
             for node in nodes.running:
                 os.kill(node.pid, signal.SIGHUP)
-                node.wait_for("STREAM: Reloaded: limits")
+                node.wait_for_log("STREAM: Reloaded: limits")
             leader.stop()
             nodes.wait_leader(other_than=leader)
             subscription = await client.subscribe("foo", start=pb.First)
@@ -278,11 +278,11 @@ def test_nodes_with_other_limits_than_their_leader(tmp_path: Path) -> None:
         path.write_text("streaming { limits { max_age: '2h' } }")
         changed, unchanged = nodes.followers()
         os.kill(changed.pid, signal.SIGHUP)
-        changed.wait_for("STREAM: Reloaded: limits")
+        changed.wait_for_log("STREAM: Reloaded: limits")
         leader.kill()
         successor = nodes.wait_leader(other_than=leader)
         other = changed if successor is unchanged else unchanged
-        line = successor.wait_for("this leader's limits differ from those of ")
+        line = successor.wait_for_log("this leader's limits differ from those of ")
         assert f'"{other.node_id}"' in line  # and perhaps the former leader, whose death is not noticed yet
 
 
@@ -298,9 +298,9 @@ async def test_a_successor_with_another_age_than_the_dead_leader(tmp_path: Path)
             leader = nodes.wait_leader()
             for node in nodes.followers():
                 os.kill(node.pid, signal.SIGHUP)
-                node.wait_for("STREAM: Reloaded: limits")
+                node.wait_for_log("STREAM: Reloaded: limits")
             leader.kill()
-            line = nodes.wait_leader(other_than=leader).wait_for("differ from the previous leader")
+            line = nodes.wait_leader(other_than=leader).wait_for_log("differ from the previous leader")
             assert line.endswith(' "foo" has max_age=2h0m0s instead of 1h0m0s')
 
 

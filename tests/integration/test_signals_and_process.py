@@ -23,15 +23,8 @@ from tests.conformance.steps import Clients, publish_numbered, settle
 from tests.support.nats_process import NatsProcess, nats_server_binary
 from tests.support.pages import fetch
 from tests.support.ports import HOST, POLL_S, free_port, is_served, wait_served
-from tests.support.server_process import (
-    INTERPRETER,
-    READY_TEXT,
-    REPOSITORY,
-    SIGTERM_STATUS,
-    START_TIMEOUT_S,
-    STOP_TIMEOUT_S,
-    ServerProcess,
-)
+from tests.support.processes import START_TIMEOUT_S, STOP_TIMEOUT_S
+from tests.support.server_process import INTERPRETER, READY_TEXT, REPOSITORY, SIGTERM_STATUS, ServerProcess
 
 SEND = "import sys; from server.cli.signal_command import run; sys.exit(run(sys.argv[1]))"
 

@@ -160,7 +160,7 @@ async def test_cluster_of_files_and_databases() -> None:
                 await publish(nodes.url, last + 1, last + 20, cluster_id=CLUSTER_ID)
                 last += 20
                 node.spawn()
-                await asyncio.to_thread(node.wait_for, "done restoring from snapshot")
+                await asyncio.to_thread(node.wait_for_log, "done restoring from snapshot")
                 await all_follow(nodes, client.nats)
                 await lead(nodes, client, lost)
                 await read(nodes.url, last, cluster_id=CLUSTER_ID)

@@ -358,7 +358,7 @@ def test_nodes_with_different_stores(names: str) -> None:
             publish_all(client, names, f"without-{node_id}")
             node.options = (*node.options[:-6], *sql_options(driver, created(driver)))
             node.spawn()
-            node.wait_for("done restoring from snapshot")
+            node.wait_for_log("done restoring from snapshot")
             nodes.wait_until(lambda name=node_id: has_become_member(nodes, name), "the node as a member")
         leader = nodes.wait_leader()
         leader.stop()

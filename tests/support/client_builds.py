@@ -193,7 +193,7 @@ def _tool(name: str) -> str:
 
 def _cached(name: str, content: bytes, build: Callable[[Path], None]) -> Path:
     """Return the directory built from `content`. It is built once, even if several test processes request it."""
-    default = Path(tempfile.gettempdir()) / f"streaming-test-clients-{os.getuid()}"
+    default = f"/tmp/streaming-test-clients-{os.getuid()}"  # not TMPDIR, which tools/check removes
     cache = Path(os.environ.get(CACHE_VARIABLE, default))
     cache.mkdir(mode=0o700, parents=True, exist_ok=True)
     folder = cache / f"{name}-{hashlib.sha256(content).hexdigest()[:16]}"

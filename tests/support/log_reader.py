@@ -2,33 +2,41 @@
 
 import threading
 import time
+from dataclasses import dataclass
 from typing import IO
 
 
-class LogWaitError(Exception):
-    """The awaited string did not appear. `text` is the string, and `log` is the complete output."""
+class WaitError(Exception):
+    """An awaited event did not occur. The message names the event, and ends with the output in `log`."""
 
-    def __init__(self, text: str, reason: str, log: str) -> None:
-        super().__init__(f"no line with {text!r} in the log: {reason}\n--- log ---\n{log}")
-        self.text, self.reason, self.log = text, reason, log
+    def __init__(self, what: str, log: str) -> None:
+        super().__init__(f"{what}\n--- log ---\n{log[-20_000:]}")
+        self.log = log
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    """One line of output and when it was read, monotonic nanoseconds."""
+
+    at_ns: int
+    text: str
 
 
 class LogReader:
     """Reads `stream` to its end in a thread; the stream belongs to the reader and is closed by it."""
 
     def __init__(self, stream: IO[str]) -> None:
+        self.records: list[Line] = []
+        self.ended_ns: int | None = None
         self._stream = stream
-        self._lines: list[str] = []
-        self._ended = False
         self._changed = threading.Condition()
         self._thread = threading.Thread(target=self._read, name="log-reader", daemon=True)
         self._thread.start()
 
     @property
     def lines(self) -> list[str]:
-        """A copy of the lines so far, without line ends."""
-        with self._changed:
-            return list(self._lines)
+        """The lines so far, without line ends."""
+        return [line.text for line in self.records]
 
     @property
     def text(self) -> str:
@@ -36,21 +44,19 @@ class LogReader:
         return "\n".join(self.lines)
 
     def wait_for(self, text: str, *, timeout_s: float, start: int = 0) -> str:
-        """The first line from index `start` on that contains `text`; raises LogWaitError at the deadline or the end."""
+        """The first line from index `start` on that contains `text`; raises WaitError at the deadline or the end."""
         deadline = time.monotonic() + timeout_s
-        position = start
         with self._changed:
             while True:
-                for line in self._lines[position:]:
-                    if text in line:
-                        return line
-                position = max(start, len(self._lines))
-                if self._ended:
-                    raise LogWaitError(text, "the process closed its output", "\n".join(self._lines))
-                remaining_s = deadline - time.monotonic()
-                if remaining_s <= 0:
-                    raise LogWaitError(text, f"nothing within {timeout_s} s", "\n".join(self._lines))
-                self._changed.wait(remaining_s)
+                for line in self.records[start:]:
+                    if text in line.text:
+                        return line.text
+                start = max(start, len(self.records))
+                if self.ended_ns is not None:
+                    raise WaitError(f"no line with {text!r} before the process closed its output", self.text)
+                if time.monotonic() >= deadline:
+                    raise WaitError(f"no line with {text!r} within {timeout_s} s", self.text)
+                self._changed.wait(deadline - time.monotonic())
 
     def join(self, timeout_s: float) -> None:
         """Waits for the end of the output."""
@@ -60,8 +66,8 @@ class LogReader:
         with self._stream:
             for line in self._stream:
                 with self._changed:
-                    self._lines.append(line.rstrip("\n"))
+                    self.records.append(Line(time.monotonic_ns(), line.rstrip("\n")))
                     self._changed.notify_all()
         with self._changed:
-            self._ended = True
+            self.ended_ns = time.monotonic_ns()
             self._changed.notify_all()

@@ -4,11 +4,9 @@ import fcntl
 import os
 import random
 import socket
-import tempfile
 import threading
 import time
 from functools import cache
-from pathlib import Path
 
 HOST = "127.0.0.1"
 POLL_S = 0.01
@@ -41,7 +39,7 @@ def _reserve(port: int) -> bool:
 @cache
 def _reservations() -> int:
     """The lock file, which has one byte per port. It stays open, because closing it would release the locks."""
-    path = Path(tempfile.gettempdir()) / f"streaming-test-ports-{os.getuid()}"
+    path = f"/tmp/streaming-test-ports-{os.getuid()}"  # not TMPDIR, which differs between runs that share the ports
     return os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
 

@@ -1,7 +1,6 @@
 """Runs this server as a real process on free ports: start, kill -9, restart on the same directory, and shutdown."""
 
 import shutil
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
@@ -12,9 +11,8 @@ from typing import Literal, Self
 
 from server.broker.delivery.watchdog import STUCK_TEXT
 from server.runtime.loop_timing import BLOCKED_TEXT
-from tests.support.log_reader import LogReader
 from tests.support.ports import HOST, free_port, wait_served
-from tests.support.warm_python import WarmProcess
+from tests.support.processes import START_TIMEOUT_S, STOP_TIMEOUT_S, LoggedProcess
 
 READY_TEXT = "Streaming Server is ready"
 """O211: the line at the end of a start."""
@@ -22,8 +20,6 @@ READY_TEXT = "Streaming Server is ready"
 SIGTERM_STATUS = 143
 """O225: the exit status of a graceful shutdown by SIGTERM."""
 
-START_TIMEOUT_S = 30.0
-STOP_TIMEOUT_S = 20.0
 REPOSITORY = Path(__file__).resolve().parents[2]
 
 INTERPRETER = (sys.executable, "-m", "server")
@@ -32,7 +28,7 @@ INTERPRETER = (sys.executable, "-m", "server")
 StoreType = Literal["FILE", "MEMORY", "SQL"]
 
 
-class ServerProcess:
+class ServerProcess(LoggedProcess):
     """One server, whose cluster ID, directory and ports stay the same across restarts.
 
     Without `nats_url`, the server starts its own nats-server on `port`. With it, the server uses that NATS server
@@ -53,6 +49,7 @@ class ServerProcess:
         command: Sequence[str] = (),
         environment: Mapping[str, str] | None = None,
     ) -> None:
+        super().__init__("server")
         self._owns_directory = directory is None
         self.directory = directory if directory is not None else Path(tempfile.mkdtemp(prefix="streaming-test-"))
         self.store = store
@@ -63,9 +60,6 @@ class ServerProcess:
         self.options = tuple(options)
         self.command = tuple(command)
         self.environment = environment
-        self._process: subprocess.Popen[str] | WarmProcess | None = None
-        self._log: LogReader | None = None
-        self._earlier_logs: list[str] = []
 
     def __enter__(self) -> Self:
         try:
@@ -94,35 +88,8 @@ class ServerProcess:
         assert self.monitoring_port is not None
         return f"http://{HOST}:{self.monitoring_port}"
 
-    @property
-    def pid(self) -> int:
-        """Process id of the running server."""
-        assert self._process is not None
-        return self._process.pid
-
-    @property
-    def is_running(self) -> bool:
-        """Whether the process is running. It is also False after the process has exited by itself."""
-        return self._process is not None and self._process.poll() is None
-
-    @property
-    def log(self) -> str:
-        """All output, including that of the processes before a restart."""
-        current = self._log.text if self._log is not None else ""
-        return "\n".join([*self._earlier_logs, current])
-
-    def mark(self) -> int:
-        """The current end position of the running process's log."""
-        assert self._log is not None
-        return len(self._log.lines)
-
-    def wait_for_log(self, text: str, *, since: int = 0, timeout_s: float = START_TIMEOUT_S) -> str:
-        """The first line of the current process with `text`, from a `mark` on; raises LogWaitError at the deadline."""
-        assert self._log is not None
-        return self._log.wait_for(text, timeout_s=timeout_s, start=since)
-
     def start(self) -> None:
-        """Starts the process and returns when it is ready; raises LogWaitError with its output if it is not in time."""
+        """Starts the process and returns when it is ready; raises WaitError with its output if it is not in time."""
         self.spawn()
         self.wait_ready()
 
@@ -139,23 +106,11 @@ class ServerProcess:
 
     def spawn(self) -> None:
         """Starts the process without waiting."""
-        assert self._process is None
         words = [*self.arguments(), *self.options]
         if self.command:
-            self._process = subprocess.Popen(
-                [*self.command, *words],
-                cwd=REPOSITORY,
-                env=self.environment,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                text=True,
-                errors="replace",
-            )
+            self.execute([*self.command, *words], environment=self.environment, directory=REPOSITORY)
         else:
-            self._process = WarmProcess("server", words, environment=self.environment)
-        assert self._process.stdout is not None
-        self._log = LogReader(self._process.stdout)
+            self.fork_server(words, environment=self.environment)
 
     @contextmanager
     def spawned(self) -> Iterator[Self]:
@@ -170,46 +125,18 @@ class ServerProcess:
 
     def wait_ready(self, *, timeout_s: float = START_TIMEOUT_S) -> None:
         """Waits for the ready line; a process that does not print it in time is killed."""
-        assert self._log is not None
         try:
-            self._log.wait_for(READY_TEXT, timeout_s=timeout_s)
+            self.wait_for_log(READY_TEXT, timeout_s=timeout_s)
         except BaseException:
             self.kill()
             raise
 
-    def wait_end(self, timeout_s: float = START_TIMEOUT_S) -> int:
-        """Wait for the process to exit by itself, and return its exit status. Raises TimeoutExpired."""
-        assert self._process is not None
-        status = self._process.wait(timeout_s)
-        self._finish()
-        return status
-
     def kill(self) -> None:
         """Send SIGKILL, and wait until the process has exited and its nats-server has released the port (O119)."""
-        if self._process is None:
-            return
-        self._process.kill()
-        self._process.wait(STOP_TIMEOUT_S)
-        if self.nats_url is None:
+        had_nats = self._process is not None and self.nats_url is None
+        super().kill()
+        if had_nats:
             wait_served(self.port, served=False, timeout_s=STOP_TIMEOUT_S)
-        self._finish()
-
-    def stop(self) -> int | None:
-        """Send SIGTERM and return the exit status, or None if the server was not running.
-
-        The status is SIGTERM_STATUS after a graceful shutdown. A server that hangs is killed, and TimeoutExpired is
-        raised.
-        """
-        if self._process is None:
-            return None
-        self._process.terminate()
-        try:
-            status = self._process.wait(STOP_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            self.kill()
-            raise
-        self._finish()
-        return status
 
     def restart(self) -> None:
         """Kill -9, then a start on the same directory and ports."""
@@ -222,12 +149,5 @@ class ServerProcess:
         if self._owns_directory:
             shutil.rmtree(self.directory, ignore_errors=True)
 
-    def _finish(self) -> None:
-        """Save the exited process's log. The join has a timeout, because a child may briefly keep the pipe open."""
-        assert self._log is not None
-        self._log.join(STOP_TIMEOUT_S)
-        text = self._log.text
-        self._earlier_logs.append(text)
-        self._log = None
-        self._process = None
-        assert [line for line in text.splitlines() if STUCK_TEXT in line or BLOCKED_TEXT in line] == []
+    def _ended(self) -> None:
+        assert [line for line in self.lines if STUCK_TEXT in line or BLOCKED_TEXT in line] == []

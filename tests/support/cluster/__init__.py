@@ -1,6 +1,6 @@
 """Three streaming nodes as real processes under faults: networks, disks, processes, load, checks and rounds.
 
 Read in this order: `capabilities` (what this machine allows), `namespaces` and `link_faults`, `disks` and `damage`,
-`processes`, `node`, `cluster`; then `sessions`, `publishers`, `receivers` and `load`; the checks `leadership`
+`node`, `base`, `cluster`; then `sessions`, `publishers`, `receivers` and `load`; the checks `leadership`
 and `offline`; last `faults` and `rounds`. `tools/cluster_campaign.py` runs many rounds.
 """

@@ -41,7 +41,7 @@ def keep(
     for node in nodes:
         node.server.kill()
         for process in (node.server, node.nats):
-            lines = "".join(f"{_seconds(line.at_ns)} {line.text}\n" for line in process.lines)
+            lines = "".join(f"{_seconds(line.at_ns)} {line.text}\n" for line in process.records)
             (folder / f"{process.name}.log").write_text(lines)
         for directory in node.directories:
             if directory.exists():

@@ -5,23 +5,23 @@
 
 import os
 import shutil
-import threading
+import subprocess
 import time
-from collections.abc import Callable, Sequence
-from types import TracebackType
-from typing import Final, Self
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
 
 from tests.support.cluster import capabilities, disks, namespaces
+from tests.support.cluster.base import ClusterBase
 from tests.support.cluster.capabilities import Capability
 from tests.support.cluster.disks import Disk, ImageDisk, PlainDisk
-from tests.support.cluster.leadership import Leadership, NodeLog, leaderships, leads_since
+from tests.support.cluster.leadership import Leadership, NodeLog, leaderships
 from tests.support.cluster.link_faults import LinkFaults
 from tests.support.cluster.namespaces import Loopback, Network
 from tests.support.cluster.node import Node, NodeSettings
-from tests.support.cluster.processes import ProcessWaitError
+from tests.support.log_reader import WaitError
 
 NODES: Final = ("a", "b", "c")
-LEADER_TIMEOUT_S: Final = 30.0
 
 REPLACE_AFTER_S: Final = 2.0
 """A node with damaged files is replaced by an empty one if it exits within this many seconds of starting."""
@@ -30,12 +30,8 @@ HEAL_RESTARTS: Final = 3
 """The number of times that `heal` restarts a node that exits by itself."""
 
 
-class NoLeaderError(Exception):
-    """There is no leader. The message contains the end of each node's log."""
-
-
-class Cluster:
-    """Nodes by name. Use it as a context manager, or call `start` and `close`.
+class Cluster(ClusterBase[Node]):
+    """Nodes that each have their own network namespace, nats-server and disk, so that faults can hit them.
 
     With `beside`, this is a second cluster group on the machines of that cluster, which must be started before this one
     and closed after it.
@@ -49,13 +45,12 @@ class Cluster:
         beside: "Cluster | None" = None,
     ) -> None:
         self.settings = settings or NodeSettings(clustered=len(names) > 1)
-        self.changed = threading.Condition() if beside is None else beside.changed
         self.directory = disks.run_directory()
         self.wall_offset_ns = time.time_ns() - time.monotonic_ns()
         self.network: Network | Loopback
         self.links: LinkFaults | None = None
         """None where partitions are not available (`capabilities.missing` has the reason)."""
-        self.nodes: dict[str, Node] = {}
+        self.nodes = {}
         if beside is not None:
             self.network, self.links = beside.network, beside.links
             self.nodes = {name: self._make_node(name, beside=node) for name, node in beside.nodes.items()}
@@ -75,19 +70,6 @@ class Cluster:
         except BaseException:
             self.close()
             raise
-
-    def __enter__(self) -> Self:
-        try:
-            self.start()
-        except BaseException:
-            self.close()
-            raise
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
 
     @property
     def urls(self) -> tuple[str, ...]:
@@ -116,44 +98,10 @@ class Cluster:
         self.network.close()
         shutil.rmtree(self.directory, ignore_errors=True)
 
-    # ---- the leader
-
-    def find_leader(self) -> Node | None:
-        """The running node that most recently became leader and has not lost the leadership, according to the logs."""
-        since = {
-            name: moment
-            for name, node in self.nodes.items()
-            if node.server.is_running and (moment := leads_since(node.server.current_lines())) is not None
-        }
-        return self.nodes[max(since, key=lambda name: since[name])] if since else None
-
-    def leader(self, timeout_s: float = LEADER_TIMEOUT_S, *, other_than: Node | None = None) -> Node:
-        """Wait for a leader, other than the given node if one is given. Raises NoLeaderError."""
-        found: list[Node] = []
-
-        def is_there() -> bool:
-            leader = self.find_leader()
-            found[:] = [leader] if leader is not None and leader is not other_than else []
-            return bool(found)
-
-        self.wait(is_there, timeout_s)
-        if not found:
-            ends = "\n".join(f"--- {name}\n" + "\n".join(n.server.texts()[-15:]) for name, n in self.nodes.items())
-            raise NoLeaderError(f"no leader within {timeout_s} s\n{ends}")
-        return found[0]
-
-    def followers(self) -> list[Node]:
-        """The nodes that do not lead, by the logs, dead ones included."""
-        leader = self.find_leader()
-        return [node for node in self.nodes.values() if node is not leader]
-
-    def wait(self, condition: Callable[[], bool], timeout_s: float) -> bool:
-        """Wait for `condition` and return whether it held in time. It is evaluated when a node logs a line or exits."""
-        with self.changed:
-            return self.changed.wait_for(condition, timeout_s)
-
     def leaderships(self) -> list[Leadership]:
         """Every leadership so far, by the logs."""
+        for node in self.nodes.values():
+            node.server.collect()
         now_ns = time.monotonic_ns()
         offset_ns = None if self.settings.is_clock_faked else self.wall_offset_ns
         return [
@@ -161,7 +109,7 @@ class Cluster:
             for name, node in self.nodes.items()
             for one in leaderships(
                 name,
-                NodeLog(list(node.server.lines), node.server.runs, node.server.pauses),
+                NodeLog(node.server.records, node.server.runs, node.server.pauses),
                 now_ns=now_ns,
                 wall_offset_ns=offset_ns,
             )
@@ -187,7 +135,7 @@ class Cluster:
         """Undo every fault and start all stopped nodes. Return one line for each additional repair that was needed.
 
         A node with damaged files that does not start is replaced by an empty one, as an operator would do. Raises
-        ProcessWaitError if an undamaged node does not stay up.
+        WaitError if an undamaged node does not stay up.
         """
         if self.links is not None:
             self.links.heal()
@@ -211,7 +159,7 @@ class Cluster:
             node.server.collect()
             node.nats.collect()
         return [
-            f"{process.name} ended by itself with status {run.status}: {self._last_words(process.texts())}"
+            f"{process.name} ended by itself with status {run.status}: {self._last_words(process.log.splitlines())}"
             for node in self.nodes.values()
             for process in (node.server, node.nats)
             for run in process.runs
@@ -226,14 +174,16 @@ class Cluster:
             node.server.collect()
             try:
                 node.start()
-            except ProcessWaitError:
+            except WaitError:
                 if not node.is_damaged:
                     raise
-            if node.is_damaged and node.server.wait_ended(REPLACE_AFTER_S):
-                node.empty()
-                done.append(f"{node.name} did not start with damaged files and was replaced by an empty node")
+            if node.is_damaged:
+                with suppress(subprocess.TimeoutExpired):
+                    node.server.wait_end(REPLACE_AFTER_S)
+                    node.empty()
+                    done.append(f"{node.name} did not start with damaged files and was replaced by an empty node")
         else:
-            raise ProcessWaitError(node.server.name, f"does not stay up in {HEAL_RESTARTS} starts", node.server.texts())
+            raise WaitError(f"{node.server.name} does not stay up in {HEAL_RESTARTS} starts", node.server.log)
         return done
 
     def _make_node(self, name: str, *, beside: Node | None = None) -> Node:
@@ -243,7 +193,6 @@ class Cluster:
             disk=self._make_disk(name) if beside is None else beside.disk,
             directory=self.directory,
             settings=self.settings,
-            changed=self.changed,
             beside=beside,
         )
 

@@ -356,7 +356,7 @@ def starve(scene: Scene) -> Steps:
 
 def kill_leader(scene: Scene) -> Steps:
     """F17: kill -9 of the leader, measuring how long no publish is acked."""
-    leader = scene.cluster.leader()
+    leader = scene.cluster.wait_leader()
     killed_ns = time.monotonic_ns()
     leader.kill()
     scene.call(scene.load.wait_acked(killed_ns), timeout_s=CLIENTS_TIMEOUT_S)

@@ -11,8 +11,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from tests.support.cluster.processes import Line, Run
 from tests.support.history import Violation
+from tests.support.log_reader import Line
+from tests.support.processes import Run
 
 BECAME_TEXT: Final = "server became leader, performing leader promotion actions"
 LEADS_TEXT: Final = "finished leader promotion actions"
@@ -53,14 +54,14 @@ class NodeLog:
     pauses: Sequence[tuple[int, int | None]]
 
 
-def leads_since(lines: Sequence[Line]) -> int | None:
-    """The time at which the process that logged these lines became leader, or None if it is not the leader now."""
+def leads_in(lines: Sequence[str]) -> int:
+    """The term in which the process that logged these lines leads, or 0. A standalone server leads in term 1."""
     for line in reversed(lines):
-        if LOST_TEXT in line.text:
-            return None
-        if LEADS_TEXT in line.text or READY_TEXT in line.text:
-            return line.at_ns
-    return None
+        if LOST_TEXT in line:
+            return 0
+        if LEADS_TEXT in line:
+            return _term(line) or 1
+    return int(any(READY_TEXT in line for line in lines))
 
 
 def leaderships(node: str, log: NodeLog, *, now_ns: int, wall_offset_ns: int | None) -> list[Leadership]:

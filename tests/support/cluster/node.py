@@ -9,7 +9,6 @@ import os
 import shutil
 import struct
 import sys
-import threading
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,11 +16,11 @@ from typing import Final
 
 from server.nats.embedded.binary import find
 from tests.support.client_builds import shared_library
-from tests.support.cluster import churn
+from tests.support.cluster import churn, leadership
 from tests.support.cluster.call_faults import CallFaults
 from tests.support.cluster.disks import Disk
 from tests.support.cluster.namespaces import Place
-from tests.support.cluster.processes import LoggedProcess
+from tests.support.processes import LoggedProcess
 
 REPOSITORY: Final = Path(__file__).resolve().parents[3]
 
@@ -31,9 +30,6 @@ STARTED_TEXT: Final = "Message store is"
 
 SIGTERM_STATUS: Final = 143
 """O225: the exit status of a graceful shutdown by SIGTERM."""
-
-NATS_START_TIMEOUT_S: Final = 20.0
-START_TIMEOUT_S: Final = 30.0
 
 ROUTE_PING_S: Final = 2
 """A route that is unresponsive for twice this many seconds is reconnected. Otherwise TCP backoff would delay it."""
@@ -74,7 +70,6 @@ class Node:
         disk: Disk,
         directory: Path,
         settings: NodeSettings,
-        changed: threading.Condition,
         beside: "Node | None" = None,
     ) -> None:
         self.name = place.node
@@ -85,8 +80,8 @@ class Node:
         self.settings = settings
         self.suffix = f"-{settings.group}" if settings.group else ""
         """The suffix for names that must differ between the nodes of one machine."""
-        self.nats = LoggedProcess(f"nats-{self.name}", changed) if beside is None else beside.nats
-        self.server = LoggedProcess(f"server-{self.name}{self.suffix}", changed)
+        self.nats = LoggedProcess(f"nats-{self.name}") if beside is None else beside.nats
+        self.server = LoggedProcess(f"server-{self.name}{self.suffix}")
         self.machine: list[Node] = [] if beside is None else beside.machine
         """The nodes that share nats-server and disk, this one included."""
         self.machine.append(self)
@@ -100,6 +95,11 @@ class Node:
         self._nats_file = directory / f"nats-{self.name}.conf"
         self._clock_file = directory / f"clock-{self.name}"
         self._channels_file = directory / f"channels-{self.name}{self.suffix}.conf"
+
+    @property
+    def leads_in(self) -> int:
+        """The term in which this node leads, or 0. A paused leader still counts, so that further faults can hit it."""
+        return leadership.leads_in(self.server.lines) if self.server.is_running else 0
 
     @property
     def data_directory(self) -> Path:
@@ -121,8 +121,10 @@ class Node:
     def start_nats(self) -> None:
         """Returns when it accepts clients."""
         self._nats_file.write_text(self._nats_configuration())
-        self.nats.spawn([*self.place.prefix, str(find()), "-c", str(self._nats_file)], directory=self._nats_file.parent)
-        self.nats.wait_for_line(NATS_READY_TEXT, timeout_s=NATS_START_TIMEOUT_S)
+        self.nats.execute(
+            [*self.place.prefix, str(find()), "-c", str(self._nats_file)], directory=self._nats_file.parent
+        )
+        self.nats.wait_for_log(NATS_READY_TEXT)
 
     def _nats_configuration(self) -> str:
         place = self.place
@@ -147,20 +149,20 @@ class Node:
         """Starts the streaming server without waiting."""
         if self.settings.is_clock_faked:
             command = [*self.place.prefix, sys.executable, "-m", "server", *self._words()]
-            self.server.spawn(command, environment=self._environment(), directory=REPOSITORY)
+            self.server.execute(command, environment=self._environment(), directory=REPOSITORY)
         else:
-            self.server.spawn_server(self._words(), namespace=self.place.namespace)
+            self.server.fork_server(self._words(), namespace=self.place.namespace)
         if self.is_damaged:
             self.server.expect_end()
 
     def start(self) -> None:
-        """Starts the streaming server; returns when it has opened its store. Raises ProcessWaitError."""
+        """Starts the streaming server; returns when it has opened its store. Raises WaitError."""
         self.spawn()
         self.wait_started()
 
     def wait_started(self) -> None:
-        """Returns when the store is open; raises ProcessWaitError."""
-        self.server.wait_for_line(STARTED_TEXT, timeout_s=START_TIMEOUT_S)
+        """Returns when the store is open; raises WaitError."""
+        self.server.wait_for_log(STARTED_TEXT)
 
     def kill(self) -> None:
         """Kill -9 of the streaming server."""

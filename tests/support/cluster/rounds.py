@@ -20,15 +20,15 @@ from server.runtime.loop_timing import BLOCKED_TEXT
 from store.store import Store
 from tests.support.cluster import artefacts, capabilities, churn, crowd, leadership, offline
 from tests.support.cluster.client_loop import ClientLoop
-from tests.support.cluster.cluster import NODES, Cluster, NoLeaderError
+from tests.support.cluster.cluster import NODES, Cluster
 from tests.support.cluster.faults import FAULTS
 from tests.support.cluster.leadership import CLUSTER
 from tests.support.cluster.load import CHANNELS, DRAIN_S, Load, LoadSettings
 from tests.support.cluster.node import Node, NodeSettings
-from tests.support.cluster.processes import ProcessWaitError
 from tests.support.cluster.publishers import UNKNOWN_CLIENT_TEXT
 from tests.support.cluster.scene import Scene
 from tests.support.history import Calm, Conditions, Outcome, Violation, check
+from tests.support.log_reader import WaitError
 from tests.support.store_digest import digest
 
 HEAL_BOUND_S: Final = 20.0
@@ -160,7 +160,7 @@ class _Round:
             result.kills = sum(cluster.kills for cluster in self._clusters)
             result.terms = sum(len({one.term for one in cluster.leaderships()}) for cluster in self._clusters)
             result.moves = sum(len(mover.moves) for mover in self._load.movers)
-            texts = [text for node in self._nodes() for text in node.server.texts()]
+            texts = [text for node in self._nodes() for text in node.server.log.splitlines()]
             result.compactions = sum(churn.FINISHED_TEXT in text for text in texts)
             result.interrupted_compactions = sum(churn.STARTED_TEXT in text for text in texts) - result.compactions
             result.seconds = time.monotonic() - started
@@ -184,7 +184,7 @@ class _Round:
             self._break_things()
             self._rest(self._settings.quiet_s)
             self._finish()
-        except (NoLeaderError, ProcessWaitError, GeneratorError) as error:
+        except (WaitError, GeneratorError) as error:
             self._violate("R19", str(error))
         except TimeoutError as error:
             self._violate("R19", f"{self._timeline[-1][1]}: clients were not answered: {error!r}")
@@ -196,7 +196,7 @@ class _Round:
         for cluster in self._clusters:
             cluster.start()
         for cluster in self._clusters:
-            cluster.leader()
+            cluster.wait_leader()
         self._loop.call(self._load.start(), timeout_s=CLIENTS_TIMEOUT_S)
         self._await_service(time.monotonic_ns())
         groups = [cluster.settings.group for cluster in self._clusters]
@@ -374,7 +374,7 @@ class _Round:
         for node in self._nodes():
             bad = [
                 text
-                for text in node.server.texts()
+                for text in node.server.log.splitlines()
                 if STUCK_TEXT in text or BLOCKED_TEXT in text or text.startswith("Traceback")
             ]
             if bad:

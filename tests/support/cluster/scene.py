@@ -9,8 +9,8 @@ from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.load import Load
 from tests.support.cluster.node import Node
-from tests.support.cluster.processes import ProcessWaitError
 from tests.support.history import Violation
+from tests.support.log_reader import WaitError
 
 T = TypeVar("T")
 
@@ -74,7 +74,7 @@ class Scene:
             return f"{node.name} is up"
         try:
             node.start()
-        except ProcessWaitError:
+        except WaitError:
             if not node.is_damaged:
                 raise
             return f"{node.name} does not start with damaged files"

@@ -11,9 +11,10 @@ from server.protocol import stan_pb2 as pb
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
 from tests.support.cluster.client_loop import ClientLoop
-from tests.support.cluster.cluster import Cluster, NoLeaderError
+from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.namespaces import NAMESPACE_DIRECTORY
 from tests.support.cluster.node import SIGTERM_STATUS, NodeSettings
+from tests.support.log_reader import WaitError
 from tests.support.raw_client import RawClient
 
 needs_images = pytest.mark.skipif(
@@ -58,12 +59,12 @@ async def read(url: str, client_id: str, count: int) -> list[bytes]:
 
 def test_killed_server_is_the_leader_again_after_healing(cluster: Cluster, loop: ClientLoop) -> None:
     """F1: acked messages survive; the death is counted and is no unexpected one."""
-    node = cluster.leader()
+    node = cluster.wait_leader()
     loop.call(publish(cluster.urls[0], "one", 20), timeout_s=TIMEOUT_S)
     node.kill()
     assert cluster.find_leader() is None
     cluster.heal()
-    assert cluster.leader() is node
+    assert cluster.wait_leader() is node
     assert len(loop.call(read(cluster.urls[0], "two", 20), timeout_s=TIMEOUT_S)) == 20
     assert (cluster.kills, cluster.unexpected_ends()) == (1, [])
     assert node.server.stop() == SIGTERM_STATUS
@@ -72,11 +73,11 @@ def test_killed_server_is_the_leader_again_after_healing(cluster: Cluster, loop:
 @needs_images
 def test_power_cut_keeps_what_was_acked(cluster: Cluster, loop: ClientLoop) -> None:
     """F9, R8: an ack says that the message was synced."""
-    cluster.leader()
+    cluster.wait_leader()
     loop.call(publish(cluster.urls[0], "one", 50), timeout_s=TIMEOUT_S)
     cluster.power_cut(list(cluster.nodes.values()))
     cluster.heal()
-    cluster.leader()
+    cluster.wait_leader()
     assert len(loop.call(read(cluster.urls[0], "two", 50), timeout_s=TIMEOUT_S)) == 50
     assert cluster.unexpected_ends() == []
 
@@ -86,60 +87,60 @@ def test_groups_on_one_machine_lose_power_together() -> None:
     """Each has a server and files of its own there."""
     eu, us = (NodeSettings(group=group, channels=(group,)) for group in ("eu", "us"))
     with Cluster(["a"], eu) as first, Cluster(["a"], us, beside=first) as second:
-        one, other = first.leader(), second.leader()
+        one, other = first.wait_leader(), second.wait_leader()
         first.power_cut([one])
         assert not other.server.is_running
         for cluster in (first, second):
             cluster.heal()
-        assert (first.leader(), second.leader()) == (one, other)
+        assert (first.wait_leader(), second.wait_leader()) == (one, other)
         assert (first.kills, second.kills) == (1, 1)
         assert first.unexpected_ends() == second.unexpected_ends() == []
 
 
 def test_server_that_ends_by_itself_is_told(cluster: Cluster) -> None:
     """R19: nobody killed it, no fault explains it."""
-    node = cluster.leader()
+    node = cluster.wait_leader()
     subprocess.run(["kill", "-KILL", str(node.server.pid)], check=True)
-    assert node.server.wait_ended(TIMEOUT_S)
+    assert node.server.wait_end() == -9
     (text,) = cluster.unexpected_ends()
     assert text.startswith("server-a ended by itself with status -9")
 
 
 def test_damaged_node_that_does_not_start_is_replaced(cluster: Cluster) -> None:
     """F11: the harness replaces the node as an operator would, and reports that it did."""
-    node = cluster.leader()
+    node = cluster.wait_leader()
     node.kill()
     for file in node.data_directory.rglob("*.segment"):
         file.unlink()
     node.is_damaged = True
     assert cluster.heal() == ["a did not start with damaged files and was replaced by an empty node"]
-    assert cluster.leader() is node
+    assert cluster.wait_leader() is node
     assert cluster.unexpected_ends() == []
 
 
 def test_no_leader_is_an_error_with_the_logs(cluster: Cluster) -> None:
     """Waiting for a leader ends at its deadline."""
-    cluster.leader().kill()
-    with pytest.raises(NoLeaderError, match=r"no leader within 0.1 s\n--- a"):
-        cluster.leader(0.1)
+    cluster.wait_leader().kill()
+    with pytest.raises(WaitError, match=r"(?s)within 0.1 s: a leader.*--- server-a"):
+        cluster.wait_leader(timeout_s=0.1)
 
 
 @needs_clock
 def test_wall_clock_of_the_servers_jumps() -> None:
     """F12: the stamps of the log jump by an hour while time goes on."""
     with Cluster(["a"], NodeSettings(clustered=False, is_clock_faked=True)) as cluster:
-        node = cluster.leader()
-        hour_before = node.server.current_lines()[-1].text.split()[2][:2]
+        node = cluster.wait_leader()
+        hour_before = node.server.lines[-1].split()[2][:2]
         node.set_clock(3600)
         node.server.stop()
-        assert any(line.text.split()[2][:2] != hour_before for line in node.server.current_lines()[-5:])
+        assert any(line.split()[2][:2] != hour_before for line in node.server.lines[-5:])
 
 
 def test_closed_cluster_leaves_nothing() -> None:
     """No process, no directory, no mount, no namespace."""
     cluster = Cluster(["a"])
     cluster.start()
-    node = cluster.leader()
+    node = cluster.wait_leader()
     pids = [node.server.pid, node.nats.pid]
     cluster.close()
     assert not any(Path(f"/proc/{pid}").exists() for pid in pids)

@@ -17,10 +17,11 @@ from tests.support.cluster.leadership import (
     check,
     check_changes,
     leaderships,
-    leads_since,
+    leads_in,
     moment_of,
 )
-from tests.support.cluster.processes import Line, Run
+from tests.support.log_reader import Line
+from tests.support.processes import Run
 
 S = 1_000_000_000
 
@@ -73,9 +74,9 @@ def test_leaderships_of_earlier_runs_end_with_their_run() -> None:
 
 def test_current_leader_is_known_from_its_last_line() -> None:
     """A standalone server leads when it is ready (O211)."""
-    assert leads_since(lines(LEADS_TEXT, READY_TEXT)) == 2 * S
-    assert leads_since(lines(LEADS_TEXT, LOST_TEXT)) is None
-    assert leads_since(lines("something else")) is None
+    assert leads_in([f"{LEADS_TEXT} term=2", READY_TEXT]) == 2
+    assert leads_in([READY_TEXT]) == 1
+    assert leads_in([f"{LEADS_TEXT} term=2", READY_TEXT, LOST_TEXT]) == leads_in(["something else"]) == 0
 
 
 def test_stamp_of_a_line_counts_more_than_its_arrival() -> None:

@@ -3,7 +3,6 @@
 import os
 import signal
 import sys
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,7 +11,8 @@ import pytest
 from tests.support.cluster import capabilities
 from tests.support.cluster.call_faults import CallFaults
 from tests.support.cluster.capabilities import Capability
-from tests.support.cluster.processes import LoggedProcess, ProcessWaitError
+from tests.support.log_reader import WaitError
+from tests.support.processes import LoggedProcess
 
 CALLS_MISSING = capabilities.missing().get(Capability.CALL_FAULTS)
 needs_strace = pytest.mark.skipif(CALLS_MISSING is not None, reason=f"strace: {CALLS_MISSING}")
@@ -44,41 +44,41 @@ while True:
 @pytest.fixture
 def process() -> Iterator[LoggedProcess]:
     """Not started."""
-    made = LoggedProcess("child", threading.Condition())
+    made = LoggedProcess("child")
     yield made
     made.kill()
 
 
 def start(process: LoggedProcess, script: str, *arguments: str) -> None:
     """Returns when it says so."""
-    process.spawn([sys.executable, "-c", script, *arguments], directory=Path.cwd())
-    process.wait_for_line("ready", timeout_s=10)
+    process.execute([sys.executable, "-c", script, *arguments])
+    process.wait_for_log("ready")
 
 
 def test_end_by_itself_is_told_from_one_of_ours(process: LoggedProcess) -> None:
     """A process that ends without being told to is unexpected; status and lines stay over a restart."""
     start(process, "print('ready')\nraise SystemExit(7)")
-    assert process.wait_ended(10)
+    assert process.wait_end() == 7
     assert (process.runs[0].status, process.runs[0].is_expected_end) == (7, False)
     start(process, WAIT)
     process.kill()
     assert (process.runs[1].status, process.runs[1].is_expected_end) == (-signal.SIGKILL, True)
-    assert process.texts() == ["ready", "ready"]
-    assert [line.text for line in process.current_lines()] == ["ready"]
+    assert process.log == "ready\nready"
+    assert process.lines == ["ready"]
 
 
 def test_waiting_ends_with_the_process(process: LoggedProcess) -> None:
     """Waiting for a line of output stops when the process exits."""
     start(process, "print('ready')")
-    with pytest.raises(ProcessWaitError, match="before it ended"):
-        process.wait_for_line("never", timeout_s=60)
+    with pytest.raises(WaitError, match="closed its output"):
+        process.wait_for_log("never", timeout_s=60)
 
 
 def test_waiting_has_a_deadline(process: LoggedProcess) -> None:
     """A line that does not come is an error with the log in it."""
     start(process, WAIT)
-    with pytest.raises(ProcessWaitError, match=r"within 0.05 s[\s\S]*ready"):
-        process.wait_for_line("never", timeout_s=0.05)
+    with pytest.raises(WaitError, match=r"within 0.05 s[\s\S]*ready"):
+        process.wait_for_log("never", timeout_s=0.05)
 
 
 def test_paused_process_is_stopped_until_resumed(process: LoggedProcess) -> None:
@@ -96,9 +96,9 @@ def test_paused_process_is_stopped_until_resumed(process: LoggedProcess) -> None
 
 def test_process_that_does_not_end_is_killed(process: LoggedProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     """A stop that hangs is an error, and nothing is left."""
-    monkeypatch.setattr("tests.support.cluster.processes.END_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("tests.support.processes.STOP_TIMEOUT_S", 0.2)
     start(process, STUBBORN)
-    with pytest.raises(ProcessWaitError, match="after SIGTERM"):
+    with pytest.raises(WaitError, match="after SIGTERM"):
         process.stop()
     assert not process.is_running
 
@@ -119,9 +119,9 @@ def test_calls_fail_and_take_long_until_detached(process: LoggedProcess, tmp_pat
     start(process, SYNC_ON_SIGNAL, str(tmp_path / "file"))
 
     def sync() -> str:
-        seen = len(process.current_lines())
+        seen = process.mark()
         os.kill(process.pid, signal.SIGUSR1)
-        return process.wait_for_line("ed ", timeout_s=10, start=seen).text
+        return process.wait_for_log("ed ", since=seen)
 
     try:
         faults.fail(process.pid, ("fsync",), "EIO")

@@ -1,10 +1,11 @@
 """Data written by several releases of the original is imported completely. Skipped if that data is not available.
 
-The data is in `shared/original`, in a directory above the checkout. It consists of archives and `expected.json`, which
+The environment variable TEST_ORIGINAL_DATA names the directory with that data: archives, and `expected.json`, which
 lists what must be served.
 """
 
 import json
+import os
 import tarfile
 from pathlib import Path
 
@@ -13,13 +14,13 @@ import pytest
 from server.storage.migrate.importing import examine, import_data
 from server.storage.migrate.source import ReadOptions, opened
 from store.errors import EncryptedSourceError
-from tests.support.server_process import REPOSITORY
 from tests.unit.server.storage.migrate.test_importing import QUIET, imported
 
-FOLDER = next((one for parent in REPOSITORY.parents if (one := parent / "shared/original").is_dir()), Path())
+FOLDER = Path(os.environ["TEST_ORIGINAL_DATA"]) if os.environ.get("TEST_ORIGINAL_DATA") else None
+if FOLDER is None:
+    pytest.skip("TEST_ORIGINAL_DATA is not set", allow_module_level=True)
 ARCHIVES = {path.name.removesuffix(".tar.xz"): path for path in sorted(FOLDER.glob("v*.tar.xz"))}
-
-pytestmark = pytest.mark.skipif(not ARCHIVES, reason="nothing that the original has written is here")
+assert ARCHIVES, f"no archives in {FOLDER}"
 
 
 def extracted(name, directory):

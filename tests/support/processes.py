@@ -1,0 +1,204 @@
+"""Runs a restartable process: starts, signals and pauses it, and keeps the output and the outcome of every run."""
+
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from tests.support.log_reader import Line, LogReader, WaitError
+from tests.support.warm_python import WarmProcess
+
+START_TIMEOUT_S: Final = 30.0
+STOP_TIMEOUT_S: Final = 20.0
+POLL_S: Final = 0.01
+
+
+@dataclass(slots=True)
+class Run:
+    """One process from start to end. `first_line` is the index of its first line; `ended_ns` None while it lives."""
+
+    pid: int
+    first_line: int
+    started_ns: int
+    ended_ns: int | None = None
+    status: int | None = None
+    is_expected_end: bool = False
+    """Whether the test stopped the process, or declared that a fault may stop it."""
+
+
+class LoggedProcess:
+    """A program that can run several times, one run after the other. All times are monotonic nanoseconds."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.runs: list[Run] = []
+        self.pauses: list[tuple[int, int | None]] = []
+        """The times of each SIGSTOP and its SIGCONT, which is None while the process is paused."""
+        self._process: subprocess.Popen[str] | WarmProcess | None = None
+        """The latest process, until its exit has been collected."""
+        self._readers: list[LogReader] = []
+
+    @property
+    def pid(self) -> int:
+        """The ID of the latest process."""
+        return self.runs[-1].pid
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the process is running. It is also False after the process has exited by itself."""
+        process = self._process  # another thread may be stopping it
+        return process is not None and process.poll() is None
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether it is stopped by SIGSTOP."""
+        return bool(self.pauses) and self.pauses[-1][1] is None
+
+    @property
+    def records(self) -> list[Line]:
+        """The output of all runs, with arrival times."""
+        return [line for reader in self._readers for line in reader.records]
+
+    @property
+    def log(self) -> str:
+        """The output of all runs."""
+        return "\n".join(reader.text for reader in self._readers)
+
+    @property
+    def lines(self) -> list[str]:
+        """The output of the latest run."""
+        return self._readers[-1].lines if self._readers else []
+
+    def mark(self) -> int:
+        """The current end position of `lines`."""
+        return len(self.lines)
+
+    def wait_for_log(self, text: str, *, since: int = 0, timeout_s: float = START_TIMEOUT_S) -> str:
+        """Return the first line of the latest run that contains `text`, from a `mark` on. Raises WaitError."""
+        return self._readers[-1].wait_for(text, timeout_s=timeout_s, start=since)
+
+    def execute(
+        self, command: Sequence[str], *, environment: Mapping[str, str] | None = None, directory: Path | None = None
+    ) -> None:
+        """Start a command without waiting for it."""
+        self._begin(
+            lambda: subprocess.Popen(
+                command,
+                cwd=directory,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+                errors="replace",
+            )
+        )
+
+    def fork_server(
+        self, words: Sequence[str], *, environment: Mapping[str, str] | None = None, namespace: str = ""
+    ) -> None:
+        """Start the streaming server as a `WarmProcess`, in a network namespace unless its name is empty."""
+        self._begin(lambda: WarmProcess("server", words, environment=environment, namespace=namespace))
+
+    def _begin(self, start: Callable[[], subprocess.Popen[str] | WarmProcess]) -> None:
+        self.collect()
+        assert self._process is None, self.name
+        process = start()
+        assert process.stdout is not None
+        self.runs.append(Run(process.pid, len(self.records), time.monotonic_ns()))
+        self._readers.append(LogReader(process.stdout))
+        self._process = process  # last, so that no other thread takes the previous run's lines for this one's
+
+    def expect_end(self) -> None:
+        """Allow the current process to exit by itself, because the fault that is starting may cause that."""
+        if self.runs:
+            self.runs[-1].is_expected_end = True
+
+    def kill(self) -> None:
+        """Send SIGKILL and wait for the process to exit."""
+        self._end(signal.SIGKILL)
+
+    def stop(self) -> int | None:
+        """Send SIGTERM and return the exit status, or None if there was no process.
+
+        A process that hangs is killed, and WaitError is raised.
+        """
+        try:
+            return self._end(signal.SIGTERM)
+        except subprocess.TimeoutExpired:
+            self.kill()
+            raise WaitError(f"{self.name} is still running {STOP_TIMEOUT_S} s after SIGTERM", self.log) from None
+
+    def _end(self, number: signal.Signals) -> int | None:
+        if self._process is None:
+            return None
+        if self.is_running:
+            self.expect_end()
+        self._process.send_signal(number)
+        if number is not signal.SIGKILL:
+            self.resume()
+        return self.wait_end(STOP_TIMEOUT_S)
+
+    def wait_end(self, timeout_s: float = START_TIMEOUT_S) -> int | None:
+        """Wait for the process to exit, and return its exit status. Raises TimeoutExpired."""
+        if self._process is not None:
+            self._process.wait(timeout_s)
+        self.collect()
+        return self.runs[-1].status
+
+    def collect(self) -> None:
+        """Record the exit of the process, if it has exited and that is not recorded yet."""
+        if self._process is None or self._process.poll() is None:
+            return
+        self._readers[-1].join(STOP_TIMEOUT_S)  # a child may briefly keep the pipe open
+        self.runs[-1].status = self._process.returncode
+        self.runs[-1].ended_ns = self._readers[-1].ended_ns or time.monotonic_ns()
+        self._process = None
+        self.resume()
+        self._ended()
+
+    def _ended(self) -> None:
+        """Let a subclass check a run that has just been collected."""
+
+    def pause(self) -> None:
+        """Send SIGSTOP. The process does nothing, and its sockets stay open."""
+        if self.is_running and not self.is_paused:
+            self.pauses.append((time.monotonic_ns(), None))
+            os.kill(self.pid, signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """Send SIGCONT if the process is paused."""
+        if self.is_paused:
+            if self.is_running:
+                os.kill(self.pid, signal.SIGCONT)
+            self.pauses[-1] = (self.pauses[-1][0], time.monotonic_ns())
+
+    def memory_bytes(self) -> int:
+        """Resident memory of the running process; 0 when it is not running."""
+        return self._from_proc(lambda path: int((path / "statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE"))
+
+    def open_files(self) -> int:
+        """Open descriptors of the running process; 0 when it is not running."""
+        return self._from_proc(lambda path: sum(1 for _ in (path / "fd").iterdir()))
+
+    def _from_proc(self, look: Callable[[Path], int]) -> int:
+        try:
+            return look(Path(f"/proc/{self.pid}")) if self.is_running else 0
+        except (FileNotFoundError, ProcessLookupError):
+            return 0  # it has just exited
+
+
+def wait_until(
+    condition: Callable[[], object], what: str, *processes: LoggedProcess, timeout_s: float = START_TIMEOUT_S
+) -> None:
+    """Poll until `condition` holds. At the deadline, raise WaitError with the end of the logs of `processes`."""
+    deadline = time.monotonic() + timeout_s
+    while not condition():
+        if time.monotonic() > deadline:
+            ends = (line for one in processes for line in (f"--- {one.name}", *one.lines[-25:]))
+            raise WaitError(f"not within {timeout_s} s: {what}", "\n".join(ends))
+        time.sleep(POLL_S)
