@@ -14,6 +14,7 @@ from raft.peers.frame import FrameKind, decode_frame
 from raft.peers.wire import decode
 from server.protocol import stan_pb2 as pb
 from store.store import Store
+from tests.conformance.steps import POLL_S
 from tests.support.cluster.offline import StoppedNode, compare
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST
@@ -92,7 +93,7 @@ async def _wait_followers(nodes: ThreeNodes, nats: RawNats, leader: ClusterNode)
 
     sid = nats.subscribe(f"_STAN.raft.{nodes.cluster_id}.{leader.node_id}", heard)
     while missing and leader.leads_in:
-        await nats.flush()
+        await asyncio.sleep(POLL_S)
     nats.unsubscribe(sid)
 
 
@@ -174,7 +175,7 @@ class Publisher:
             while len(self.acked) < wanted:
                 assert self._task is not None
                 assert not self._task.done()
-                await self._client.nats.flush()
+                await asyncio.sleep(POLL_S)
 
     async def _run(self) -> None:
         number = 0

@@ -42,18 +42,6 @@ def limited_server() -> Iterator[ServerProcess]:
 
 
 @pytest.fixture(scope="session")
-def aging_server() -> Iterator[ServerProcess]:
-    """A server that keeps messages for one second (B328)."""
-    yield from run_server(ServerProcess(options=("-ma", "1s", "-mc", "0")))
-
-
-@pytest.fixture(scope="session")
-def probing_server() -> Iterator[ServerProcess]:
-    """A server with quick heartbeats and two failures allowed (B341)."""
-    yield from run_server(ServerProcess(options=("-hbi", "500ms", "-hbt", "500ms", "-hbf", "2", "-mc", "0")))
-
-
-@pytest.fixture(scope="session")
 def nats_process() -> Iterator[NatsProcess]:
     """A NATS server that outlives the streaming servers that use it with option -ns."""
     with NatsProcess() as process:

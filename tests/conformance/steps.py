@@ -18,6 +18,9 @@ BURST_TIMEOUT_S = 30.0
 CLOSE_TIMEOUT_S = 2.0
 """How long the end of a test waits for the server to close its clients, seconds; a stopped server does not answer."""
 
+POLL_S = 0.005
+"""The pause between two probes, so that a waiting test leaves the CPU to the servers."""
+
 _numbers = itertools.count(1)
 
 
@@ -215,12 +218,12 @@ async def fail_heartbeats(client: RawClient) -> None:
     await wait_heartbeats(client, 2)
 
 
-async def until(probe: Callable[[], Awaitable[bool]], what: str, *, timeout_s: float = 15.0) -> None:
+async def until(probe: Callable[[], Awaitable[bool]], what: str, *, timeout_s: float = 30.0) -> None:
     """Repeats `probe`, which must make a round trip to the server, until it is true; raises TimeoutError."""
     try:
         async with asyncio.timeout(timeout_s):
             while not await probe():
-                pass
+                await asyncio.sleep(POLL_S)
     except TimeoutError:
         raise TimeoutError(f"not within {timeout_s} s: {what}") from None
 

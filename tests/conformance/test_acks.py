@@ -4,6 +4,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import marks, new_name, publish_numbered, settle, start_ticks
+from tests.conformance.virtual_time import in_virtual_time
 from tests.support.leader_harness import leading
 from tests.support.raw_client import RawClient, RawSubscription
 
@@ -116,7 +117,7 @@ async def test_acks_are_never_answered(client: RawClient, channel: str) -> None:
     assert (subscription.sequences, answers) == ([1, 2, 3, 4], [])
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_acked_message_does_not_come_again(client: RawClient, channel: str) -> None:
     """B250, B270: an ack after a redelivery stops further redeliveries.
 
@@ -131,7 +132,7 @@ async def test_acked_message_does_not_come_again(client: RawClient, channel: str
     assert marks(await subscription.take(2)) == [(3, False, 0), (2, True, 3)]
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_acks_do_not_move_other_deadlines(client: RawClient, channel: str) -> None:
     """B251: an unacked message comes again in its time although its neighbours are acked all the while."""
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)

@@ -9,6 +9,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, ask, ask_close, ask_connect, listen, new_name, settle
+from tests.conformance.virtual_time import in_virtual_time
 from tests.support.raw_client import ClientIdentity, RawClient
 from tests.support.raw_nats import RawNats
 
@@ -192,7 +193,7 @@ async def test_client_id_of_a_living_client_is_refused(client: RawClient, client
     assert (await client.publish(channel, b"x")).error == ""
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_silent_client_is_replaced(client: RawClient, clients: Clients, channel: str) -> None:
     """B50, B54: no answer to the probe; the new one gets the id, the old one is unregistered with its subscriptions."""
     old_subscription = await client.subscribe(channel)
@@ -209,7 +210,7 @@ async def test_silent_client_is_replaced(client: RawClient, clients: Clients, ch
     assert old_subscription.received == []
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_durable_is_kept_over_a_replacement(client: RawClient, clients: Clients, channel: str) -> None:
     """B50: the new client resumes the durable of the old one at once."""
     durable = await client.subscribe(channel, durable_name="d", auto_ack=False)
@@ -226,7 +227,7 @@ async def test_durable_is_kept_over_a_replacement(client: RawClient, clients: Cl
     assert (message.sequence, message.redelivered) == (2, True)
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_vanished_client_is_replaced_before_a_silent_one(clients: Clients) -> None:
     """B51: "no responders" ends the probe at once, before a probe that has to wait for its timeout."""
     silent, vanished, nats = await clients.connect(), await clients.connect(), await clients.nats()
@@ -241,7 +242,7 @@ async def test_vanished_client_is_replaced_before_a_silent_one(clients: Clients)
     assert order == [("vanished", ""), ("silent", "")]
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_probe_delays_nobody_else(clients: Clients) -> None:
     """B52: during a probe the same id is refused at once, and other ids connect without delay."""
     silent, nats = await clients.connect(), await clients.nats()

@@ -6,6 +6,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, accepted, marks, new_name, payloads, publish_numbered, settle
+from tests.conformance.virtual_time import in_virtual_time
 from tests.support.raw_client import ClientIdentity, RawClient, RawSubscription
 from tests.support.server_process import ServerProcess
 
@@ -127,7 +128,7 @@ async def test_removed_messages_are_skipped(limited_server: ServerProcess, chann
         assert (await subscription.take(7))[-1].sequence == 13
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_message_lost_on_the_way_comes_again(clients: Clients, channel: str) -> None:
     """B237: a client that was briefly disconnected receives the message after the ack wait, flagged."""
     client = await clients.connect()
@@ -142,7 +143,7 @@ async def test_message_lost_on_the_way_comes_again(clients: Clients, channel: st
     assert marks(await again.take(1)) == [(3, False, 0)]
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_message_redelivered_to_one_is_new_to_another(client: RawClient, channel: str) -> None:
     """B243: flag and count are per subscription."""
     first = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
@@ -152,7 +153,7 @@ async def test_message_redelivered_to_one_is_new_to_another(client: RawClient, c
     assert marks(await second.take(1)) == [(1, False, 0)]
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_delivery_and_timers_stop_with_the_subscription(client: RawClient, channel: str) -> None:
     """B239: pending messages of ended subscriptions do not come again, while those of others do."""
     ended = [await client.subscribe(channel, ack_wait_s=1, auto_ack=False) for _ in range(2)]

@@ -6,6 +6,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, marks, new_name, publish_numbered, settle
+from tests.conformance.virtual_time import in_virtual_time
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.server_process import ServerProcess
 
@@ -105,7 +106,7 @@ async def test_resume_ignores_max_in_flight_for_pending(client: RawClient, chann
     assert resumed.sequences == [1, 2, 3, 4, 5, 6]
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_resume_takes_ack_wait_and_inbox_of_the_request(client: RawClient, channel: str) -> None:
     """B283: replaced by the request; the rhythm of redelivery is the new one, and nothing goes to the old inbox."""
     old = await durable_with_pending(client, channel, acked=0, pending=1, ack_wait_s=1000)
@@ -129,7 +130,7 @@ async def test_old_ack_inbox_is_dead(client: RawClient, channel: str) -> None:
     assert again.sequences == [1]
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_offline_durable_gets_nothing(client: RawClient, channel: str) -> None:
     """B282: neither new messages nor redeliveries reach the old inbox."""
     durable = await durable_with_pending(client, channel, acked=0, pending=2, ack_wait_s=1)

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from tests.conformance.steps import Clients, is_probe, listen, marks, new_name, publish_numbered, settle, start_ticks
+from tests.conformance.virtual_time import in_virtual_time, logged
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import ClientIdentity, RawClient, RawSubscription
 from tests.support.raw_nats import NatsMessage
@@ -45,14 +46,15 @@ class Heart:
         self._changed.set()
 
 
-async def wait_timed_out(server: ServerProcess, client: RawClient) -> None:
+async def wait_timed_out(caplog: pytest.LogCaptureFixture, client: RawClient) -> None:
     """O216: wait until the server logs that it closed the client for missed heartbeats."""
-    text = f"[Client:{client.identity.client_id}] Timed out on heartbeats"
-    await asyncio.to_thread(server.wait_for_log, text, timeout_s=CLOSED_TIMEOUT_S)
+    await logged(caplog, f"[Client:{client.identity.client_id}] Timed out on heartbeats")
 
 
-@pytest.mark.asyncio
-async def test_failing_clients_are_closed_and_healthy_ones_stay(probing_server: ServerProcess, channel: str) -> None:
+@in_virtual_time("-hbi", "500ms", "-hbt", "500ms", "-hbf", "2")
+async def test_failing_clients_are_closed_and_healthy_ones_stay(
+    clients: Clients, channel: str, caplog: pytest.LogCaptureFixture
+) -> None:
     """B8, B73, B340-B342, B345, B347, O216: a client is closed after three consecutive failures.
 
     A success resets the count.
@@ -60,108 +62,102 @@ async def test_failing_clients_are_closed_and_healthy_ones_stay(probing_server: 
     A client that never pings stays. A vanished client ("no responders") is closed before a silent one: the wait for its
     answers is skipped.
     """
-    async with Clients(probing_server.url) as clients:
-        identity = ClientIdentity(new_name("client"), ping_interval_s=1, ping_max_out=1)
-        healthy = await clients.connect(identity=identity)
-        heartbeats = listen(healthy.nats, healthy.identity.heartbeat_inbox)
-        silent, vanished, moody = await clients.connect(), await clients.connect(), await clients.connect()
-        silent_heart, moody_heart = Heart(silent), Heart(moody, False, False, True, False, False, True)
-        subscription = await silent.subscribe(channel)
-        durable = await silent.subscribe(channel, durable_name="d", auto_ack=False)
-        await publish_numbered(healthy, channel, 2)
-        await durable.wait_count(2)
-        await vanished.nats.close()
-        order: list[str] = []
+    identity = ClientIdentity(new_name("client"), ping_interval_s=1, ping_max_out=1)
+    healthy = await clients.connect(identity=identity)
+    heartbeats = listen(healthy.nats, healthy.identity.heartbeat_inbox)
+    silent, vanished, moody = await clients.connect(), await clients.connect(), await clients.connect()
+    silent_heart, moody_heart = Heart(silent), Heart(moody, False, False, True, False, False, True)
+    subscription = await silent.subscribe(channel)
+    durable = await silent.subscribe(channel, durable_name="d", auto_ack=False)
+    await publish_numbered(healthy, channel, 2)
+    await durable.wait_count(2)
+    await vanished.nats.close()
+    order: list[str] = []
 
-        async def timed_out(name: str, client: RawClient) -> None:
-            await wait_timed_out(probing_server, client)
-            order.append(name)
+    async def timed_out(name: str, client: RawClient) -> None:
+        await wait_timed_out(caplog, client)
+        order.append(name)
 
-        await asyncio.gather(timed_out("silent", silent), timed_out("vanished", vanished))
-        assert order == ["vanished", "silent"]
-        assert len(silent_heart.beats) == 3
-        assert (await silent.ping()).error == REPLACED
-        assert (await silent.publish(channel, b"x")).error == "stan: invalid publish request"
-        assert (await silent.subscribe(channel)).error == "stan: unknown clientID"
-        await publish_numbered(healthy, channel, 1)
-        await settle(healthy)
-        await silent.nats.flush()
-        assert subscription.sequences == [1, 2]
-        again = await clients.connect(silent.identity.client_id)
-        resumed = await again.subscribe(channel, durable_name="d")
-        assert [(m.sequence, m.redelivered) for m in await resumed.take(3)] == [(1, True), (2, True), (3, False)]
-        await moody_heart.wait_beats(6)
-        assert (await moody.ping()).error == ""
-        assert (await healthy.ping()).error == ""
-        assert len(heartbeats) >= 3
-        assert {(message.data, message.headers, bool(message.reply)) for message in heartbeats} == {(b"", b"", True)}
+    await asyncio.gather(timed_out("silent", silent), timed_out("vanished", vanished))
+    assert order == ["vanished", "silent"]
+    assert len(silent_heart.beats) == 3
+    assert (await silent.ping()).error == REPLACED
+    assert (await silent.publish(channel, b"x")).error == "stan: invalid publish request"
+    assert (await silent.subscribe(channel)).error == "stan: unknown clientID"
+    await publish_numbered(healthy, channel, 1)
+    await settle(healthy)
+    await silent.nats.flush()
+    assert subscription.sequences == [1, 2]
+    again = await clients.connect(silent.identity.client_id)
+    resumed = await again.subscribe(channel, durable_name="d")
+    assert [(m.sequence, m.redelivered) for m in await resumed.take(3)] == [(1, True), (2, True), (3, False)]
+    await moody_heart.wait_beats(6)
+    assert (await moody.ping()).error == ""
+    assert (await healthy.ping()).error == ""
+    assert len(heartbeats) >= 3
+    assert {(message.data, message.headers, bool(message.reply)) for message in heartbeats} == {(b"", b"", True)}
 
 
-@pytest.mark.asyncio
-async def test_waiting_for_one_client_delays_nothing(channel: str) -> None:
+@in_virtual_time("-hbi", "300ms", "-hbt", "1h", "-hbf", "0")
+async def test_waiting_for_one_client_delays_nothing(clients: Clients, channel: str) -> None:
     """B343: while a client owes the answer to its heartbeat, all is served, and others get and answer theirs."""
-    with ServerProcess(store="MEMORY", options=("-hbi", "300ms", "-hbt", "1h", "-hbf", "0")) as server:
-        async with Clients(server.url) as clients:
-            silent, healthy = await clients.connect(), await clients.connect()
-            silent_heart, healthy_heart = Heart(silent), Heart(healthy, *[True] * 1000)
-            await silent_heart.wait_beats(1)
-            beats = len(healthy_heart.beats)
-            reader = await healthy.subscribe(channel)
-            await publish_numbered(healthy, channel, 10)
-            await reader.wait_count(10)
-            assert (await silent.ping()).error == ""
-            await healthy_heart.wait_beats(beats + 3)
-            assert len(silent_heart.beats) == 1
-            assert (await healthy.ping()).error == ""
+    silent, healthy = await clients.connect(), await clients.connect()
+    silent_heart, healthy_heart = Heart(silent), Heart(healthy, *[True] * 1000)
+    await silent_heart.wait_beats(1)
+    beats = len(healthy_heart.beats)
+    reader = await healthy.subscribe(channel)
+    await publish_numbered(healthy, channel, 10)
+    await reader.wait_count(10)
+    assert (await silent.ping()).error == ""
+    await healthy_heart.wait_beats(beats + 3)
+    assert len(silent_heart.beats) == 1
+    assert (await healthy.ping()).error == ""
 
 
-@pytest.mark.asyncio
-async def test_redelivery_and_pings_of_failing_clients(channel: str) -> None:
+@in_virtual_time("-hbi", "3s", "-hbt", "200ms", "-hbf", "1")
+async def test_redelivery_and_pings_of_failing_clients(
+    clients: Clients, channel: str, caplog: pytest.LogCaptureFixture
+) -> None:
     """B47, B74, B242, B268, B293, B342: redelivery and pings depend on the outcome of heartbeats.
 
     The first heartbeat is sent after 3 s and the next 3.2 s later. One failure is allowed. Four clients fail their
     first heartbeat: "recovers" answers the second, "never" answers none, "replaced" is replaced by a new instance that
     resumes its durable, and "pings" sends a ping.
     """
-    options = ("-hbi", "3s", "-hbt", "200ms", "-hbf", "1")
-    with ServerProcess(store="MEMORY", options=options) as server:
-        async with Clients(server.url) as clients:
-            other = await clients.connect()
-            recovers, never, replaced, pings = [await clients.connect() for _ in range(4)]
-            hearts = {
-                client: Heart(client, *plan)
-                for client, plan in ((recovers, (False, True)), (never, ()), (replaced, ()), (pings, (False, True)))
-            }
-            durable = await replaced.subscribe(channel, durable_name="d", auto_ack=False, ack_wait_s=1)
-            for heart in hearts.values():
-                await heart.wait_beats(1)
-            ticks = await start_ticks(other)
-            await ticks.next()  # a second later: all four have failed, the second heartbeat is two more away
-            assert [len(heart.beats) for heart in hearts.values()] == [1] * 4
-            assert (await pings.ping()).error == ""
-            again = await clients.connect(replaced.identity.client_id)
-            subscriptions = [
-                await client.subscribe(channel, auto_ack=False, ack_wait_s=1) for client in (recovers, never)
-            ]
-            resumed = await again.subscribe(channel, durable_name="d", auto_ack=False, ack_wait_s=1)
-            await publish_numbered(other, channel, 1)
-            for subscription in (*subscriptions, resumed):
-                assert marks(await subscription.take(1)) == [(1, False, 0)]
-            await settle(other)
-            await pings.nats.flush()
-            assert len(hearts[pings].beats) == 2
-            assert len(hearts[recovers].beats) == 1
-            # The new instance is redelivered to in its rhythm; those that fail are not.
-            assert marks(await resumed.take(1)) == [(1, True, 1)]
-            assert [len(subscription.received) for subscription in subscriptions] == [1, 1]
-            await hearts[recovers].wait_beats(2)
-            assert marks(await subscriptions[0].take(1)) == [(1, True, 1)]
-            await wait_timed_out(server, never)
-            await settle(other)
-            await never.nats.flush()
-            assert len(hearts[never].beats) == 2
-            assert marks(subscriptions[1].received) == [(1, False, 0)]
-            assert durable.received == []
+    other = await clients.connect()
+    recovers, never, replaced, pings = [await clients.connect() for _ in range(4)]
+    hearts = {
+        client: Heart(client, *plan)
+        for client, plan in ((recovers, (False, True)), (never, ()), (replaced, ()), (pings, (False, True)))
+    }
+    durable = await replaced.subscribe(channel, durable_name="d", auto_ack=False, ack_wait_s=1)
+    for heart in hearts.values():
+        await heart.wait_beats(1)
+    ticks = await start_ticks(other)
+    await ticks.next()  # a second later: all four have failed, the second heartbeat is two more away
+    assert [len(heart.beats) for heart in hearts.values()] == [1] * 4
+    assert (await pings.ping()).error == ""
+    again = await clients.connect(replaced.identity.client_id)
+    subscriptions = [await client.subscribe(channel, auto_ack=False, ack_wait_s=1) for client in (recovers, never)]
+    resumed = await again.subscribe(channel, durable_name="d", auto_ack=False, ack_wait_s=1)
+    await publish_numbered(other, channel, 1)
+    for subscription in (*subscriptions, resumed):
+        assert marks(await subscription.take(1)) == [(1, False, 0)]
+    await settle(other)
+    await pings.nats.flush()
+    assert len(hearts[pings].beats) == 2
+    assert len(hearts[recovers].beats) == 1
+    # The new instance is redelivered to in its rhythm; those that fail are not.
+    assert marks(await resumed.take(1)) == [(1, True, 1)]
+    assert [len(subscription.received) for subscription in subscriptions] == [1, 1]
+    await hearts[recovers].wait_beats(2)
+    assert marks(await subscriptions[0].take(1)) == [(1, True, 1)]
+    await wait_timed_out(caplog, never)
+    await settle(other)
+    await never.nats.flush()
+    assert len(hearts[never].beats) == 2
+    assert marks(subscriptions[1].received) == [(1, False, 0)]
+    assert durable.received == []
 
 
 @pytest.mark.asyncio

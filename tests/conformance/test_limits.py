@@ -18,6 +18,7 @@ from tests.conformance.steps import (
     subscription_request,
     until,
 )
+from tests.conformance.virtual_time import in_virtual_time, logged
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 
@@ -96,42 +97,40 @@ async def test_max_bytes(channel: str) -> None:
             assert [m.sequence for m in await stored(again, channel)] == [38, 39, 40]
 
 
-@pytest.mark.asyncio
-async def test_max_age(aging_server: ServerProcess, channel: str) -> None:
+@in_virtual_time("-ma", "1s")
+async def test_max_age(clients: Clients, channel: str) -> None:
     """B328, B202, O504, O510: all messages expire without any traffic, and sequence numbers continue."""
-    async with Clients(aging_server.url) as clients:
-        client = await clients.connect()
-        await publish_numbered(client, channel, 3)
-        assert len(await stored(client, channel)) == 3
+    client = await clients.connect()
+    await publish_numbered(client, channel, 3)
+    assert len(await stored(client, channel)) == 3
 
-        async def is_empty() -> bool:
-            return not await stored(client, channel)
+    async def is_empty() -> bool:
+        return not await stored(client, channel)
 
-        await until(is_empty, "messages expired")
-        await publish_numbered(client, channel, 1)
-        assert [m.sequence for m in await stored(client, channel)] == [4]
+    await until(is_empty, "messages expired")
+    await publish_numbered(client, channel, 1)
+    assert [m.sequence for m in await stored(client, channel)] == [4]
 
 
-@pytest.mark.asyncio
-async def test_expired_pending_messages_free_a_full_subscription(aging_server: ServerProcess, channel: str) -> None:
+@in_virtual_time("-ma", "1s", "-mc", "0")
+async def test_expired_pending_messages_free_a_full_subscription(clients: Clients, channel: str) -> None:
     """B267, B329: the pending message expires before its redelivery.
 
     Delivery continues with the remaining messages, unflagged.
     """
-    async with Clients(aging_server.url) as clients:
-        client = await clients.connect()
-        subscription = await client.subscribe(channel, max_in_flight=1, ack_wait_s=2, auto_ack=False)
-        await publish_numbered(client, channel, 2)
+    client = await clients.connect()
+    subscription = await client.subscribe(channel, max_in_flight=1, ack_wait_s=2, auto_ack=False)
+    await publish_numbered(client, channel, 2)
 
-        async def is_freed() -> bool:
-            await publish_numbered(client, channel, 1)
-            await settle(client)
-            return len(subscription.received) >= 2
+    async def is_freed() -> bool:
+        await publish_numbered(client, channel, 1)
+        await settle(client)
+        return len(subscription.received) >= 2
 
-        await until(is_freed, "the full subscription gets another message")
-        assert marks(subscription.received[:1]) == [(1, False, 0)]
-        sequence, is_redelivered, count = marks(subscription.received)[1]
-        assert (sequence > 2, is_redelivered, count) == (True, False, 0)
+    await until(is_freed, "the full subscription gets another message")
+    assert marks(subscription.received[:1]) == [(1, False, 0)]
+    sequence, is_redelivered, count = marks(subscription.received)[1]
+    assert (sequence > 2, is_redelivered, count) == (True, False, 0)
 
 
 @pytest.mark.asyncio
@@ -243,64 +242,62 @@ async def test_zero_is_unlimited(channel: str) -> None:
             assert len(await stored(client, channel)) == 100
 
 
-@pytest.mark.asyncio
-async def test_inactive_channels_are_deleted(channel: str) -> None:
+@in_virtual_time("-mi", "1s", "-mc", "3")
+async def test_inactive_channels_are_deleted(clients: Clients, channel: str, caplog: pytest.LogCaptureFixture) -> None:
     """B200, B336-B339, O214, O509: an inactive channel is deleted together with its offline durables.
 
     Online subscriptions prevent the deletion. A recreated channel starts from scratch.
     """
-    with ServerProcess(options=("-mi", "1s", "-mc", "3")) as server:
-        async with Clients(server.url) as clients:
-            client = await clients.connect()
-            kept, busy = f"{channel}.kept", f"{channel}.busy"
-            online = await client.subscribe(kept, max_in_flight=1, auto_ack=False)
-            await publish_numbered(client, kept, 3)
-            durable = await client.subscribe(channel, durable_name="d", auto_ack=False)
-            await publish_numbered(client, channel, 3)
-            await durable.wait_count(3)
-            await client.close_subscription(durable)
-            probe = pb.UnsubscribeRequest(clientID=client.identity.client_id, subject=channel, inbox=durable.ack_inbox)
-            busy_count = 0
+    client = await clients.connect()
+    kept, busy = f"{channel}.kept", f"{channel}.busy"
+    online = await client.subscribe(kept, max_in_flight=1, auto_ack=False)
+    await publish_numbered(client, kept, 3)
+    durable = await client.subscribe(channel, durable_name="d", auto_ack=False)
+    await publish_numbered(client, channel, 3)
+    await durable.wait_count(3)
+    await client.close_subscription(durable)
+    probe = pb.UnsubscribeRequest(clientID=client.identity.client_id, subject=channel, inbox=durable.ack_inbox)
+    busy_count = 0
 
-            async def is_deleted() -> bool:
-                nonlocal busy_count
-                busy_count += 1
-                await publish_numbered(client, busy, 1)
-                return (await ask_close(client, probe)).error == "stan: unknown channel"
+    async def is_deleted() -> bool:
+        nonlocal busy_count
+        busy_count += 1
+        await publish_numbered(client, busy, 1)
+        return (await ask_close(client, probe)).error == "stan: unknown channel"
 
-            await until(is_deleted, "the channel is deleted")
-            server.wait_for_log(f'Channel "{channel}" has been deleted')
-            # A channel with an online subscription, though stalled, and one with publishes are still there.
-            assert online.sequences == [1]
-            online.ack(1)
-            assert (await online.take(2))[-1].sequence == 2
-            reader = await client.subscribe(busy, start=pb.First)
-            await reader.wait_count(busy_count)
-            assert reader.sequences == list(range(1, busy_count + 1))
-            # Re-created: sequences from 1, the durable is a new one, and the room was freed (B331).
-            anew = await client.subscribe(channel, durable_name="d", start=pb.First)
-            await publish_numbered(client, channel, 1)
-            assert marks(await anew.take(1)) == [(1, False, 0)]
+    await until(is_deleted, "the channel is deleted")
+    await logged(caplog, f'Channel "{channel}" has been deleted')
+    # A channel with an online subscription, though stalled, and one with publishes are still there.
+    assert online.sequences == [1]
+    online.ack(1)
+    assert (await online.take(2))[-1].sequence == 2
+    reader = await client.subscribe(busy, start=pb.First)
+    await reader.wait_count(busy_count)
+    assert reader.sequences == list(range(1, busy_count + 1))
+    # Re-created: sequences from 1, the durable is a new one, and the room was freed (B331).
+    anew = await client.subscribe(channel, durable_name="d", start=pb.First)
+    await publish_numbered(client, channel, 1)
+    assert marks(await anew.take(1)) == [(1, False, 0)]
 
 
-@pytest.mark.asyncio
-async def test_last_end_starts_the_inactivity_clock(channel: str) -> None:
+@in_virtual_time("-mi", "2s", "-mc", "0")
+async def test_last_end_starts_the_inactivity_clock(
+    clients: Clients, channel: str, caplog: pytest.LogCaptureFixture
+) -> None:
     """B338, B353: a channel unused for long lives on for its whole time after its last online subscription ended."""
-    with ServerProcess(store="MEMORY", options=("-mi", "2s", "-mc", "0")) as server:
-        async with Clients(server.url) as clients:
-            client = await clients.connect()
-            ended, busy = f"{channel}.ended", f"{channel}.busy"
-            first, last = await client.subscribe(ended), await client.subscribe(ended, durable_name="d")
-            ticks = await start_ticks(client)
-            await client.unsubscribe(first)
-            await ticks.wait_count(4)  # three seconds: more than the inactivity that is allowed
-            await publish_numbered(client, busy, 1)
-            await ticks.wait_count(5)
-            await client.close_subscription(last)
-            await asyncio.to_thread(server.wait_for_log, f'Channel "{ended}" has been deleted')
-            # Its clock ran a second longer than that of the channel with the later publish.
-            deleted = re.findall(r'Channel "(.*)" has been deleted', server.log)
-            assert deleted == [busy, ended]
+    client = await clients.connect()
+    ended, busy = f"{channel}.ended", f"{channel}.busy"
+    first, last = await client.subscribe(ended), await client.subscribe(ended, durable_name="d")
+    ticks = await start_ticks(client)
+    await client.unsubscribe(first)
+    await ticks.wait_count(4)  # three seconds: more than the inactivity that is allowed
+    await publish_numbered(client, busy, 1)
+    await ticks.wait_count(5)
+    await client.close_subscription(last)
+    await logged(caplog, f'Channel "{ended}" has been deleted')
+    # Its clock ran a second longer than that of the channel with the later publish.
+    deleted = re.findall(r'Channel "(.*)" has been deleted', caplog.text)
+    assert deleted == [busy, ended]
 
 
 @pytest.mark.asyncio

@@ -21,6 +21,7 @@ from tests.conformance.steps import (
     subscription_request,
     wait_total,
 )
+from tests.conformance.virtual_time import in_virtual_time, logged
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.server_process import ServerProcess
 
@@ -101,7 +102,7 @@ async def test_member_of_several_leaves(clients: Clients, channel: str, end: str
     assert marks(again.received) == [*pending, (5, False, 0)]
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_nothing_reaches_a_resting_group(clients: Clients, channel: str) -> None:
     """B282, B315: no delivery, no redelivery, and acks through the old inbox are lost (B252)."""
     client = await clients.connect()
@@ -165,7 +166,7 @@ async def test_identity_of_a_resting_group(clients: Clients, channel: str) -> No
     assert elsewhere.received == []
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_return_has_its_own_limits(client: RawClient, channel: str) -> None:
     """B316, B260: the new member's ack wait and max in flight count for what the old one held."""
     member = await join(client, channel, durable_name="d", ack_wait_s=LONG_S)
@@ -283,25 +284,25 @@ async def test_messages_removed_while_the_group_rested(limited_server: ServerPro
         assert marks(again.received) == [(4, True, 1), (5, True, 1), (6, False, 0)]
 
 
-@pytest.mark.asyncio
-async def test_resting_groups_go_with_an_unused_channel(channel: str) -> None:
+@in_virtual_time("-mi", "1s", "-mc", "3")
+async def test_resting_groups_go_with_an_unused_channel(
+    clients: Clients, channel: str, caplog: pytest.LogCaptureFixture
+) -> None:
     """B336-B338, B353: a resting group does not keep its channel, a full member does; afterwards all is new."""
-    with ServerProcess(options=("-mi", "1s", "-mc", "3")) as server:
-        async with Clients(server.url) as clients:
-            client = await clients.connect()
-            kept = f"{channel}.kept"
-            online = await join(client, kept, max_in_flight=1)
-            await publish_numbered(client, kept, 2)
-            member = await join(client, channel, durable_name="d")
-            await publish_numbered(client, channel, 3)
-            await member.wait_count(3)
-            assert (await client.close_subscription(member)).error == ""
-            await asyncio.to_thread(server.wait_for_log, f'Channel "{channel}" has been deleted')
-            anew = await join(client, channel, durable_name="d")
-            await publish_numbered(client, channel, 1)
-            assert marks(await anew.take(1)) == [(1, False, 0)]
-            online.ack(1)
-            assert (await online.take(2))[-1].sequence == 2
+    client = await clients.connect()
+    kept = f"{channel}.kept"
+    online = await join(client, kept, max_in_flight=1)
+    await publish_numbered(client, kept, 2)
+    member = await join(client, channel, durable_name="d")
+    await publish_numbered(client, channel, 3)
+    await member.wait_count(3)
+    assert (await client.close_subscription(member)).error == ""
+    await logged(caplog, f'Channel "{channel}" has been deleted')
+    anew = await join(client, channel, durable_name="d")
+    await publish_numbered(client, channel, 1)
+    assert marks(await anew.take(1)) == [(1, False, 0)]
+    online.ack(1)
+    assert (await online.take(2))[-1].sequence == 2
 
 
 # ---- leaving and coming at the same time

@@ -19,6 +19,7 @@ from tests.conformance.steps import (
     start_ticks,
     wait_total,
 )
+from tests.conformance.virtual_time import in_virtual_time
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 
@@ -247,7 +248,7 @@ async def test_last_place_of_a_leaving_member_with_room(client: RawClient, chann
     assert marks(full.received) == [(1, False, 0), (3, False, 0)]
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_member_filled_by_redelivery_does_not_hold_the_group(client: RawClient, channel: str) -> None:
     """B308: though it holds the fewest, it is full: the next new message goes to the other member."""
     large = await join(client, channel, ack_wait_s=1)
@@ -282,8 +283,8 @@ async def test_full_group_holds_up_nobody_else(client: RawClient, channel: str) 
 # ---- acks
 
 
-@pytest.mark.asyncio
 @pytest.mark.parametrize("acked", [(1,), (1, 3)])
+@in_virtual_time()
 async def test_ack_through_another_member_counts_at_the_holder(
     client: RawClient, channel: str, acked: tuple[int, ...]
 ) -> None:

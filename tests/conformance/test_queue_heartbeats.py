@@ -1,9 +1,6 @@
 """Queue groups with members whose clients fail heartbeats (B268, B269, B305, B306, B309, B312, B341, B342, B345)."""
 
 import asyncio
-from collections.abc import Iterator
-
-import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import (
@@ -15,23 +12,16 @@ from tests.conformance.steps import (
     settle_all,
     wait_heartbeats,
 )
-from tests.support.server_process import ServerProcess
+from tests.conformance.virtual_time import in_virtual_time
 
 LONG_S = 3600
 """An ack wait that no test sees the end of, seconds."""
 
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[ServerProcess]:
-    """A server with quick heartbeats that closes nobody for failing them."""
-    options = ("-hbi", "200ms", "-hbt", "200ms", "-hbf", "100000", "-mc", "0")
-    with ServerProcess(store="MEMORY", options=options) as process:
-        yield process
-        assert process.is_running
-        assert "Traceback" not in process.log, process.log
+TOLERANT = ("-hbi", "200ms", "-hbt", "200ms", "-hbf", "100000")
+"""Quick heartbeats, and no client is closed for failing them."""
 
 
-@pytest.mark.asyncio
+@in_virtual_time(*TOLERANT)
 async def test_members_of_silent_clients_come_last(clients: Clients, channel: str) -> None:
     """B305, B306, B342: members of an unresponsive client are skipped while another member has a free window.
 
@@ -48,7 +38,7 @@ async def test_members_of_silent_clients_come_last(clients: Clients, channel: st
     assert sorted(avoided.sequences + later.sequences) == [5, 6]
 
 
-@pytest.mark.asyncio
+@in_virtual_time(*TOLERANT)
 async def test_silent_client_that_answers_again_is_chosen_again(clients: Clients, channel: str) -> None:
     """B305, B342: one success clears the mark of all its members, and theirs is what they hold less."""
     healthy, moody = await clients.connect(), await clients.connect()
@@ -64,7 +54,7 @@ async def test_silent_client_that_answers_again_is_chosen_again(clients: Clients
     assert (avoided.sequences, taken.sequences) == ([4, 5, 6], [1, 2, 3])
 
 
-@pytest.mark.asyncio
+@in_virtual_time(*TOLERANT)
 async def test_first_member_is_taken_when_all_are_silent(clients: Clients, channel: str) -> None:
     """B306, B305: messages do go to clients that may be dead: to the first in the list, which moves to its end."""
     publisher = await clients.connect()
@@ -76,7 +66,7 @@ async def test_first_member_is_taken_when_all_are_silent(clients: Clients, chann
     assert [member.sequences for member in members] == [[1, 3], [2, 4]]
 
 
-@pytest.mark.asyncio
+@in_virtual_time(*TOLERANT)
 async def test_redelivery_in_a_group_does_not_pause(clients: Clients, channel: str) -> None:
     """B269, B309: a plain subscription of a silent client is not bothered, its group is served all the same (B268)."""
     silent, healthy = await clients.connect(), await clients.connect()
@@ -89,7 +79,7 @@ async def test_redelivery_in_a_group_does_not_pause(clients: Clients, channel: s
     assert marks(plain.received) == [(1, False, 0)]
 
 
-@pytest.mark.asyncio
+@in_virtual_time(*TOLERANT)
 async def test_due_message_leaves_a_silent_client(clients: Clients, channel: str) -> None:
     """B309, B305: though the silent one holds nothing else, its message goes to the healthy one that holds more."""
     silent, healthy = await clients.connect(), await clients.connect()
@@ -108,7 +98,7 @@ async def test_due_message_leaves_a_silent_client(clients: Clients, channel: str
     ]  # fmt: skip
 
 
-@pytest.mark.asyncio
+@in_virtual_time(*TOLERANT)
 async def test_due_messages_of_silent_clients_go_round(clients: Clients, channel: str) -> None:
     """B306, B309: when all are silent it is the first in the list that gets a due message, and then the next one."""
     publisher = await clients.connect()
@@ -122,14 +112,13 @@ async def test_due_messages_of_silent_clients_go_round(clients: Clients, channel
     assert counts == list(range(len(counts)))
 
 
-@pytest.mark.asyncio
-async def test_pending_of_a_timed_out_client_goes_to_the_others(probing_server: ServerProcess, channel: str) -> None:
+@in_virtual_time("-hbi", "500ms", "-hbt", "500ms", "-hbf", "2")
+async def test_pending_of_a_timed_out_client_goes_to_the_others(clients: Clients, channel: str) -> None:
     """B312, B341, B345: the pending messages are redistributed even though the client sent no close request."""
-    async with Clients(probing_server.url) as clients:
-        healthy, vanishing = await clients.connect(), await clients.connect()
-        await join(vanishing, channel, ack_wait_s=LONG_S)
-        await publish_numbered(healthy, channel, 3)
-        other = await join(healthy, channel, ack_wait_s=LONG_S)
-        await vanishing.nats.close()
-        await other.wait_count(3)
-        assert sorted(marks(other.received)) == [(1, True, 1), (2, True, 1), (3, True, 1)]
+    healthy, vanishing = await clients.connect(), await clients.connect()
+    await join(vanishing, channel, ack_wait_s=LONG_S)
+    await publish_numbered(healthy, channel, 3)
+    other = await join(healthy, channel, ack_wait_s=LONG_S)
+    await vanishing.nats.close()
+    await other.wait_count(3)
+    assert sorted(marks(other.received)) == [(1, True, 1), (2, True, 1), (3, True, 1)]

@@ -20,8 +20,8 @@ from tests.conformance.steps import (
     start_ticks,
     wait_total,
 )
+from tests.conformance.virtual_time import in_virtual_time
 from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.server_process import ServerProcess
 
 LONG_S = 3600
 """An ack wait that no test sees the end of, seconds."""
@@ -64,7 +64,7 @@ def again(members: list[RawSubscription]) -> list[tuple[int, int]]:
 # ---- messages that are due
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_due_message_goes_to_another_member(clients: Clients, channel: str) -> None:
     """B309-B311, B271: to the one with the fewest, over its max in flight when all are full; counts are the group's."""
     client, other = await clients.connect(), await clients.connect()
@@ -84,7 +84,7 @@ async def test_due_message_goes_to_another_member(clients: Clients, channel: str
     assert third.redeliveryCount == max(before) + 1
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_single_member_gets_its_messages_again_and_again(client: RawClient, channel: str) -> None:
     """B260, B265, B266, B271, B272: due messages are redelivered in order, with a growing count.
 
@@ -99,7 +99,7 @@ async def test_single_member_gets_its_messages_again_and_again(client: RawClient
     assert marks(await member.take(3)) == [(3, False, 0), (2, True, 3), (3, True, 1)]
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_ack_wait_is_that_of_the_holder(client: RawClient, channel: str) -> None:
     """B304, B309, B310: what was sent to the member with the short ack wait comes again until the other one has it."""
     short, long = await join(client, channel, ack_wait_s=1), await join(client, channel, ack_wait_s=LONG_S)
@@ -116,7 +116,7 @@ async def test_ack_wait_is_that_of_the_holder(client: RawClient, channel: str) -
     assert again([short, long]) == seen  # now the long ack wait holds
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_moved_message_is_due_after_the_ack_wait_of_its_new_holder(client: RawClient, channel: str) -> None:
     """B310, B422: a message that moves to a queue member with a shorter ack wait is redelivered every second."""
     long = await join(client, channel, ack_wait_s=LONG_S)
@@ -128,7 +128,7 @@ async def test_moved_message_is_due_after_the_ack_wait_of_its_new_holder(client:
     short.ack(1)
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_full_members_get_due_messages(client: RawClient, channel: str) -> None:
     """B309, B311, B305: if all queue members are full, the first in the list gets the message and moves to the end.
 
@@ -145,7 +145,7 @@ async def test_full_members_get_due_messages(client: RawClient, channel: str) ->
     assert marks(long.received)[4:] == [(3, True, 1)]
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_ack_through_the_old_member_ends_redelivery(client: RawClient, channel: str) -> None:
     """B248, B249, B270: the ack removes the message from its new holder. Both queue members then have a free window."""
     old = await join(client, channel, ack_wait_s=1, max_in_flight=1)
@@ -163,7 +163,7 @@ async def test_ack_through_the_old_member_ends_redelivery(client: RawClient, cha
     assert [len([one for one in member.received if one.sequence == 1]) for member in (old, new)] == counts
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_group_counts_for_itself(client: RawClient, channel: str) -> None:
     """B243, B271: what one group was sent again is new to another one that comes later."""
     one = await join(client, channel, ack_wait_s=1)
@@ -173,26 +173,25 @@ async def test_group_counts_for_itself(client: RawClient, channel: str) -> None:
     assert marks(await other.take(2)) == [(1, False, 0), (1, True, 1)]
 
 
-@pytest.mark.asyncio
-async def test_due_messages_removed_by_a_limit(limited_server: ServerProcess, channel: str) -> None:
+@in_virtual_time("-mm", "5", "-msu", "3")
+async def test_due_messages_removed_by_a_limit(clients: Clients, channel: str) -> None:
     """B267, B235: removed messages count as acked, which frees full queue members. They are not redelivered."""
-    async with Clients(limited_server.url) as clients:
-        client = await clients.connect()
-        members = [await join(client, channel, ack_wait_s=1, max_in_flight=2) for _ in range(2)]
-        await publish_numbered(client, channel, 4)
-        await settle(client)
-        assert [member.sequences for member in members] == [[1, 3], [2, 4]]
-        await publish_numbered(client, channel, 6)
-        await settle(client)
-        positions = [len(member.received) for member in members]
-        # Stored are 6 to 10: all that is pending is gone, as is 5, which nobody was sent.
-        await wait_total(members, lambda received: {one.sequence for one in received} >= {6, 7, 8, 9})
-        for member in members:
-            for sequence in (6, 7, 8, 9):
-                member.ack(sequence)
-        await wait_total(members, lambda received: 10 in {one.sequence for one in received})
-        later = [one for member, start in zip(members, positions, strict=True) for one in member.received[start:]]
-        assert {one.sequence for one in later} == {6, 7, 8, 9, 10}
+    client = await clients.connect()
+    members = [await join(client, channel, ack_wait_s=1, max_in_flight=2) for _ in range(2)]
+    await publish_numbered(client, channel, 4)
+    await settle(client)
+    assert [member.sequences for member in members] == [[1, 3], [2, 4]]
+    await publish_numbered(client, channel, 6)
+    await settle(client)
+    positions = [len(member.received) for member in members]
+    # Stored are 6 to 10: all that is pending is gone, as is 5, which nobody was sent.
+    await wait_total(members, lambda received: {one.sequence for one in received} >= {6, 7, 8, 9})
+    for member in members:
+        for sequence in (6, 7, 8, 9):
+            member.ack(sequence)
+    await wait_total(members, lambda received: 10 in {one.sequence for one in received})
+    later = [one for member, start in zip(members, positions, strict=True) for one in member.received[start:]]
+    assert {one.sequence for one in later} == {6, 7, 8, 9, 10}
 
 
 # ---- leaving
@@ -258,7 +257,7 @@ async def test_leaving_one_after_the_other(clients: Clients, channel: str) -> No
     assert marks(last.received)[-1] == (7, False, 0)
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_ack_inbox_of_a_left_member_is_dead(clients: Clients, channel: str) -> None:
     """B252: a late ack on that inbox is lost, so the message is still redelivered to its new holder."""
     client = await clients.connect()

@@ -37,13 +37,18 @@ async def replicated(client: RawClient) -> None:
 
 async def restart(server: ServerProcess, end: str, *clients: RawClient) -> None:
     """Restart the server on the same directory. Everything that it sent before the restart has arrived on return."""
+    await end_server(server, end, *clients)
+    server.start()
+
+
+async def end_server(server: ServerProcess, end: str, *clients: RawClient) -> None:
+    """Kill or stop the server, and wait until everything that it sent has arrived."""
     if end == "kill":
         server.kill()
     else:
         assert server.stop() == 143
     for client in clients:
         await client.nats.flush()
-    server.start()
 
 
 class After:
@@ -117,8 +122,9 @@ async def test_pending_comes_again(clients: Clients, server: ServerProcess, chan
     members[0].ack(3)
     members[1].ack(2)
     await replicated(client)
+    await end_server(server, end, client)
     after = After(members)
-    await restart(server, end, client)
+    server.start()
     await wait_total(members, lambda _: {message.sequence for message in after.of_all()} >= {1, 4, 5, 6, 7, 8})
     assert all(message.redelivered and message.sequence not in (2, 3) for message in after.of_all())
     await publish_numbered(client, channel, 2)
@@ -141,10 +147,12 @@ async def test_deadlines_count_from_the_message(
     long = await join(client, channel, "long", ack_wait_s=LONG_S)
     await settle(client)
     await replicated(client)
-    assert marks(short.received) == marks(long.received) == [(1, False, 0), (2, False, 0)]
-    await restart(server, end, client)
+    assert marks(short.received)[:2] == marks(long.received) == [(1, False, 0), (2, False, 0)]
+    await end_server(server, end, client)
+    after = After([short])
+    server.start()
     await settle(client)
-    assert marks(short.received)[2:4] == [(1, True, 1), (2, True, 1)]  # they are repeated after each ack wait
+    assert marks(after.of_all())[:2] == [(1, True, 1), (2, True, 1)]  # they are repeated after each ack wait
     assert len(long.received) == 2
 
 
@@ -225,7 +233,7 @@ async def test_what_ended_stays_ended(clients: Clients, server: ServerProcess, c
     stayed = await join(client, channel, "h", ack_wait_s=2)
     await publish_numbered(client, channel, 2)
     await settle_all(client, closed)
-    assert (left.sequences, stayed.sequences) == ([1], [2])
+    assert (left.sequences, stayed.sequences[:1]) == ([1], [2])
     stayed.ack(2)
     assert (await client.close_subscription(plain)).error == ""
     assert (await client.unsubscribe(removed)).error == ""

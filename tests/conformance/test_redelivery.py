@@ -1,14 +1,12 @@
 """Redelivery (B260-B274, B422). Heartbeat failures (B268) are in test_heartbeats.py."""
 
-import pytest
-
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, marks, payloads, publish_numbered, settle
+from tests.conformance.virtual_time import in_virtual_time
 from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_unacked_messages_come_again_and_again(client: RawClient, channel: str) -> None:
     """B260, B262, B271, B272: the same message with flag and growing count, by deadline, without end; others not."""
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
@@ -34,7 +32,7 @@ async def test_unacked_messages_come_again_and_again(client: RawClient, channel:
         )
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_redelivery_ignores_max_in_flight(client: RawClient, channel: str) -> None:
     """B265, B266: all pending messages of a full subscription come again, new ones only after an ack."""
     subscription = await client.subscribe(channel, ack_wait_s=1, max_in_flight=2, auto_ack=False)
@@ -46,7 +44,7 @@ async def test_redelivery_ignores_max_in_flight(client: RawClient, channel: str)
     assert marks(await subscription.take(3)) == [(3, False, 0), (2, True, 3), (3, True, 1)]
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_each_subscription_has_its_own_ack_wait(client: RawClient, channel: str) -> None:
     """B263, B274, B422: with 1 s and 2 s the short one comes again first, twice before the long one's second time."""
     order: list[str] = []
@@ -64,7 +62,7 @@ async def test_each_subscription_has_its_own_ack_wait(client: RawClient, channel
     assert order[3:] in (["short", "long"], ["long", "short"])
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_deadlines_count_from_sending(client: RawClient, channel: str) -> None:
     """B234: a message that waited long in the log is not due at once when it is first sent."""
     ticks = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
@@ -77,24 +75,23 @@ async def test_deadlines_count_from_sending(client: RawClient, channel: str) -> 
     assert marks(await late.take(1)) == [(1, True, 1)]
 
 
-@pytest.mark.asyncio
-async def test_pending_messages_removed_by_a_limit(limited_server: ServerProcess, channel: str) -> None:
+@in_virtual_time("-mm", "5", "-msu", "3")
+async def test_pending_messages_removed_by_a_limit(clients: Clients, channel: str) -> None:
     """B267: when due they count as acked, which frees a full subscription; those still there come again."""
-    async with Clients(limited_server.url) as clients:
-        client = await clients.connect()
-        subscription = await client.subscribe(channel, ack_wait_s=1, max_in_flight=3, auto_ack=False)
-        await publish_numbered(client, channel, 3)
-        await subscription.wait_count(3)
-        await publish_numbered(client, channel, 4, first=4)
-        # Stored are 3 to 7; pending were 1 to 3, of which 1 and 2 are gone: two places are free.
-        await subscription.wait_until(lambda: {4, 5} <= set(subscription.sequences))
-        await subscription.wait_until(lambda: any(message.redelivered for message in subscription.received))
-        seen = subscription.received[3:6]
-        assert sorted(marks(seen)) == [(3, True, 1), (4, False, 0), (5, False, 0)]
-        assert sorted(payloads(seen)) == [b"3", b"4", b"5"]
+    client = await clients.connect()
+    subscription = await client.subscribe(channel, ack_wait_s=1, max_in_flight=3, auto_ack=False)
+    await publish_numbered(client, channel, 3)
+    await subscription.wait_count(3)
+    await publish_numbered(client, channel, 4, first=4)
+    # Stored are 3 to 7; pending were 1 to 3, of which 1 and 2 are gone: two places are free.
+    await subscription.wait_until(lambda: {4, 5} <= set(subscription.sequences))
+    await subscription.wait_until(lambda: any(message.redelivered for message in subscription.received))
+    seen = subscription.received[3:6]
+    assert sorted(marks(seen)) == [(3, True, 1), (4, False, 0), (5, False, 0)]
+    assert sorted(payloads(seen)) == [b"3", b"4", b"5"]
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_large_window_comes_again_completely(client: RawClient, channel: str) -> None:
     """B261, B262: 500 unacked messages in one round, in order, each once."""
     subscription = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)

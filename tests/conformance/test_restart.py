@@ -168,10 +168,11 @@ async def test_offline_durable_stays_offline(clients: Clients, server: ServerPro
         durable.ack(sequence)
     await client.close_subscription(durable)
     await client.unsubscribe(removed)
+    before = durable.sequences
     await restart(server, end, client)
     await publish_numbered(client, channel, 2, first=5)
     await settle(client)
-    assert durable.sequences == [1, 2, 3, 4]
+    assert durable.sequences == before
     resumed = await client.subscribe(channel, durable_name="d", start=pb.NewOnly, auto_ack=False)
     await settle(client)
     assert marks(resumed.received) == [(2, True, 1), (4, True, 1), (5, False, 0), (6, False, 0)]

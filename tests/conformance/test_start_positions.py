@@ -7,6 +7,7 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, accepted, publish_numbered, settle, start_ticks, until
+from tests.conformance.virtual_time import in_virtual_time
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 
@@ -74,21 +75,20 @@ async def test_channel_whose_oldest_messages_are_gone(limited_server: ServerProc
             await client.unsubscribe(subscription)
 
 
-@pytest.mark.asyncio
-async def test_channel_whose_messages_are_all_gone(aging_server: ServerProcess, channel: str) -> None:
+@in_virtual_time("-ma", "1s")
+async def test_channel_whose_messages_are_all_gone(clients: Clients, channel: str) -> None:
     """B202, B220: first = 6, last = 5 after expiry; every position starts at the next message, which is 6."""
-    async with Clients(aging_server.url) as clients:
-        client = await clients.connect()
-        await publish_numbered(client, channel, 5)
+    client = await clients.connect()
+    await publish_numbered(client, channel, 5)
 
-        async def is_empty() -> bool:
-            probe = await client.subscribe(channel, start=pb.First)
-            await settle(client)
-            await client.unsubscribe(probe)
-            return not probe.received
+    async def is_empty() -> bool:
+        probe = await client.subscribe(channel, start=pb.First)
+        await settle(client)
+        await client.unsubscribe(probe)
+        return not probe.received
 
-        await until(is_empty, "all messages expired")
-        assert await first_sequences(client, channel) == [6] * len(POSITIONS)
+    await until(is_empty, "all messages expired")
+    assert await first_sequences(client, channel) == [6] * len(POSITIONS)
 
 
 @pytest.mark.asyncio

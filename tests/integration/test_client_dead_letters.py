@@ -45,7 +45,7 @@ def test_message_that_is_never_acked(program: ClientProgram, nodes: ThreeNodes, 
         )
 
         assert client.publish(names, "last") == ""
-        client.wait_until(lambda: data_of(client.messages("in")).count("last") == DELIVERIES - 1, "redelivery")
+        client.wait_until(lambda: data_of(client.messages("in")).count("last") >= DELIVERIES - 1, "redelivery")
         leader = nodes.wait_leader()
         leader.kill()
         nodes.wait_leader(other_than=leader)

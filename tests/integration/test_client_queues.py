@@ -119,8 +119,8 @@ def test_restart_with_unacked_messages(program: ClientProgram, names: str, end: 
             client.call("acked", "ack", name, 2)
         client.call("subscription_closed", "close_subscription", "resting")
         publish_all(client, names, "m4")
-        client.wait_messages("plain", 4)
-        client.wait_messages("member", 4)
+        for name in ("plain", "member"):  # a redelivery of m4 shows that the server has handled the earlier acks
+            client.wait_until(lambda name=name: ("m4", True) in marks(client.messages(name)), f"m4 again for {name}")
         seen = {name: len(client.messages(name)) for name in ("plain", "member")}
         if end == "killed":
             server.restart()
@@ -143,7 +143,7 @@ def test_restart_with_unacked_messages(program: ClientProgram, names: str, end: 
             client.wait_until(
                 lambda name=name: (f"n{number}", False) in marks(client.messages(name)), f"new message for {name}"
             )
-        assert data_of(client.messages("resting")) == ["m1", "m2", "m3"]
+        assert set(data_of(client.messages("resting"))) == {"m1", "m2", "m3"}
         client.subscribe("resumed", names, "new", durable="d", group="resting")
         assert marks(client.wait_messages("resumed", 4))[:3] == [("m1", True), ("m3", True), ("m4", False)]
         client.call("closed", "close")

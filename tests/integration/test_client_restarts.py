@@ -90,7 +90,7 @@ def test_durables_with_pending_messages(program: ClientProgram, names: str, end:
         client.call("subscription_closed", "close_subscription", "closed")
         publish_all(client, names, "m4")
         # Two rounds of redelivery lie a second apart: the acks have been in the log for long.
-        client.wait_until(lambda: marks(client.messages("open")).count(("m2", True)) >= 2, "two redeliveries")
+        client.wait_until(lambda: marks(client.messages("open")).count(("m4", True)) >= 2, "two redeliveries")
         seen = {name: len(client.messages(name)) for name in ("open", "closed")}
         restart(server, end, [client])
         client.wait_until(
@@ -154,7 +154,7 @@ def test_crashed_member_is_replaced_by_the_others(program: ClientProgram, names:
 
     The ack wait is so long that nothing comes for another reason.
     """
-    options = ("-hbi", "500ms", "-hbt", "500ms", "-hbf", "1")
+    options = ("-hbi", "500ms", "-hbt", "20s", "-hbf", "1")  # NATS reports a dead client without a timeout
     with (
         ServerProcess(store="FILE", options=options) as server,
         processes(program, server.url, names, 3) as (crashes, *others),

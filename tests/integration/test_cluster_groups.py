@@ -32,6 +32,7 @@ def configuration(folder: Path, *channels: str, more: str = "") -> tuple[str, st
 def group_of(nats: NatsProcess, folder: Path, name: str, channels: Sequence[str], more: str = "") -> ThreeNodes:
     """Create a cluster group of three nodes. Every cluster group uses the same node IDs."""
     options = (*configuration(folder, *channels, more=more), "-cluster_group", name, "-allow_data_requests")
+    options += ("-hbi", "1h")  # or a client that one test leaves behind times out during a later one
     return ThreeNodes(nats=nats, cluster_id=CLUSTER_ID, options=options)
 
 

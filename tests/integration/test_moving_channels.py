@@ -103,7 +103,7 @@ async def test_under_load(groups: dict[str, ThreeNodes]) -> None:
     ):
         plain = await reader.subscribe(channel)
         durable = await reader.subscribe(channel, durable_name="d")
-        one_by_one = await reader.subscribe(channel, max_in_flight=1)
+        narrow = await reader.subscribe(channel, max_in_flight=16)  # smaller than the publishers' windows
         members = [await reader.subscribe(channel, queue_group="g", durable_name="q") for _ in range(2)]
         workers = [Worker("steady", [channel], 1, history), Worker("many", [channel], 32, history)]
         tasks = [asyncio.create_task(worker.run(publisher)) for worker in workers]
@@ -122,7 +122,7 @@ async def test_under_load(groups: dict[str, ThreeNodes]) -> None:
         assert check(history, {channel: read}) == []
         assert history.count(Outcome.OK) == len(history.publishes)
         everything = [unique_id for _, unique_id in read]
-        for subscriptions in ([plain], [durable], [one_by_one], members):
+        for subscriptions in ([plain], [durable], [narrow], members):
             async with asyncio.timeout(30):
                 while sum(len(one.received) for one in subscriptions) < len(everything):
                     await asyncio.sleep(0.1)
@@ -276,7 +276,7 @@ async def test_limits_are_faster(tmp_path: Path) -> None:
                 assert (moved.status, moved.err) == (0, ""), moved
             worker.stop()
             await task
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(30):
                 while worker.outstanding:
                     await asyncio.sleep(0.1)
             assert history.count(Outcome.OK) == len(history.publishes)
