@@ -81,8 +81,8 @@ class Clients:
 
     With channel partitioning, another Raft cluster that shares the cluster ID may have answered them.
     """
-    connecting: set[str] = field(default_factory=set)
-    """The client IDs whose connect request is in progress. Each has exactly one, and `_probing` is a subset."""
+    connecting: dict[str, bytes] = field(default_factory=dict)
+    """The reply subject of each connect request in progress, by client ID. `_probing` is a subset."""
     _probing: dict[str, bytes] = field(default_factory=dict)
     """The reply subjects of connect requests whose client ID is already in use, by client ID.
 
@@ -109,9 +109,11 @@ class Clients:
         elif not names.is_client_id(client_id):
             self._refuse_connect(reply, responses.INVALID_CLIENT_ID, request)
         elif client_id in self.connecting:
-            self._refuse_connect(reply, responses.DUPLICATE_CLIENT_ID, request)
+            # A saved copy of this very request may have been replayed first. It is answered when that one completes.
+            if self.missed is None or self.connecting[client_id] != reply:
+                self._refuse_connect(reply, responses.DUPLICATE_CLIENT_ID, request)
         else:
-            self.connecting.add(client_id)
+            self.connecting[client_id] = reply
             client = self.unapplied.client(client_id)
             if client is None:
                 self._register(request, reply)
@@ -230,7 +232,7 @@ class Clients:
         del self._probing[old.client_id]
         self.unapplied.contested.discard(old.client_id)
         if is_answered:
-            self.connecting.discard(request.clientID)
+            self.connecting.pop(request.clientID, None)
             self._refuse_connect(reply, responses.DUPLICATE_CLIENT_ID, request)
             if self.early is not None:
                 self.early.registered(old.client_id, old.conn_id)
@@ -258,7 +260,7 @@ class Clients:
 
     def _registered(self, request: ConnectRequest, reply: bytes, result: Result, log_text: str) -> None:
         """Reply to a connect request, once Raft has applied or refused the client's registration (B42, B43)."""
-        self.connecting.discard(request.clientID)
+        self.connecting.pop(request.clientID, None)
         if result == refusals.DUPLICATE_CLIENT_ID:
             # An adopted channel has meanwhile registered the client's previous connection here, so start over.
             self.connect(Message(0, b"", reply, b"", request.SerializeToString()))

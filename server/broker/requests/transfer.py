@@ -165,7 +165,7 @@ class ChannelTransfer:
 
     def is_connecting(self, client_ids: Collection[str]) -> bool:
         """Return whether the connect request of any of the clients is still in progress."""
-        return not self._clients.connecting.isdisjoint(client_ids)
+        return not self._clients.connecting.keys().isdisjoint(client_ids)
 
     def adopt(self, name: str, ids: int, subscriptions: bytes, earlier: Mapping[str, bytes], done: Done) -> None:
         """Log that a frozen channel belongs here, with serialized `subscriptions` that need `ids` subscription IDs.

@@ -66,6 +66,17 @@ def test_connects_from_before_this_leader(leader):
     assert set(leader.store.state.clients) == {"me", "late"}
 
 
+def test_connect_that_arrives_after_its_replay(leader):
+    """O475: the copy on the partitioning connection can overtake the request itself, which is then no duplicate."""
+    clients = leader.leadership.components.clients
+    clients.missed = MissedConnects(lambda: 0)
+    request = pb.ConnectRequest(clientID="me", heartbeatInbox="hb.me", connID=b"1")
+    clients.missed.connect(request.SerializeToString(), b"r.connect.me")
+    list(clients.connect_missed())
+    leader.feed(leader.message(f"_STAN.discover.{CLUSTER_ID}", request, "r.connect.me"))
+    assert connect_answer(leader).error == ""
+
+
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
