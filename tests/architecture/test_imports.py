@@ -1,6 +1,7 @@
 """Checks which modules may import which, and that no module is unused."""
 
 import importlib.metadata
+import re
 import subprocess
 import sys
 import tomllib
@@ -27,6 +28,17 @@ def test_import_contracts_hold() -> None:
         [sys.executable, "-c", lint, "--no-logo", "--no-cache"], cwd=ROOT, capture_output=True, text=True, check=False
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_only_the_shell_checks_the_lease() -> None:
+    """B401: features rely on the shell's lease check, and only the replies for applied entries bypass it."""
+    users = {
+        path.relative_to(ROOT / "server").as_posix()
+        for package in ("broker", "extensions", "node")
+        for path in (ROOT / "server" / package).rglob("*.py")
+        if re.search(r"\bis_confirmed\(|\.confirm\b|shell\.answer\b", path.read_text(encoding="utf-8"))
+    }
+    assert users == {"node/leader/shell.py", "node/leader/applied.py", "node/routing.py"}
 
 
 def test_every_module_is_imported_by_another() -> None:

@@ -110,6 +110,8 @@ class Proposer:
         """
         if self.batches.is_stopped or self.shell.is_suspended:
             return
+        if not (self.batches.is_due or self._on_idle):
+            return  # the common case after a timer or a time slice
         was_full = self.batches.close_if_full()
         if not self._in_flight:
             self._propose_next()

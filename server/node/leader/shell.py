@@ -228,20 +228,18 @@ class LeaderShell:
                 else:
                     return
 
-        return self._adopt(self.loop.create_task(self.guard(supervised)))
-
-    def _adopt(self, task: asyncio.Task[T]) -> asyncio.Task[T]:
-        if self.is_stopping:
-            task.cancel()
-        elif task not in self._tasks:
-            self._tasks[task] = None
-            task.add_done_callback(self._tasks.pop)
-        return task
+        return self.loop.create_task(self.guard(supervised))
 
     async def guard(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Await `work()` with the shell's guarantees. The calling task is cancelled when the leadership ends."""
-        self._adopt(cast("asyncio.Task[Any]", asyncio.current_task()))
-        return await self._step_through(work())
+        """Await `work()` with the shell's guarantees. The calling task is cancelled if the leadership stops first."""
+        task = asyncio.current_task()
+        if task is None or self.is_stopping:
+            raise asyncio.CancelledError
+        self._tasks[task] = None
+        try:
+            return await self._step_through(work())
+        finally:
+            del self._tasks[task]
 
     @types.coroutine
     def _step_through(self, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
@@ -271,11 +269,10 @@ class LeaderShell:
         """Wait behind the work that is already held, and until the lease is valid."""
         is_behind = bool(self._held)
         while is_behind or not self.confirm():
-            yield from self.wait(self._hold).__await__()
+            if self.is_ended:  # the task has caught its cancellation
+                raise asyncio.CancelledError
+            yield from self.wait(lambda done: self._held.append(partial(done, None))).__await__()
             is_behind = False
-
-    def _hold(self, done: Callable[[None], None]) -> None:
-        self._held.append(partial(done, None))
 
     async def run_in_slices(self, steps: Iterator[object]) -> None:
         # A slice lasts as long as the other work since the previous one. Otherwise a continuous flood of publishes

@@ -289,15 +289,14 @@ def test_publishes_that_meet_a_stop_are_served_or_not_read(leader):
     assert leader.nats.subjects == {}
 
 
-def test_publish_behind_the_stop_is_not_kept_in_silence(leader):
-    """B400: should one arrive all the same, the end answers that it was not proposed."""
+def test_publish_after_the_stop_is_ignored(leader):
+    """B131, B395: a graceful stop ends the leadership, so a publish is neither answered nor kept."""
     me = leader.client()
     late = me.publish_bytes("foo", guid="late")
     leader.stop()
     leader.feed(late)
     assert errors(leader) == []
-    leader.lose()
-    assert errors(leader) == [("late", responses.NOT_LEADER)]
+    assert_ended(leader)
 
 
 def test_probe_whose_begin_was_cancelled_ends_in_silence(new):

@@ -367,6 +367,8 @@ class World:
             is_current = any(one.heartbeat_inbox == frame.subject for one in self.clients.values())
             if self.leader.nats.is_connected and is_current and self.leader.leadership.is_serving:
                 self.leader.answer_request(frame)
+        if beats:  # answering runs the loop, and its output precedes the next action
+            self.look()
 
     def subscribed(self, frame):
         answer = pb.SubscriptionResponse.FromString(frame.payload)

@@ -1,6 +1,7 @@
 """The guarantees that the shell gives for all work of a leadership, whatever the feature."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
@@ -70,6 +71,24 @@ def test_failed_task_is_retried(bare, caplog):
     bare.loop.move(60)
     assert (divisors, bare.fatal) == ([], [])
     assert caplog.messages == ["division failed, retrying in 2s"] * 2
+
+
+def test_task_cannot_outlive_the_leadership(bare):
+    """B396: a task that catches its cancellation is cancelled again at its next step."""
+    steps = []
+
+    async def work():
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(5)
+        steps.append("cleaned up")
+        await asyncio.sleep(0)
+        steps.append("continued")
+
+    task = bare.shell.start(work, "task", retry_s=None)
+    bare.loop.run()
+    bare.shell.end()
+    bare.loop.run()
+    assert (steps, task.cancelled()) == (["cleaned up"], True)
 
 
 def test_held_work_keeps_its_order_and_can_be_cancelled(bare):
