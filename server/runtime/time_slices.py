@@ -4,7 +4,6 @@ A new leader must not be unresponsive for longer than its lease, however much st
 as an iterator that performs one small step each time it is advanced.
 """
 
-import asyncio
 from collections.abc import Callable, Iterator, MutableMapping
 from typing import Any, Final
 
@@ -25,32 +24,6 @@ def run_slice(steps: Iterator[object], monotonic_ns: Callable[[], int], slice_ns
     """
     pause_ns = monotonic_ns() + max(TIME_SLICE_NS, slice_ns)
     return not any(monotonic_ns() >= pause_ns for _ in steps)
-
-
-async def run_in_slices(steps: Iterator[object], monotonic_ns: Callable[[], int]) -> None:
-    """Run all `steps`, pausing regularly for other event loop work. Shared state may change between any two steps.
-
-    Each time slice lasts as long as the other work since the previous one, between `TIME_SLICE_NS` and
-    `TIME_SLICE_MAX_NS`. Otherwise a continuous flood of publishes would starve these steps, and the clients that wait
-    for them.
-    """
-    others_ns = 0
-    while not run_slice(steps, monotonic_ns, min(others_ns, TIME_SLICE_MAX_NS)):
-        paused_ns = monotonic_ns()
-        await asyncio.sleep(0)
-        others_ns = monotonic_ns() - paused_ns
-
-
-def schedule_in_slices(
-    steps: Iterator[object], loop: asyncio.AbstractEventLoop, monotonic_ns: Callable[[], int]
-) -> None:
-    """Run `steps` in the background, one time slice per loop iteration, starting with the next iteration."""
-
-    def run_next() -> None:
-        if not run_slice(steps, monotonic_ns):
-            loop.call_soon(run_next)
-
-    loop.call_soon(run_next)
 
 
 def clear_in_steps(mapping: MutableMapping[Any, Any]) -> Iterator[None]:

@@ -5,7 +5,6 @@ PubAcks of the open batch are in `Core.batch`, where the parser can reach them, 
 be proposed to Raft.
 """
 
-import asyncio
 import math
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -93,7 +92,6 @@ class Batches:
     """Collects the leader's messages and operations into batches, each of which is proposed as one Raft log entry."""
 
     core: Core
-    loop: asyncio.AbstractEventLoop
     shell: Shell
     claim_level: Callable[[int], str]
     """Returns "" if operations of the given feature level may be proposed from now on, and otherwise the refusal."""

@@ -99,7 +99,7 @@ class Components:
         """
         self.refused = RefusedRequests(state.channels, monotonic_ns)
         self.unapplied = Unapplied(state, core.client_closed)
-        self.batches = Batches(core, ports.loop, shell, ports.claim_level)
+        self.batches = Batches(core, shell, ports.claim_level)
         heartbeats = Heartbeats(options.hb_interval_ns, options.hb_fail_count)
         scheduler: Scheduler[Dispatcher] = Scheduler(shell)
         self.requests = Requests(shell)

@@ -271,8 +271,11 @@ class LeaderShell:
         while is_behind or not self.confirm():
             if self.is_ended:  # the task has caught its cancellation
                 raise asyncio.CancelledError
-            yield from self.wait(lambda done: self._held.append(partial(done, None))).__await__()
+            yield from self.wait(self._hold).__await__()
             is_behind = False
+
+    def _hold(self, done: Callable[[None], None]) -> None:
+        self._held.append(partial(done, None))
 
     async def run_in_slices(self, steps: Iterator[object]) -> None:
         # A slice lasts as long as the other work since the previous one. Otherwise a continuous flood of publishes

@@ -2,28 +2,21 @@
 
 import pytest
 
-from server.runtime.time_slices import (
-    TIME_SLICE_MAX_NS,
-    TIME_SLICE_NS,
-    clear_in_steps,
-    run_in_slices,
-    schedule_in_slices,
-)
-from tests.support.moved_loop import MovedLoop
+from server.runtime.time_slices import TIME_SLICE_MAX_NS, TIME_SLICE_NS, clear_in_steps
+from tests.support.bare_shell import BareShell
 
 
 @pytest.mark.parametrize(("step_ns", "pauses"), [(TIME_SLICE_NS // 10, 10), (TIME_SLICE_NS * 3, 100), (0, 0)])
 def test_others_have_their_turn(step_ns, pauses):
     """However long it takes, others wait for one piece or one step; short work is not interrupted."""
-    now_ns = 0
+    bare = BareShell()
 
     def steps():
-        nonlocal now_ns
         for _ in range(100):
-            now_ns += step_ns
+            bare.loop.now_ns += step_ns
             yield
 
-    assert sum(1 for _ in run_in_slices(steps(), lambda: now_ns).__await__()) == pauses
+    assert sum(1 for _ in bare.shell.run_in_slices(steps()).__await__()) == pauses
 
 
 @pytest.mark.parametrize(
@@ -36,36 +29,35 @@ def test_others_have_their_turn(step_ns, pauses):
 )
 def test_as_long_as_others(others_ns, pauses):
     """B134: the work gets as much time as other tasks took, up to a limit."""
-    now_ns = 0
+    bare = BareShell()
 
     def steps():
-        nonlocal now_ns
         for _ in range(1000):
-            now_ns += TIME_SLICE_NS // 5
+            bare.loop.now_ns += TIME_SLICE_NS // 5
             yield
 
-    work, count = run_in_slices(steps(), lambda: now_ns).__await__(), 0
+    work, count = bare.shell.run_in_slices(steps()).__await__(), 0
     for _ in work:
-        now_ns += others_ns
+        bare.loop.now_ns += others_ns
         count += 1
     assert count == pauses
 
 
 def test_steps_from_the_next_turn_on():
     """A piece in each."""
-    loop, done = MovedLoop(), []
+    bare, done = BareShell(), []
 
     def steps():
         for number in range(5):
             done.append(number)
-            loop.now_ns += TIME_SLICE_NS // 2
+            bare.loop.now_ns += TIME_SLICE_NS // 2
             yield
 
-    schedule_in_slices(steps(), loop, lambda: loop.now_ns)
+    bare.shell.schedule_in_slices(steps())
     sizes = []
     while sizes[-1:] != [len(done)]:
         sizes.append(len(done))
-        loop.turn()
+        bare.loop.turn()
     assert sizes == [0, 2, 4, 5]
 
 

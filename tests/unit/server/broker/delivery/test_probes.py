@@ -120,6 +120,24 @@ def test_silent_member_is_the_last_choice_after_the_heartbeat_timeout(leader):
     assert (leader.seqs("a"), leader.seqs("b")) == ([1, 3, 4, 5], [2])
 
 
+def test_suspension_does_not_count_towards_the_heartbeat_timeout(leader):
+    """B401, B450: the answer to a probe cannot be read while the lease has lapsed."""
+    live, slow = leader.client("live"), leader.client("slow")
+    live.subscribe("foo", "a", group="g")
+    sub = slow.subscribe("foo", "b", group="g")
+    leader.silent.add("hb.slow")
+    live.publish("foo", 2)
+    leader.loop.move(1)
+    leader.leadership.suspend()
+    leader.loop.move(15)
+    leader.leadership.resume()
+    contact = leader.leadership.components.delivery.probes.subscribers[sub.subscription_id].contact
+    leader.loop.move(9)
+    assert contact.is_reachable
+    leader.loop.move(2)
+    assert not contact.is_reachable
+
+
 def test_repeated_probes_are_rationed(leader):
     """B450: however many clients are dead."""
     for number in range(1500):

@@ -468,7 +468,7 @@ def message_behind_its_ack(monkeypatch):
     take = DeadLetterChannels.append
 
     def take_later(channels, *letter):
-        channels.batches.loop.call_later(0.001, take, channels, *letter)
+        channels.batches.shell.loop.call_later(0.001, take, channels, *letter)
         return True
 
     monkeypatch.setattr(DeadLetterChannels, "append", take_later)
@@ -479,7 +479,7 @@ def ack_behind_its_message(monkeypatch):
     acknowledge = DeadLettering._acknowledge
 
     def acknowledge_later(giving_up, moved):
-        giving_up.dispatcher.context.port.batches.loop.call_later(0.001, acknowledge, giving_up, moved)
+        giving_up.dispatcher.context.batches.shell.loop.call_later(0.001, acknowledge, giving_up, moved)
 
     monkeypatch.setattr(DeadLettering, "_acknowledge", acknowledge_later)
 
