@@ -111,6 +111,13 @@ class BrokerPort:
 
     # ---- writing
 
+    def claim_level(self, level: int) -> str:
+        """Keep a feature level in effect and return "", or return what it is waiting for.
+
+        Call this before appending messages that must not be stored without an operation of that level.
+        """
+        return self._batches.claim_level(level)
+
     def propose(self, operation: Operation, done: Done | None = None) -> None:
         """Add `operation` to the log, after everything proposed or appended so far. `done` receives its result."""
         self._batches.add(operation, done)

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 
+from store.entries.operations import SetExtensionState
 from tests.support.history import Kind, Received
 
 from .client import SUBJECTS, Client, Subscription
@@ -60,6 +61,19 @@ def move_with_a_subscriber(world: Scenario) -> None:
     (near,) = _two_groups(world, "near")
     world.do(Subscription(near, world.record("a", Kind.DURABLE), lambda: 0.03).open())
     _move_under_load(world, near, lambda: near.publish("a"))
+
+
+@scenario(node_counts=(1, 1))
+def move_with_extension_state(world: Scenario) -> None:
+    """A channel takes along the values that extensions keep with it (O700)."""
+    (near,) = _two_groups(world, "near")
+    world.do(_publish(near, 1, 0.1))
+    donor, recipient = (group.leader() for group in world.groups)
+    operation = SetExtensionState(donor.store.state.channels["a"].channel_id, "position", b"1")
+    donor.loop.call_soon(donor._source.router.leadership.components.batches.add, operation)
+    _move_under_load(world, near, lambda: near.publish("a"))
+    if (found := recipient.store.state.channels["a"].extension_state) != {"position": b"1"}:
+        raise ViolationError("O700", f"the channel arrived with {found}")
 
 
 @scenario(node_counts=(1, 1))

@@ -161,8 +161,9 @@ class Donor(Side):
                 grace_ends_at = self.now() + ELECTION_GRACE_S
                 await self.port.commit(OfferChannel(channel.channel_id, recipient))  # refused if it is being deleted
             try:
+                level = channel_moves.required_level(channel)
                 answer = await self.request(
-                    recipient, "offer", channel=name, origin=self.group, first=channel.first_seq
+                    recipient, "offer", channel=name, origin=self.group, first=channel.first_seq, required_level=level
                 )
             except (NoResponseError, RequestError) as error:
                 text = error.wire_text if isinstance(error, RequestError) else str(error)
@@ -280,6 +281,9 @@ class Donor(Side):
             raise ChannelNotOfferedError(
                 f'group "{self.group}" offers no channel "{name}"', field="channel", value=name
             )
+        if request.get("level", 0) < (level := channel_moves.required_level(channel)):
+            text = f'channel "{name}" needs feature level {level}: upgrade group "{request["to"]}"'
+            raise RequestError(text, field="channel", value=name)
         return channel
 
     def _begin_transit(self, name: str, recipient: str, copy: int = 0) -> None:

@@ -118,7 +118,13 @@ class Recipient(Side):
         elif self.transfer.exists(name):
             raise RequestError(f'group "{self.group}" has an old channel "{name}"', field="channel", value=name)
         elif name not in self._moving:
+            self._claim_level(name, request.get("required_level", 0))
             self.transfer.create(name, request["first"], origin, received)
+
+    def _claim_level(self, name: str, level: int) -> None:
+        """Raise RequestError unless this cluster group can use the feature level that the offered channel needs."""
+        if refusal := self.port.claim_level(level):
+            raise RequestError(f'group "{self.group}" cannot receive "{name}": {refusal}', field="channel", value=name)
 
     def forwarded(self, kind: str, name: str, message: Message) -> None:
         """Accept a client message forwarded by a channel's old owner. Ignore it unless the channel is moving here."""
@@ -168,6 +174,8 @@ class Recipient(Side):
         await self._copy(name, origin, is_released=True)
         ids, content = await self._fetch_subscriptions(name, origin)
         self.transfer.listen_for_acks(name, content)
+        for operation in channel_moves.restoring_operations(self.state.channels[name], content):
+            raise_if_refused(await self.port.commit(operation))
         await self._await_reconnects(channel_moves.clients_of(content))
         raise_if_refused(await self.port.shell.wait(partial(self.transfer.adopt, name, ids, content, known)))
 

@@ -11,6 +11,7 @@ from server.broker.requests.transfer import ChannelTransfer
 from server.cluster.subjects import move_subject
 from server.errors import RequestError
 from server.extensions.port import BrokerPort
+from store.entries.operations import FEATURE_LEVEL
 from store.machine.state import Refusal, Result, State
 
 REQUEST_TIMEOUT_S: Final = 2.0
@@ -72,6 +73,7 @@ class Side:
 
         Raises NoResponseError on a timeout, and RequestError if the request is refused.
         """
+        fields["level"] = FEATURE_LEVEL
         answer = await self.port.request(self.subject(group, verb), json.dumps(fields).encode(), REQUEST_TIMEOUT_S)
         if answer is None:
             raise NoResponseError(f'group "{group}" does not answer')

@@ -12,7 +12,7 @@ from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.extensions.moves.side import RESTART_S
 from server.protocol import stan_pb2 as pb
-from store.entries.operations import DeleteChannel, OfferChannel, Subscribe
+from store.entries.operations import DeleteChannel, OfferChannel, SetExtensionState, Subscribe
 from store.machine import channels
 from tests.support.leader_harness import CLUSTER_ID, Leader, assert_ended, leading
 
@@ -65,6 +65,26 @@ def test_an_offer_that_fails_unexpectedly_is_repeated(leader: Leader) -> None:
     leader.feed(leader.message(request.reply, b"{}", ""))
     leader.loop.move(RESTART_S)
     assert (len(leader.take(offers)), leader.fatal) == (1, [])
+
+
+def test_extension_state_is_not_given_to_an_earlier_release(leader: Leader) -> None:
+    """O702: such a recipient states no level, and would drop the values."""
+    leader.client().publish("foo", 3)
+    leader.leadership.components.batches.add(SetExtensionState(leader.channel("foo").channel_id, "k", b"v"))
+    offer(leader, "eu")
+    for verb in ("read", "release", "subscriptions"):
+        answer = ask(leader, verb, channel="foo", to="eu", copy=8, first=1, offset=0)
+        assert answer == {"error": 'channel "foo" needs feature level 3: upgrade group "eu"', "is_gone": False}
+    assert leader.store.state.homes == {}
+    assert ask(leader, "release", channel="foo", to="eu", copy=8, level=3) == {}
+
+
+def test_offer_is_refused_until_its_level_is_in_effect(leader: Leader) -> None:
+    """O702: otherwise the donor would release a channel that this cluster group cannot adopt."""
+    leader.leadership.components.batches.claim_level = lambda level: "waiting" if level > 2 else ""
+    answer = ask(leader, "offer", channel="bar", origin="eu", first=1, required_level=3)
+    assert answer["error"] == 'group "us" cannot receive "bar": waiting'
+    assert not leader.store.state.arriving
 
 
 def test_the_end_of_an_earlier_move_ends_no_later_one(leader: Leader) -> None:
