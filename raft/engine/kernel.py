@@ -110,7 +110,7 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     def is_tick_useful(self) -> bool:
         """Return whether this leader has enough new acknowledgements for a tick to commit something."""
-        committed = self.raftCommitIndex
+        committed: int = self.raftCommitIndex
         if self.role is not Role.LEADER or committed == self._log[-1].index:
             return False
         matches, nodes = self._SyncObj__raftMatchIndex, self._SyncObj__otherNodes
