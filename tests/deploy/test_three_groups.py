@@ -91,6 +91,7 @@ def test_compose_file_outlives_a_machine(tmp_path: Path) -> None:
         for name in ("eu-1", "us-1"):
             pods.processes[name].kill()
         pods.clients.call(publish_to_all(*publish), timeout_s=TIMEOUT_S)
+        assert {name for name, pod in pods.processes.items() if not pod.is_running} == {"eu-1", "us-1"}
 
 
 @runs_pods

@@ -156,7 +156,9 @@ async def test_tls_before_anything_is_said(files: tuple[Path, CertificateFiles],
     with configured(tmp_path / "c", text) as server:
         security = Security(tls_context=lambda: context, server_name="stan.example", tls_first=True)
         dialled = await dial(parse(f"tls://{HOST}:{server.port}"), "test", security)
+        is_encrypted = dialled.transport.get_extra_info("ssl_object") is not None
         await dialled.close()
+    assert is_encrypted
 
 
 @pytest.mark.asyncio

@@ -19,7 +19,10 @@ SEED = 0
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_scenario_ends_well(name: str) -> None:
     """R1, R6, R7, R8, R19, R20, B126, B277, O476: the guarantees hold in situations that were built to break them."""
-    SCENARIOS[name](SEED)
+    try:
+        SCENARIOS[name](SEED)
+    except ViolationError as violation:
+        pytest.fail(f"scenario {name} with seed {SEED}: {violation}")
 
 
 @pytest.mark.parametrize("name", [name for name, defect in DEFECTS.items() if not defect.harmless])

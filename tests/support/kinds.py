@@ -21,7 +21,7 @@ FIRST: Final = ("integration", "conformance", "releases")
 """The directories that start first. Their clusters then run beside tests that mostly wait, too."""
 
 _REAL: Final = re.compile(
-    r"^\s*(import|from) (subprocess|multiprocessing|socket|threading|concurrent|time|signal|pytest_asyncio)\b"
+    r"^\s*(import|from) (subprocess|multiprocessing|socket|select|threading|concurrent|time|signal|pytest_asyncio)\b"
     r"|\bmark\.(asyncio|timeout)\b|\basyncio\.(run|Runner|new_event_loop)\b",
     re.MULTILINE,
 )

@@ -36,7 +36,6 @@ from tests.support.probe_answers import Frame, answer_probes
 CLUSTER_ID = "test-cluster"
 EPOCH_NS = 1_700_000_000 * NS
 MAX_PAYLOAD = 1024 * 1024
-DEADLINE_S = 20.0
 
 _M = TypeVar("_M", bound=Message)
 
@@ -434,7 +433,7 @@ class Leader:
     def let_store_write(self) -> None:
         """Make all applied state durable. Until this call it is only in memory."""
         while self.store.durable_index() < self.store.last_applied()[0]:
-            self.posted.get(timeout=DEADLINE_S)()
+            self.posted.get()()
         self.loop.run()
 
     def _deliver(self) -> None:

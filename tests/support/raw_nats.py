@@ -16,7 +16,7 @@ from typing import Self
 
 from tests.support.ports import HOST
 
-DEFAULT_TIMEOUT_S = 30.0
+DEFAULT_TIMEOUT_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,5 @@
 """Covers server/node/monitoring_source.py: the data a node gives to monitoring, and what outlives a leadership."""
 
-import asyncio
 from dataclasses import dataclass, replace
 from types import SimpleNamespace
 
@@ -252,14 +251,3 @@ def test_stop_before_start():
     figures = alone()
     figures.stop()
     assert figures.loop.timers() == []
-
-
-def test_loop_of_asyncio_is_enough():
-    """The monitoring source starts and stops on a real asyncio event loop."""
-    loop = asyncio.new_event_loop()
-    try:
-        figures = NodeMonitoringSource("me", Options, Shutdown(loop, Options), loop, TimedSelector())
-        figures.start(7)
-        figures.stop()
-    finally:
-        loop.close()

@@ -112,7 +112,7 @@ def test_abstract_name() -> None:
         {"NOTIFY_SOCKET": "@"},
     ],
 )
-def test_nobody_listens(environ: dict[str, str]) -> None:
+def test_nobody_listens(environ: dict[str, str], caplog: pytest.LogCaptureFixture) -> None:
     """Without a usable address nothing happens, and nothing fails."""
     notifier = Notifier.from_environment(environ, None)
     notifier.ready()
@@ -122,6 +122,7 @@ def test_nobody_listens(environ: dict[str, str]) -> None:
     notifier.close()
     notifier.close()
     notifier.watchdog()
+    assert all(record.levelname != "ERROR" for record in caplog.records)
 
 
 def test_full_queue_drops_pings_but_no_state_change(manager: Manager) -> None:

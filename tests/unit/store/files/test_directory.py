@@ -60,8 +60,10 @@ def test_who_only_looks_keeps_nobody_out(tmp_path, monkeypatch):
     DataDirectory(tmp_path).unlock()
     looking = os.open(tmp_path / directory.LOCK_FILE, os.O_RDONLY)
     fcntl.flock(looking, fcntl.LOCK_SH)
-    monkeypatch.setattr(directory.time, "sleep", lambda _: os.close(looking))
+    pauses = []
+    monkeypatch.setattr(directory.time, "sleep", lambda _: pauses.append(os.close(looking)))
     DataDirectory(tmp_path).unlock()
+    assert len(pauses) == 1
 
 
 def test_data_of_the_original_is_refused(tmp_path):

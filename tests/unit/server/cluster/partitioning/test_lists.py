@@ -1,5 +1,7 @@
 """Messages between partitioned servers, byte by byte."""
 
+from contextlib import suppress
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -67,8 +69,7 @@ def test_malformed_list(data):
 @given(st.binary(max_size=60))
 def test_any_bytes(data):
     """O470: nothing but a ValueError comes of bytes from outside."""
-    for read in (lists.decode, lists.decode_channels):
-        try:
-            read(data)
-        except ValueError:
-            continue
+    with suppress(ValueError):
+        assert lists.decode(data)[1] in data
+    with suppress(ValueError):
+        assert all(name.encode() in data for name in lists.decode_channels(data))

@@ -86,6 +86,7 @@ def test_end_does_not_wait_for_a_reader_for_ever(pipe: tuple[int, int]) -> None:
     with logging_to(pipe[1]) as logger:
         for _ in range(1000):
             logger.warning("x" * 1000)
+    assert select.select([], [pipe[1]], [], 0)[1] == []  # the pipe is still full
     reader, writer = os.pipe()
     with logging_to(writer) as logger:
         os.close(reader)

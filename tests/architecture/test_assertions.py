@@ -1,0 +1,69 @@
+"""Every test checks something."""
+
+import ast
+import functools
+import re
+from pathlib import Path
+
+from tests.architecture.checkout import ROOT, files, relative
+
+CHECK = re.compile(r"raises|warns|fail|assert.*|check.*|wait_.*|until|logged")
+"""The names of calls that count as assertions. Waiting for a condition fails at its deadline."""
+
+ROUTINE = frozenset({"start", "stop", "spawn", "kill", "close", "connect", "subscribe", "publish"})
+"""Helpers whose assertions only guard their own use."""
+
+
+def names_and_asserts(node: ast.AST) -> set[str]:
+    """The names that the code uses, and "assert" if it has such a statement or raises an exception."""
+    found = set()
+    for child in ast.walk(node):
+        match child:
+            case ast.Assert() | ast.Raise():
+                found.add("assert")
+            case ast.Name(id=name) | ast.Attribute(attr=name):
+                found.add(name)
+    return found
+
+
+def functions(tree: ast.Module) -> dict[str, ast.AST]:
+    """The functions and methods of a module, by name."""
+    bodies = [tree.body, *(node.body for node in tree.body if isinstance(node, ast.ClassDef))]
+    return {one.name: one for body in bodies for one in body if isinstance(one, ast.FunctionDef | ast.AsyncFunctionDef)}
+
+
+@functools.cache
+def parse(path: Path) -> ast.Module:
+    return ast.parse(path.read_text(encoding="utf-8"))
+
+
+def idle_tests(tree: ast.Module) -> list[str]:
+    """The tests that assert nothing, either themselves or through functions of their module or of one it imports."""
+    own = functions(tree)
+
+    def helpers(name: str) -> list[ast.AST]:
+        modules = (node.module or "" for node in tree.body if isinstance(node, ast.ImportFrom))
+        paths = (ROOT / f"{module.replace('.', '/')}.py" for module in modules if module.startswith("tests."))
+        found = (own, *(functions(parse(path)) for path in paths if path.exists()))
+        return [one[name] for one in found if name in one]
+
+    def checks(function: ast.AST, depth: int) -> bool:
+        if any(isinstance(statement, ast.Assert) for statement in function.body):  # spares most tests the walk
+            return True
+        names = names_and_asserts(function)
+        return any(map(CHECK.fullmatch, names)) or (
+            depth > 0 and any(checks(helper, depth - 1) for name in names - ROUTINE for helper in helpers(name))
+        )
+
+    return [name for name, function in own.items() if name.startswith("test_") and not checks(function, 2)]
+
+
+def test_every_test_asserts() -> None:
+    """A test that only runs code passes whatever that code does, short of raising."""
+    paths = [path for path in files("tests", suffix=".py") if path.name.startswith("test_")]
+    assert [f"{relative(path)}::{name}" for path in paths for name in idle_tests(ast.parse(path.read_bytes()))] == []
+
+
+def test_a_test_without_assertion_is_found() -> None:
+    source = "def helper(): assert 1\ndef test_a(): helper()\ndef test_b(): print(1)"
+    assert idle_tests(ast.parse(source)) == ["test_b"]
