@@ -25,7 +25,7 @@ from raft.peers.wire import decode
 from raft.state_machine import CommittedEntry
 from server.protocol.stan_pb2 import MsgProto
 from store.entries import block
-from store.entries.operations import AdoptChannel, DeleteChannel, ReceiveChannel, ReleaseChannel
+from store.entries.operations import AdoptChannel, Append, DeleteChannel, ReceiveChannel, ReleaseChannel
 from store.machine.state import Block
 from tests.support.store_digest import digest, digest_state
 
@@ -227,10 +227,13 @@ class Checks:
             self.log.append(Canonical(entry._replace(encoded_from=None), process.node.term))
             if process.node.role is Role.LEADER and index > 1:  # every log begins with the same no-op
                 self._check_majority(process, index, entry.term)
+            letters = process.store.state.channels.get("dead.jobs")
             for operation in entry.encoded_from or ():
                 if isinstance(operation, STEPS):
                     process.note(type(operation).__name__)
                     process.world.counts["moves"] += isinstance(operation, AdoptChannel)
+                    self._group.faults.stepped()
+                elif isinstance(operation, Append) and letters and operation.channel_id == letters.channel_id:
                     self._group.faults.stepped()
         known = self.log[index - 1].entry
         if known.term != entry.term or bytes(known.data) != bytes(entry.data):

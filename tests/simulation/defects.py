@@ -24,6 +24,7 @@ from raft.peers.peers import Peers
 from raft.peers.session import LinkSession
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dead_lettering import DeadLettering
+from server.broker.ingest.core import Core
 from server.broker.requests.partition import ChannelRequest, Partition
 from server.extensions.moves.recipient import Recipient
 from server.extensions.moves.transit import IncomingTransit, OutgoingTransit
@@ -429,6 +430,12 @@ DEFECTS: Final[dict[str, Defect]] = {
     "acks_dropped": Defect(
         "acknowledgements count only in the group that gets them",
         lambda: [(Partition, "acked", _drop_acks)],
+        "move_with_a_subscriber",
+        ("R11",),
+    ),
+    "ignored_acks": Defect(
+        "acks have no effect",
+        lambda: [(Core, "feed_acks", lambda _core, _data, _position, _start, stop, _window: stop + 2)],
         "move_with_a_subscriber",
         ("R11",),
     ),

@@ -143,7 +143,7 @@ class Faults:
         """Do nothing now: this fault happens when `stepped` is called."""
 
     def stepped(self) -> None:
-        """Possibly end the leadership of either cluster group, because a channel move has just advanced."""
+        """Possibly end the leadership of a cluster group, because a move has advanced or a dead letter was stored."""
         if "crash_at_step" in self._names and self._random.random() < 0.15:
             faults = self._random.choice(self._world.groups).faults
             end = self._random.choice((faults.crash_leader, faults.crash_leader, faults.give_way))

@@ -105,7 +105,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
     """Return the profile of a seed. `node_counts` and `weather` are drawn too, unless they are given."""
     random = Random(f"profile {seed}")
     choice = random.choice
-    drawn_counts = choice(((1,), (3,), (3,), (3,), (3,), (5,), (1, 1), (3, 1), (1, 3), (3, 3)))
+    drawn_counts = random.choices(((1,), (3,), (5,), (1, 1), (3, 1), (1, 3), (3, 3)), (3, 10, 1, 3, 1, 1, 1))[0]
     drawn_weather = random.choices(WEATHERS, (17, 1, 2))[0]
     node_counts, weather = node_counts or drawn_counts, weather or drawn_weather
     longest_s = choice((0.0005, 0.005, 0.02, 0.08 if weather == "rough" else 0.02))
@@ -122,16 +122,16 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         max_deliveries=choice((1, 2, 3)),
         places=tuple(random.random() * longest_s for _ in range(3)),
         disk_s=(0.0003, 0.001, 0.004),
-        write_s=choice((0.03, 0.1, 0.3)),
+        write_s=choice((0.05, 0.15, 0.3)),
         clock_cost_s=choice((0.0, 0.0, 0.002)),
         weather=weather,
-        busy_s=12.0 if len(node_counts) == 1 and weather == "rough" else 6.0,
+        busy_s=10.0 if len(node_counts) == 1 and weather == "rough" else 6.0,
         publishers=random.randint(1, 3),
         burst_interval_s=choice((0.3, 0.6, 1.5)),
         padding_max_bytes=choice((10, 200, 5000, 300_000)),
         subscribers=random.randint(2, 5),
         stay_s=choice((1.0, 3.0, 100.0)),
-        ack_wait_s=choice((1, 2)),
+        ack_wait_s=choice((1, 1, 2)),
         command_interval_s=choice((0.4, 1.5)),
     )
     if weather == "calm":
@@ -143,7 +143,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         profile,
         is_grown=random.random() < 0.2,
         faults=tuple(one for one in FAULTS if random.random() < 0.45),
-        fault_interval_s=choice((0.4, 0.7, 1.2, 2.0)) * len(node_counts),
+        fault_interval_s=choice((0.3, 0.6, 1.0, 2.0)) * len(node_counts),
         network=NetworkFaults(
             spike=choice((0.0, 0.02, 0.1)),
             spike_s=2.0 if is_harsh and random.random() < 0.5 else choice((0.02, 0.3)),

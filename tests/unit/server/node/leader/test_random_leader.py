@@ -6,15 +6,11 @@ import pytest
 
 from server.broker.delivery import context as context_module
 from server.broker.delivery import dispatcher as dispatcher_module
-from server.broker.delivery.dead_letter_channels import DeadLetterChannels
-from server.broker.delivery.dead_lettering import DeadLettering
-from server.broker.ingest.core import Core
 from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from server.runtime.time_slices import TIME_SLICE_NS
 from tests.support.leader_harness import Client, Leader, assert_ended
-from tests.support.letter_witness import PREFIX, LetterWitness
 
 STEPS = 400
 CHANNELS = ("a", "b", "c")
@@ -25,7 +21,7 @@ LIMITS = (
     StoreLimits(max_age_ns=3 * 10**9),
     StoreLimits(max_inactivity_ns=10**9, max_channels=2),
 )
-GIVING_UP = StoreLimits(max_msgs=0, max_deliveries=2, dead_letters=PREFIX + "{channel}")
+GIVING_UP = StoreLimits(max_msgs=0, max_deliveries=2, dead_letters="dead.{channel}")
 
 
 class World:
@@ -55,7 +51,7 @@ class World:
         self.promised = {}  # guid -> data, acked by the server
         self.sent = {}  # guid -> (channel, data)
         self.guids = 0
-        self.letters = LetterWitness() if limits is GIVING_UP else None
+        self.gives_up = limits is GIVING_UP
 
         if seed % 2:
             self.leader.monotonic_ns = self.slow_clock
@@ -75,8 +71,6 @@ class World:
             results = apply(entries)
             for one in self.leader.store.state.subscriptions.values():
                 self.keys[one.inbox] = key_of(one)
-            if self.letters is not None:
-                self.letters.look(self.leader.store)
             return results
 
         return applied
@@ -91,7 +85,7 @@ class World:
         ]  # fmt: skip
         if self.is_clustered:
             actions += [(self.change_leader, 5), (self.doubt, 4), (self.be_certain, 10)]
-        if self.letters is not None:  # who acks rarely, and waits for long
+        if self.gives_up:  # who acks rarely, and waits for long
             actions += [(self.move, 80)]
             actions.remove((self.ack, 25))
             actions.append((self.ack, 5))
@@ -168,8 +162,6 @@ class World:
         for one in self.online():
             seen = sorted(self.seen.get(key_of(one), ()))
             taken = self.random.sample(seen, min(len(seen), self.random.randrange(4))) if seen else []
-            if self.letters is not None:
-                self.note_acks(one, taken)
             is_ending = one.ack_inbox.encode() not in self.leader.core.ack_subjects  # then its acks go nowhere (B252)
             if self.leader.nats.is_connected and self.leader.nats.is_reading and not is_ending:
                 came = self.present.get(key_of(one) if one.queue_group else one.inbox, set())
@@ -177,15 +169,6 @@ class World:
                 acked.update(came.intersection(taken))
             data += Client(self.leader, one.client_id).ack_bytes(one, *taken)
         self.feed(data)
-
-    def note_acks(self, one, taken):
-        """They count for certain if the server gets them while nothing is on its way to the log."""
-        leader, number = self.leader, one.group_id or one.subscription_id
-        is_heard = leader.nats.is_connected and leader.nats.is_reading and leader.is_confirmed
-        is_ending = one.ack_inbox.encode() not in leader.core.ack_subjects
-        if is_heard and leader.log.is_applying_at_once and not leader.log.proposed and not is_ending:
-            self.letters.firmly_acked[number].update(set(taken) - self.letters.acked[number])
-        self.letters.acked[number].update(taken)
 
     def move(self):
         self.leader.loop.move(self.random.choice((0.005, 0.03, 0.5, 1.0)))
@@ -254,8 +237,6 @@ class World:
         """What the next leadership finds: nothing of the last one, and all well."""
         self.acked.clear()
         self.present.clear()
-        if self.letters is not None:
-            self.letters.firmly_acked.clear()  # the newest acks may be lost (B253)
         nats = self.leader.nats
         self.leader.is_confirmed = self.leader.log.is_applying_at_once = True
         nats.is_connected = nats.is_writable = nats.is_answering = True
@@ -402,8 +383,6 @@ class World:
         self.look()
         for _ in range(130):
             for one in self.online():
-                if self.letters is not None:
-                    self.note_acks(one, self.seen.get(key_of(one), ()))
                 client = Client(self.leader, one.client_id)
                 self.feed(client.ack_bytes(one, *sorted(self.seen.get(key_of(one), ()))))
             self.leader.loop.move(0.5)
@@ -434,7 +413,6 @@ class World:
         if not (limits.max_msgs or limits.max_age_ns or limits.max_inactivity_ns):
             assert {value for value in self.promised.values() if value not in stored} == set(), "acked is in the log"
         assert not stored & self.refused, "B400: not proposed is not in the log"
-        assert self.letters is None or self.letters.faults == []
 
 
 def key_of(subscription):
@@ -457,60 +435,10 @@ def test_promises_hold_through_lost_leaderships(seed, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_dead_letters_are_neither_lost_nor_doubled(seed, monkeypatch):
-    """B276, B277, B279: at every entry that may be the last one of a leader; and all the promises."""
+def test_promises_hold_with_dead_letters(seed, monkeypatch):
+    """B276, B279: the guarantees also hold while messages reach `max_deliveries`."""
     shorten(monkeypatch, has_little_room=seed % 2 == 0)
     run(World(seed, GIVING_UP, is_clustered=seed % 3 > 0))
-
-
-def message_behind_its_ack(monkeypatch):
-    """The dead letter is published a little later than the message is acked."""
-    take = DeadLetterChannels.append
-
-    def take_later(channels, *letter):
-        channels.batches.shell.loop.call_later(0.001, take, channels, *letter)
-        return True
-
-    monkeypatch.setattr(DeadLetterChannels, "append", take_later)
-
-
-def ack_behind_its_message(monkeypatch):
-    """The message is acked a little later than the dead letter is published."""
-    acknowledge = DeadLettering._acknowledge
-
-    def acknowledge_later(giving_up, moved):
-        giving_up.dispatcher.context.batches.shell.loop.call_later(0.001, acknowledge, giving_up, moved)
-
-    monkeypatch.setattr(DeadLettering, "_acknowledge", acknowledge_later)
-
-
-def ignored_acks(monkeypatch):
-    """Acks do nothing."""
-    monkeypatch.setattr(Core, "feed_acks", lambda _core, _data, _pos, _start, stop, _window: stop + 2)
-
-
-@pytest.mark.parametrize(
-    ("plant", "fault"),
-    [
-        (message_behind_its_ack, "lost"),
-        (ack_behind_its_message, "doubled"),
-        (ignored_acks, ("doubled", "acked ones do not come again")),
-    ],
-)
-def test_defects_of_dead_letters_are_found(plant, fault, monkeypatch):
-    """B277: a failover would lose a dead letter, or double it, or an ack does not count."""
-    shorten(monkeypatch, has_little_room=False)
-    plant(monkeypatch)
-    for seed in range(40):
-        world = World(seed, GIVING_UP)
-        found = world.letters.faults
-        try:
-            run(world)
-        except AssertionError as error:
-            found.append(str(error))
-        if any(text.startswith(fault) for text in found):
-            return
-    pytest.fail("not found")
 
 
 def run(world):
