@@ -22,7 +22,6 @@ Limits and operators remove messages from `limited`. Some messages in `jobs` are
 """
 
 JUDGED: Final = ("a", "b", "limited", "jobs")
-MOVABLE: Final = ("a", "b", "limited")
 
 ALONE: Final = (
     *("crash", "crash_all", "crash_at_moment", "crash_at_step", "pause", "slow_disk", "starve", "stop", "reconnect"),
@@ -81,6 +80,8 @@ class Profile:
     slow_disk_s: float = HARMLESS_S
     snapshot_failure: float = 0.0
 
+    channels: tuple[str, ...] = ()
+    """The judged channels in use. They are few, so that users meet. The first one can be moved."""
     publishers: int = 0
     burst_interval_s: float = 1.0
     padding_max_bytes: int = 10
@@ -126,6 +127,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         clock_cost_s=choice((0.0, 0.0, 0.002)),
         weather=weather,
         busy_s=10.0 if len(node_counts) == 1 and weather == "rough" else 6.0,
+        channels=tuple(dict.fromkeys((choice(("a", "b", "limited")), choice((*JUDGED, "jobs", "jobs"))))),
         publishers=random.randint(1, 3),
         burst_interval_s=choice((0.3, 0.6, 1.5)),
         padding_max_bytes=choice((10, 200, 5000, 300_000)),

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 from tests.support.history import Kind, Recording
 
 from .client import SUBJECTS, Client, Link, Subscription
-from .profile import JUDGED, LISTS, MOVABLE
 
 if TYPE_CHECKING:
     from .simulation import Simulation
@@ -35,20 +34,21 @@ class Users:
         """Start all users."""
         world, random, run = self._world, self._random, self._world.loop.run
         for number in range(self._profile.publishers):
-            run(self._publish(Client(world, f"p{number}"), random.sample(JUDGED, random.randint(1, len(JUDGED)))))
+            run(self._publish(Client(world, f"p{number}"), self._profile.channels))
         groups: dict[str, Recording] = {}
         for number in range(self._profile.subscribers):
-            channel = random.choice(JUDGED)
+            channel = random.choice(self._profile.channels)
             # A dead letter identifies its subscriber only by the durable name.
             kind = random.choice((Kind.DURABLE, Kind.GROUP, Kind.DURABLE if channel == "jobs" else Kind.PLAIN))
             if kind is Kind.GROUP and channel not in groups:
                 groups[channel] = self._recording(channel, kind)
             run(self._subscribe(Client(world, f"s{number}"), channel, kind, groups.get(channel)))
         if random.random() < 0.4:
-            run(self._publish(Client(world, "scratch-p", is_judged=False), ["scratch"]))
+            run(self._publish(Client(world, "scratch-p", is_judged=False), ("scratch",)))
             run(self._subscribe(Client(world, "scratch-s", is_judged=False), "scratch", Kind.DURABLE, None))
             run(self._damage(Link(world, "vandal")))
-        run(self._purge(Link(world, "janitor")))
+        if "limited" in self._profile.channels:
+            run(self._purge(Link(world, "janitor")))
         for number in range(random.randint(1, 2) * (len(world.groups) > 1)):
             run(self._move(Link(world, f"mover{number}")))
 
@@ -57,7 +57,7 @@ class Users:
         await asyncio.sleep(self._random.expovariate(1 / mean_s))
         return not self.is_over
 
-    async def _publish(self, client: Client, channels: list[str]) -> None:
+    async def _publish(self, client: Client, channels: tuple[str, ...]) -> None:
         """Publish in bursts, within which messages follow each other at once or after some milliseconds."""
         random, profile, left, poison_left = self._random, self._profile, PUBLISHES_MAX, POISON_MAX
         while left > 0 and not self.is_over:
@@ -110,14 +110,17 @@ class Users:
             await asyncio.sleep(random.random() * 0.5)
 
     async def _move(self, link: Link) -> None:
-        """Move channels back and forth, sometimes cancelling a move or starting one just after the previous one."""
+        """Move channels back and forth, and sometimes cancel a move by naming the donor."""
         while await self._pause(self._profile.command_interval_s):
-            channel, group = self._random.choice(MOVABLE), self._random.choice(tuple(LISTS))
+            channel = self._random.choice([one for one in self._profile.channels if one != "jobs"])
+            leader = self._world.groups[0].leader()
+            is_first = leader is not None and channel in leader.store.state.channels
+            group = self._world.groups[is_first ^ (self._random.random() < 0.15)].name
             self._rush.set()
             await link.command("change.channels.move", channel=channel, to=group)
 
     async def _purge(self, link: Link) -> None:
-        while await self._pause(5 * self._profile.command_interval_s):
+        while await self._pause(2 * self._profile.command_interval_s):
             found = await link.command("read.channels", channel="limited", keep=self._random.choice((0, 3, 20)))
             for one in (found or {}).get("channels", ()):
                 self.purged_to = max(self.purged_to, one["first_kept"])
