@@ -10,6 +10,7 @@ import logging
 import types
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, TypeVar, cast
@@ -28,6 +29,9 @@ RECHECK_S: Final = 0.05
 
 Polling is needed because Raft may not notice a brief expiry, and would then not report the renewal either.
 """
+
+CANCELLED_AT_ONCE_MAX: Final = 1000
+"""The number of tasks that are cancelled as soon as the leadership stops. The others follow in time slices."""
 
 
 @dataclass(slots=True, eq=False)
@@ -237,7 +241,8 @@ class LeaderShell:
             raise asyncio.CancelledError
         self._tasks[task] = None
         try:
-            return await self._step_through(work())
+            with closing(work()) as coroutine:
+                return await self._step_through(coroutine)
         finally:
             del self._tasks[task]
 
@@ -247,10 +252,10 @@ class LeaderShell:
         step: Callable[[], object] = partial(coroutine.send, None)
         error: BaseException | None = None
         while True:
-            if not isinstance(error, (asyncio.CancelledError, GeneratorExit)):
+            if not isinstance(error, asyncio.CancelledError):
                 try:
                     yield from self._await_turn()
-                except (asyncio.CancelledError, GeneratorExit) as interruption:
+                except asyncio.CancelledError as interruption:
                     step = partial(coroutine.throw, interruption)
             try:
                 awaited = step()
@@ -260,6 +265,8 @@ class LeaderShell:
                 self.finish_soon()
             try:
                 yield awaited
+            except GeneratorExit:  # not passed on, because the garbage collector may have closed the coroutine already
+                raise
             except BaseException as thrown:  # noqa: BLE001  it is passed on to the coroutine
                 step, error = partial(coroutine.throw, thrown), thrown
             else:
@@ -268,8 +275,8 @@ class LeaderShell:
     def _await_turn(self) -> Generator[Any, None, None]:
         """Wait behind the work that is already held, and until the lease is valid."""
         is_behind = bool(self._held)
-        while is_behind or not self.confirm():
-            if self.is_ended:  # the task has caught its cancellation
+        while self.is_stopping or is_behind or not self.confirm():
+            if self.is_stopping:  # the task has caught its cancellation, or has not received it yet
                 raise asyncio.CancelledError
             yield from self.wait(self._hold).__await__()
             is_behind = False
@@ -337,8 +344,11 @@ class LeaderShell:
         self.is_stopping = True
         for timer in tuple(self._timers):
             timer.cancel()
-        for task in self._tasks:
+        tasks = tuple(self._tasks)
+        for task in tasks[:CANCELLED_AT_ONCE_MAX]:
             task.cancel()
+        if later := tasks[CANCELLED_AT_ONCE_MAX:]:
+            self.clean_up(task.cancel() for task in later)
 
     def end(self) -> None:
         """Drop all work and unsent output, call the `at_end` callbacks, and send their replies."""

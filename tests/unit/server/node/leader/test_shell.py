@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from server.node.leader.shell import RECHECK_S
+from server.node.leader.shell import CANCELLED_AT_ONCE_MAX, RECHECK_S
 from tests.support.bare_shell import BareShell
 
 
@@ -89,6 +89,33 @@ def test_task_cannot_outlive_the_leadership(bare):
     bare.shell.end()
     bare.loop.run()
     assert (steps, task.cancelled()) == (["cleaned up"], True)
+
+
+def test_many_tasks_are_cancelled_in_slices(bare):
+    """Each mirrored channel has a task. One that wakes before it is cancelled takes no further step."""
+    woken, steps = asyncio.Event(), []
+
+    async def work():
+        await woken.wait()
+        steps.append("continued")
+
+    tasks = [bare.shell.start(work, "task", retry_s=None) for _ in range(CANCELLED_AT_ONCE_MAX + 2)]
+    bare.loop.run()
+    woken.set()
+    bare.shell.stop()
+    assert sum(task.cancelling() for task in tasks) == CANCELLED_AT_ONCE_MAX
+    bare.loop.run()
+    assert (steps, {task.cancelled() for task in tasks}) == ([], {True})
+
+
+def test_abandoned_task_is_closed_in_any_order(bare):
+    """The garbage collector may close a task's own coroutine before the shell's wrapper around it."""
+    work = asyncio.sleep(0)
+    wrapper = bare.shell._step_through(work)
+    next(wrapper)
+    work.close()
+    wrapper.close()
+    assert bare.fatal == []
 
 
 def test_held_work_keeps_its_order_and_can_be_cancelled(bare):
