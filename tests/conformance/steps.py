@@ -137,6 +137,17 @@ async def accepted(acks: list[asyncio.Future[pb.PubAck]]) -> None:
     assert errors == []
 
 
+async def publish_unless_lost(client: RawClient, channel: str, data: bytes) -> pb.PubAck | None:
+    """Publish to a server that may exit. Return None if its NATS server closes the connection before the PubAck."""
+    ack = client.publish_nowait(channel, data)
+    lost = asyncio.ensure_future(client.nats.wait_lost(timeout_s=BURST_TIMEOUT_S))
+    await asyncio.wait((ack, lost), return_when=asyncio.FIRST_COMPLETED)
+    if not ack.done():
+        return lost.result()
+    lost.cancel()
+    return ack.result()
+
+
 async def settle(client: RawClient) -> None:
     """Wait until the client has received everything that the server sent for earlier events.
 

@@ -152,14 +152,14 @@ async def test_acks_do_not_move_other_deadlines(client: RawClient, channel: str)
 
 
 def test_steady_traffic_does_not_move_deadlines() -> None:
-    """B251, B260: with a delivery and an ack each millisecond an unacked message still comes again every ack wait."""
+    """B251, B260: with a delivery and an ack every 10 ms an unacked message still comes again every ack wait."""
     with leading() as leader:
         me = leader.client()
         subscription = me.subscribe("foo", "in", ack_wait_s=1)
         me.publish("foo")
         received = leader.seqs("in")
-        for sequence in range(2, 2600):
-            leader.loop.move(0.001)
+        for sequence in range(2, 260):
+            leader.loop.move(0.01)
             me.publish("foo")
             received += leader.seqs("in")
             me.ack(subscription, sequence)

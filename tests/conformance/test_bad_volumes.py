@@ -11,12 +11,11 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.conformance.steps import Clients, payloads, settle
+from tests.conformance.steps import Clients, payloads, publish_unless_lost, settle
 from tests.conformance.test_start_and_stop import MIB, fatal_line, mount_tmpfs, refused_start
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
 from tests.support.ports import HOST, free_port
-from tests.support.raw_nats import ConnectionLostError, NoRespondersError
 from tests.support.server_process import REPOSITORY, ServerProcess
 
 UNKNOWN_HOST = "no-such-host.invalid"
@@ -106,11 +105,8 @@ async def test_full_volume(tmp_path: Path, channel: str) -> None:
                 if number == 50:
                     fill(disk)
                 body = b"%d " % number + BODY
-                try:
-                    answer = await client.publish(channel, body, timeout_s=5)
-                except (TimeoutError, ConnectionLostError, NoRespondersError):
-                    break
-                if answer.error:
+                answer = await publish_unless_lost(client, channel, body)
+                if answer is None or answer.error:
                     break
                 acked.append(body)
             clients.forget()

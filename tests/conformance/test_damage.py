@@ -11,10 +11,9 @@ import google_crc32c
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.conformance.steps import Clients, payloads, publish_numbered
+from tests.conformance.steps import Clients, payloads, publish_numbered, publish_unless_lost
 from tests.conformance.test_start_and_stop import fatal_line, refused_start
 from tests.support.raw_client import RawClient
-from tests.support.raw_nats import ConnectionLostError, NoRespondersError
 from tests.support.server_process import ServerProcess
 
 MESSAGES = 40
@@ -226,11 +225,8 @@ async def publish_until_refused(client: RawClient) -> list[int]:
     """Publish numbers one by one until the server is down, and return those that were acked."""
     acked: list[int] = []
     for number in range(1, 2_000):
-        try:
-            answer = await client.publish("c", b"%d" % number, timeout_s=2)
-        except (TimeoutError, ConnectionLostError, NoRespondersError):
-            break
-        if answer.error == "leadership lost while committing log":  # B402: it was proposed, and nobody knows more
+        answer = await publish_unless_lost(client, "c", b"%d" % number)
+        if answer is None or answer.error == "leadership lost while committing log":  # B402: the outcome is unknown
             break
         assert answer.error == ""
         acked.append(number)

@@ -454,13 +454,13 @@ async def test_subscription_made_at_once_is_complete(nodes: ThreeNodes, clients:
     subscription = None
     async with asyncio.timeout(40):
         while subscription is None:
+            await asyncio.sleep(0.001)
             with suppress(NoRespondersError, TimeoutError):  # on a busy machine the first new leader may end, too
-                subscription = await client.subscribe(channel, ack_wait_s=1)
+                subscription = await client.subscribe(channel, max_in_flight=1)
     assert (await client.publish(channel, b"1")).error == ""
     assert (await subscription.next()).data == b"1"
-    ticks = await start_ticks(client)
-    await ticks.take(2)
-    assert subscription.sequences == [1]
+    assert (await client.publish(channel, b"2")).error == ""
+    assert marks([await subscription.next()]) == [(2, False, 0)]  # only the ack has freed its window
     bring_back(old)
 
 

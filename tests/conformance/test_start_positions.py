@@ -1,7 +1,6 @@
 """Where a new subscription starts (B220-B224; B222 for durables is in test_durables.py)."""
 
 import asyncio
-import time
 
 import pytest
 
@@ -91,7 +90,7 @@ async def test_channel_whose_messages_are_all_gone(clients: Clients, channel: st
     assert await first_sequences(client, channel) == [6] * len(POSITIONS)
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_time_delta_between_messages(client: RawClient, channel: str) -> None:
     """B220, B221: the first message that is not older than the delta; the server's own clock decides."""
     ticks = await start_ticks(client)
@@ -102,9 +101,7 @@ async def test_time_delta_between_messages(client: RawClient, channel: str) -> N
     everything = await client.subscribe(channel, start=pb.First)
     stamps = [message.timestamp for message in await everything.take(4)]
     middle_ns = (stamps[1] + stamps[2]) // 2
-    subscription = await client.subscribe(
-        channel, start=pb.TimeDeltaStart, start_time_delta_ns=time.time_ns() - middle_ns
-    )
+    subscription = await client.subscribe(channel, start=pb.TimeDeltaStart, start_time_delta_ns=stamps[3] - middle_ns)
     await settle(client)
     assert subscription.sequences == [3, 4]
 

@@ -25,7 +25,7 @@ async def test_lines_per_message(options: list[str], is_traced: bool, is_debugge
             subscription = await client.subscribe("c", start=pb.First, auto_ack=False, ack_wait_s=1)
             await subscription.wait_count(5)
             subscription.ack(1)
-            await subscription.wait_count(9)
+            await subscription.wait_until(lambda: subscription.sequences.count(5) > 1)
             await settle(client)
     lines = server.log.splitlines()
 

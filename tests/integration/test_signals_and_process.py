@@ -385,7 +385,9 @@ def test_probes_and_signals_while_the_nats_server_recovers(tmp_path: Path) -> No
     A fake NATS server delays listening, as a real one does with a large amount of JetStream data.
     """
     slow = tmp_path / "slow"
-    slow.write_text(f'#!/bin/sh\nwhile [ ! -e "{tmp_path}/go" ]; do :; done\nexec "{nats_server_binary()}" "$@"\n')
+    slow.write_text(
+        f'#!/bin/sh\nwhile [ ! -e "{tmp_path}/go" ]; do sleep 0.01; done\nexec "{nats_server_binary()}" "$@"\n'
+    )
     slow.chmod(0o755)
     environment = {**os.environ, "NATS_SERVER_BINARY": str(slow)}
     options = ("-js", "-sd", str(tmp_path))

@@ -49,7 +49,7 @@ class NatsProcess(LoggedProcess):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.kill()
+        self.stop()
 
     @property
     def url(self) -> str:

@@ -33,7 +33,7 @@ from tests.support.cluster.namespaces import enter_namespace
 enter_namespace(sys.argv[1])
 try:
     connection = socket.create_connection((sys.argv[2], int(sys.argv[3])), timeout=0.5)
-    connection.settimeout(0.5)
+    connection.settimeout(30)  # the kernel has accepted, and the server may take its time
     print("reached" if connection.recv(5) == b"INFO " else "strange")
 except TimeoutError:
     print("silence")

@@ -9,6 +9,7 @@ import resource
 import sys
 from pathlib import Path
 
+import raft.journal.writer
 from raft.errors import SyncFailedError
 from raft.journal.files import OpenJournal
 from raft.journal.writer import FileWriter
@@ -56,6 +57,8 @@ async def run(journal: OpenJournal, count: int) -> None:
 
 
 def main() -> None:
+    # The tests count system calls, so a stall must not give the writer time to prepare a spare segment.
+    raft.journal.writer.PREPARE_IDLE_S = 3600
     journal = open_small(Path(sys.argv[1]))
     limit = int(sys.argv[3])
     if limit:

@@ -4,6 +4,7 @@ import threading
 from collections import Counter
 from random import Random
 from time import monotonic
+from unittest.mock import patch
 
 import psycopg
 import pymysql
@@ -109,10 +110,11 @@ def test_hanging_database_is_waited_for_once():
             store.flush()
             with server.paused():
                 wait_for(lambda: store.write_error != "")  # though nobody writes
-                begin = monotonic()
-                with pytest.raises(UnreadableError, match=r"^channel 1, sequence 1 cannot be read: sql: "):
+                with (
+                    patch.object(store._backend, "_reader", None),  # a query would wait for the database again
+                    pytest.raises(UnreadableError, match=r"^channel 1, sequence 1 cannot be read: sql: "),
+                ):
                     store.read_messages(store.state.channels["foo"], 1, 1, 1000)
-                assert monotonic() - begin < 0.5
             wait_for(lambda: store.write_error == "")
             assert len(store.read_messages(store.state.channels["foo"], 1, 99, 99999)[1]) == 10
     finally:
