@@ -8,6 +8,8 @@ that the caller can continue with another request.
 from dataclasses import dataclass, field
 from typing import Final
 
+from google.protobuf.message import DecodeError
+
 from server.errors import RequestError
 from server.extensions.data_api.messages import sequence
 from server.extensions.port import BrokerPort, Handlers, Respond
@@ -168,19 +170,14 @@ class Republisher:
         try:
             seq, found = port.store.read_messages(self.source, self._position, limit, CHUNK_MAX_BYTES)
         except CorruptionError as error:
-            if isinstance(error, UnreadableError) or self.is_replay:
-                self._reason = str(error)
-            else:
-                next_position = min(port.store.next_block(self.source, self._position), self.last_seq + 1)
-                self._damage.append((self._position, next_position - 1, str(error)))
-                self._position = next_position
+            self._reason = str(error) if isinstance(error, UnreadableError) or self.is_replay else self._skip(error)
             return 0
         self._position = min(seq, self.last_seq + 1)
         pause_ns = port.shell.monotonic_ns() + TIME_SLICE_NS
         count = 0
         for message in found[: max(self.last_seq + 1 - seq, 0)]:
             try:
-                self._add(MsgProto.FromString(message))
+                self._add(message)
             except RequestError as error:
                 self._reason = f"message {self._position}: {error.wire_text}"
                 break
@@ -190,8 +187,22 @@ class Republisher:
                 break
         return count
 
-    def _add(self, message: MsgProto) -> None:
+    def _skip(self, damage: CorruptionError) -> str:
+        """Advance the position past corrupted messages, and return "", or the error that prevents that."""
+        try:
+            next_position = min(self.port.store.next_block(self.source, self._position), self.last_seq + 1)
+        except CorruptionError as error:
+            return str(error)
+        self._damage.append((self._position, next_position - 1, str(damage)))
+        self._position = next_position
+        return ""
+
+    def _add(self, encoded: bytes) -> None:
         """Add one message to the pending log entry, with the same checks as a client's publish. Raises RequestError."""
+        try:
+            message = MsgProto.FromString(encoded)
+        except DecodeError:  # the original server accepts such a message (B29), and an import keeps it
+            raise RequestError("its reply subject is not valid UTF-8", field="reply", value="") from None
         if self.target is not None:
             name, reply = self.target, message.reply
         elif (letter := DeadLetter.decode(message.reply)) is not None:

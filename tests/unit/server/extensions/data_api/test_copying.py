@@ -7,7 +7,9 @@ from server.config.model import StoreLimits
 from server.extensions.data_api import republishing
 from server.extensions.data_api.republishing import CHUNK_MAX_COUNT, CHUNKS_IN_FLIGHT_MAX, REQUEST_BUDGET_NS
 from server.protocol import responses
+from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import Append, CleanStop
+from store.errors import UnreadableError
 from tests.support.data_requests import answers, ask, refusal, send
 from tests.support.leader_harness import MAX_PAYLOAD, Leader, damage, leading
 
@@ -137,6 +139,37 @@ def test_damage_is_left_out_and_named(leader: Leader):
     assert (first, "channel foo, sequence 2 is damaged" in text) == (2, True)
     assert answer["count"] == 6 - (last - first + 1)
     assert answer["next"] == 7
+
+
+def test_store_that_fails_while_damage_is_skipped(leader: Leader, monkeypatch):
+    """The request reports how far it got, and the node keeps running."""
+
+    def next_block(*_arguments):
+        raise UnreadableError("channel 1, sequence 2", "connection lost")
+
+    monkeypatch.setattr(republishing, "CHUNK_MAX_COUNT", 1)
+    monkeypatch.setattr(type(leader.store), "next_block", next_block)
+    damage(leader, [2])
+    answer = ask(leader, COPY, channel="foo", target="bar")
+    assert "connection lost" in answer.pop("stopped")
+    assert answer == done(1, 2, 5)
+
+
+@pytest.mark.parametrize("chunk_count", [1, CHUNK_MAX_COUNT])
+def test_imported_reply_subject_that_is_not_utf8(leader: Leader, monkeypatch, chunk_count):
+    """The original server accepts such a message, and an import keeps it. The copy stops there, but not the node."""
+    monkeypatch.setattr(republishing, "CHUNK_MAX_COUNT", chunk_count)
+    components = leader.leadership.components
+    message = MsgProto(
+        sequence=6, subject="foo", reply="??", timestamp=leader.store.state.channels["foo"].last_timestamp_ns
+    )
+    components.batches.append(
+        components.channels.by_name["foo"], [message.SerializeToString().replace(b"??", b"\xff\xfe", 1)]
+    )
+    leader.client("you").publish("foo")
+    leader.take()
+    answer = ask(leader, COPY, channel="foo", target="bar")
+    assert answer == done(5, 6, 7) | {"stopped": "message 6: its reply subject is not valid UTF-8"}
 
 
 def test_leadership_ends_meanwhile(leader: Leader):
