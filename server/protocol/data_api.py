@@ -5,7 +5,7 @@ and `stan-admin` share one model for each request and result, in `server/protoco
 """
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache
 from typing import Annotated, Any, ClassVar, Final, Generic, Self, TypeAlias, TypeVar
 
@@ -118,9 +118,6 @@ class Request(BaseModel, Generic[Result]):
     is_idempotent: ClassVar[bool] = False
     """Whether repeating the change has no further effect, so that it may be retried when its outcome is unknown."""
 
-    sender: Text | None = Field(default=None, validation_alias="from")
-    """The operator's name for the server's log, because NATS does not identify senders."""
-
     @model_validator(mode="wrap")
     @classmethod
     def _explain(cls, fields: object, validate: Callable[[object], Self]) -> Self:
@@ -135,18 +132,23 @@ class Request(BaseModel, Generic[Result]):
     def parse(cls, fields: Mapping[str, object]) -> Self:
         """Validate the JSON object of a request, which is untrusted input (O671). Raises RequestError.
 
-        An unknown field or a null is refused, because the default that would apply instead may select more data.
+        An unknown field or a null is refused, because the default that would apply instead may select more data. The
+        field `from` may have any value. It only names the operator in the log, because NATS does not identify senders.
         """
-        names = [*(name for name in cls.model_fields if name != "sender"), "from"]
+        names = [*cls.model_fields, "from"]
         for name, value in fields.items():
             if name not in names and cls.model_config["extra"] == "forbid":
                 text = f"unknown field {format_value(name)}, allowed: {', '.join(names)}"
                 raise RequestError(text, field=name, value=value)
         # No type accepts the ellipsis, so a null or a missing field gets the same error as a value of the wrong type.
-        checked = [
-            name for name in names if name in fields or (name != "from" and cls.model_fields[name].is_required())
-        ]
+        given = fields.keys() - cls.ignored(fields)
+        checked = [name for name, field in cls.model_fields.items() if name in given or field.is_required()]
         return cls.model_validate({name: ... if fields.get(name) is None else fields[name] for name in checked})
+
+    @classmethod
+    def ignored(cls, _fields: Mapping[str, object], /) -> Iterable[str]:
+        """Return the names of the fields that count as absent, as they did in release 0.2.0, and are not validated."""
+        return ()
 
     def document(self) -> dict[str, Any]:
         """Return the JSON object to send. It has only the fields that were set, since older servers lack newer ones."""

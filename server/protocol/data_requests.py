@@ -3,6 +3,7 @@
 Times are in Unix nanoseconds. With partitioning, only the server that has a request's `channel` replies.
 """
 
+from collections.abc import Iterable, Mapping
 from typing import Annotated, Literal, get_args
 
 from pydantic import ConfigDict, Strict, StrictInt
@@ -192,6 +193,11 @@ class ReadMessages(Request[MessagePage]):
     offset: Number = 0
     """The byte at which the fragment of a large message starts."""
 
+    @classmethod
+    def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:
+        """Return the fields that another start of the range overrides."""
+        return ("since", "last") if "first" in fields else ("last",) if "since" in fields else ()
+
 
 class Republished(Reply):
     """The progress of a copy or replay: `count` messages were republished, all with sequences below `next`."""
@@ -260,6 +266,11 @@ class ReadDurables(Request[list[DurableInfo]]):
     group: Text | None = None
     next: Number | None = None
     """The sequence of a reset to preview."""
+
+    @classmethod
+    def ignored(cls, fields: Mapping[str, object], /) -> Iterable[str]:
+        """Return the filters that are null."""
+        return (name for name in ("client", "group") if fields.get(name) is None)
 
 
 class DurablePage(Reply):

@@ -88,6 +88,7 @@ def test_what_is_shown(leader, kind, is_connected):
     assert one["client"] == ("" if "group" in kind else "me")
     name = "d:g" if "group" in kind else "d"
     assert ask(leader, "read.durables", channel="foo", durable=name) == [one]
+    assert ask(leader, "read.durables", channel="foo", durable="d", client=None, group=None) == [one]
     assert ask(leader, "read.durables", channel="foo", durable="other") == []
     assert ask(leader, "read.durables", channel="foo", durable="d", client="you") == []
     assert ask(leader, "read.durables", channel="foo", durable="d", group="h") == []

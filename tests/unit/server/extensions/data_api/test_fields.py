@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.support.data_requests import answers, refusal, send, send_bytes
+from tests.support.data_requests import answers, ask, refusal, send, send_bytes
 from tests.support.leader_harness import leading
 
 RELEASED = {
@@ -51,10 +51,11 @@ def test_unknown_fields_are_refused(leader):
 
 def test_invalid_values_are_refused(leader):
     """O671: the error names the field, its value and the allowed forms."""
-    for verb, released in RELEASED.items():
-        fields = released | {"from": "ann@desk"}
+    for verb, fields in RELEASED.items():
         for name, valid in fields.items():
             for value in INVALID[type(valid)]:
+                if value is None and verb == "read.durables" and name in ("client", "group"):
+                    continue  # test_durables.py shows that it is accepted
                 error = refusal(leader, verb, **fields | {name: value})
                 assert error.startswith(f"{name} cannot be {json.dumps(value)}, allowed: "), verb
 
@@ -62,8 +63,15 @@ def test_invalid_values_are_refused(leader):
 def test_every_field_states_what_is_allowed(leader):
     """O671: this includes the requests that are newer than the table above. `read.leader` accepts anything."""
     for verb, (kind, _) in leader.leadership.components.extensions[-1].verbs.items():
-        for name in kind.model_fields.keys() - {"sender"} if verb != "read.leader" else ():
+        for name in kind.model_fields if verb != "read.leader" else ():
             assert refusal(leader, verb, **{name: {}}).startswith(f"{name} cannot be {{}}, allowed: "), verb
+
+
+@pytest.mark.parametrize("sender", [None, "", 7])
+def test_sender_may_be_anything(leader, sender):
+    """O671: `from` is only logged, and release 0.2.0 accepts any value."""
+    assert ask(leader, "read.messages", channel="foo", **{"from": sender})["next"] == 4
+    assert ask(leader, "change.channels.purge", channel="foo", id=1, first=1, **{"from": sender})["messages"] == 0
 
 
 def test_duplicate_fields_are_refused(leader):
