@@ -14,8 +14,8 @@ from server.config.cluster import ClusterOptions
 from server.config.encryption import EncryptionOptions
 from server.config.file_store import FileOptions
 from server.config.files import FileSettings, read_files
-from server.config.grammar import Position
 from server.config.jetstream import JetStreamOptions
+from server.config.lexer import Position
 from server.config.model import Evaluation, Options, StoreLimits
 from server.config.option import FlagKind
 from server.config.option_error import OptionError

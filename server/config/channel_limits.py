@@ -10,17 +10,16 @@ passes the limits of `*.*` on to `foo.a.b`.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from dataclasses import dataclass, field, replace
+from typing import Final
 
-from pydantic import BaseModel, ConfigDict, field_validator
+from pydantic import field_validator
 
 from server.protocol import names
 
+from .checks import Frozen, is_utf8
 from .option_error import OptionError
 from .units import format_duration, quote
-
-T = TypeVar("T")
 
 SINGLE_WILDCARD: Final = "*"
 """The wildcard that matches exactly one token of a channel name."""
@@ -41,14 +40,12 @@ _WIDTHS: Final = {TAIL_WILDCARD: 0, SINGLE_WILDCARD: 1}
 _LITERAL_WIDTH: Final = 2
 
 
-class ChannelLimits(BaseModel):
+class ChannelLimits(Frozen):
     """The limits set by one entry of `store_limits.channels`.
 
     None means inherited, and 0 means unlimited regardless of wider entries (O177). Negative values also mean unlimited,
     because configurations for the original Go server use -1 (B336).
     """
-
-    model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
     max_subs: int | None = None
     max_msgs: int | None = None
@@ -230,7 +227,7 @@ def is_pattern(name: str) -> bool:
 
     Wildcards must be whole tokens, and the name must be valid UTF-8.
     """
-    if any(0xD800 <= ord(char) <= 0xDFFF for char in name):
+    if not is_utf8(name):
         return False
     tokens = name.split(".")
     if TAIL_WILDCARD in tokens[:-1]:
@@ -250,17 +247,4 @@ def _rank(tokens: Sequence[str]) -> list[tuple[int, str]]:
 
 def _narrowed(wider: EffectiveLimits, entry: ChannelLimits) -> EffectiveLimits:
     """Return the inherited limits `wider`, overridden by each limit that the more specific `entry` sets."""
-
-    def pick(own: T | None, inherited: T) -> T:
-        return inherited if own is None else own
-
-    return EffectiveLimits(
-        max_subs=pick(entry.max_subs, wider.max_subs),
-        max_msgs=pick(entry.max_msgs, wider.max_msgs),
-        max_bytes=pick(entry.max_bytes, wider.max_bytes),
-        max_age_ns=pick(entry.max_age_ns, wider.max_age_ns),
-        max_inactivity_ns=pick(entry.max_inactivity_ns, wider.max_inactivity_ns),
-        max_deliveries=pick(entry.max_deliveries, wider.max_deliveries),
-        dead_letters=pick(entry.dead_letters, wider.dead_letters),
-        redelivery_backoff_ns=pick(entry.redelivery_backoff_ns, wider.redelivery_backoff_ns),
-    )
+    return replace(wider, **{name: own for name, own in vars(entry).items() if own is not None})

@@ -12,7 +12,8 @@ from functools import partial
 from typing import Final
 
 from . import nats_section, streaming_section
-from .grammar import ConfigBlock, ParsedFile, Position, parse_file
+from .grammar import ConfigBlock, ParsedFile, parse_file
+from .lexer import Position
 from .nats_section import NatsSettings
 from .option_error import OptionError
 from .pasted_text import describe_character, plain_text

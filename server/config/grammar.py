@@ -14,19 +14,6 @@ from typing import Final, TypeAlias
 
 from .lexer import END, NEW_LINES, GrammarError, IgnoredNumber, Position, Reference, Scalar, Scanner, excerpt
 
-__all__ = [
-    "ConfigBlock",
-    "ConfigValue",
-    "GrammarError",
-    "ParsedFile",
-    "PlainValue",
-    "Position",
-    "Scalar",
-    "Variable",
-    "parse_file",
-    "plain",
-]
-
 TEXT_MAX: Final = 16 * 1024 * 1024
 """Maximum number of characters in a file and its includes. A file that is included twice counts twice."""
 
@@ -92,14 +79,10 @@ class ConfigBlock:
 
 @dataclass(frozen=True, slots=True)
 class ParsedFile:
-    """The result of parsing a file and its includes.
-
-    Each warning begins with `file:line:column`. `files` lists the paths that were read, in order.
-    """
+    """The result of parsing a file and its includes. Each warning begins with `file:line:column`."""
 
     root: ConfigBlock
     warnings: tuple[str, ...]
-    files: tuple[str, ...]
 
 
 def parse_file(path: str, environ: Mapping[str, str], read: Callable[[str], str]) -> ParsedFile:
@@ -110,7 +93,7 @@ def parse_file(path: str, environ: Mapping[str, str], read: Callable[[str], str]
     session = _Session(environ, read)
     text = read(path)
     root = session.file(path, text, (), depth=0)
-    return ParsedFile(root, tuple(session.warnings), tuple(session.files))
+    return ParsedFile(root, tuple(session.warnings))
 
 
 def plain(node: ConfigValue | ConfigBlock) -> PlainValue:
@@ -130,7 +113,6 @@ class _Session:
     environ: Mapping[str, str]
     read: Callable[[str], str]
     warnings: list[str] = field(default_factory=list)
-    files: list[str] = field(default_factory=list)
     from_environ: dict[str, ConfigValue] = field(default_factory=dict)
     """Cache of parsed environment variables, which keeps the cost of chained references linear."""
     text_left: int = TEXT_MAX
@@ -145,7 +127,6 @@ class _Session:
 
     def file(self, path: str, text: str, including: tuple[str, ...], *, depth: int) -> ConfigBlock:
         """Parse the text of one file into its top-level map. `including` is the include chain, outermost first."""
-        self.files.append(path)
         self.text_left -= len(text)
         if self.text_left < 0:
             raise GrammarError(Position(path, 1, 1), f"more than {TEXT_MAX} characters of configuration")

@@ -221,7 +221,7 @@ class Options(Frozen):
         if self.store == "FILE":
             self.file.check()
         if self.store == "SQL":
-            self.sql.check()
+            self.sql.data_source()  # validates the driver and the source
         self._check_monitoring()
         self._check_log()
         self._check_utf8()

@@ -11,11 +11,12 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from .file_keys import CLUSTER, KEYS, SECTIONS, STREAMING_NAME, TLS
-from .grammar import ConfigBlock, ConfigValue, PlainValue, Position, Variable, plain
+from .grammar import ConfigBlock, ConfigValue, PlainValue, Variable, plain
+from .lexer import Position
 from .nats_adapted import adapted
 from .nats_keys import ADDRESS_KEYS, CHILD_KEYS, OWN_KEYS
 from .option_error import OptionError
-from .streaming_section import Settings, converted, find_section, type_of
+from .streaming_section import Settings, converted, error_at, find_section, type_of
 from .units import quote
 from .unknown_keys import TOP, suggestion
 
@@ -59,7 +60,7 @@ def read(root: ConfigBlock) -> NatsSettings:
         if lower == STREAMING_NAME:
             continue
         if lower in own:
-            settings.own.put(own[lower].target, converted(own[lower], name, node), node.position, name)
+            settings.own.put(own[lower].target, converted(own[lower], name, node), node.position)
         elif lower in ADDRESS_KEYS:
             addresses[name] = node
         elif lower in CHILD_KEYS:
@@ -88,9 +89,9 @@ def _read_address(name: str, node: ConfigValue, own: Settings) -> None:
     host_target, port_target, _ = ADDRESS_KEYS[name.lower()]
     host, port = _address(name, node)
     if host is not None and host_target not in own.values:
-        own.put(host_target, host, node.position, name)
+        own.put(host_target, host, node.position)
     if port_target not in own.values:
-        own.put(port_target, port, node.position, name)
+        own.put(port_target, port, node.position)
 
 
 def _address(name: str, node: ConfigValue) -> tuple[str | None, int]:
@@ -100,14 +101,14 @@ def _address(name: str, node: ConfigValue) -> tuple[str | None, int]:
     if not isinstance(value, str):
         found = type_of(node)
         text = f'parameter "{name}" value is expected to be int64 or string, got {found}'
-        raise _option_error(node.position, text, name)
+        raise error_at(node.position, text, name)
     if _INTEGER.fullmatch(value):
         return None, int(value)
     match = _ADDRESS.fullmatch(value)
     if match is None:
-        raise _option_error(node.position, f"could not parse address string {quote(value)}", name)
+        raise error_at(node.position, f"could not parse address string {quote(value)}", name)
     if _INTEGER.fullmatch(match["port"]) is None:
-        raise _option_error(node.position, f"could not parse port {quote(match['port'])}", name)
+        raise error_at(node.position, f"could not parse port {quote(match['port'])}", name)
     return match["host6"] or match["host"] or "", int(match["port"])
 
 
@@ -115,7 +116,7 @@ def _read_child(name: str, node: ConfigValue, position: Position, settings: Nats
     try:
         value, warnings = adapted(name, plain(node))
     except OptionError as error:
-        raise _option_error(node.position, str(error), name) from error
+        raise error_at(node.position, str(error), name) from error
     settings.own.warnings += (f"{position}: {warning}" for warning in warnings)
     if is_flat and isinstance(value, dict):
         for section in _SHARED_SECTIONS:
@@ -137,7 +138,7 @@ def _read_credentials(block: ConfigBlock, settings: NatsSettings) -> None:
         if lower in ("users", "auth_callout"):
             settings.has_users = True
         elif lower in CREDENTIAL_KEYS and isinstance(node.value, str):
-            settings.own.put(CREDENTIAL_KEYS[lower], node.value, node.position, name)
+            settings.own.put(CREDENTIAL_KEYS[lower], node.value, node.position)
     found = settings.own.values
     if found.get("nats_login.password") and not found.get("nats_login.user"):
         settings.own.remove("nats_login.password")
@@ -159,7 +160,3 @@ def _streaming_names() -> frozenset[str]:
 
 
 _STREAMING_NAMES: Final = _streaming_names()
-
-
-def _option_error(position: Position, text: str, name: str) -> OptionError:
-    return OptionError(f"{position}: {text}", option=name)

@@ -14,10 +14,11 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Final, TypeAlias
 
-from .grammar import NESTING_MAX, ConfigBlock, ConfigValue, Scalar, Variable
+from .grammar import NESTING_MAX, Variable
+from .lexer import Scalar
 from .units import INT64_MAX, INT64_MIN
 
-Renderable: TypeAlias = "ConfigValue | ConfigBlock | Scalar | Sequence[Renderable] | Mapping[str, Renderable]"
+Renderable: TypeAlias = "Scalar | Sequence[Renderable] | Mapping[str, Renderable]"
 
 INDENT: Final = "  "
 """The indentation for one nesting level of a map or array."""
@@ -30,14 +31,14 @@ _INVALID_KEY_CHARACTER: Final = re.compile(r"[\x00\ud800-\udfff]")
 _ESCAPES: Final = {"\t": "\\t", "\n": "\\n", "\r": "\\r", '"': '\\"', "\\": "\\\\"}
 
 
-def render(tree: ConfigBlock | Mapping[str, Renderable]) -> str:
-    """Return the text of a configuration file for `tree`, which may mix parsed nodes and plain values.
+def render(tree: Mapping[str, Renderable]) -> str:
+    """Return the text of a configuration file for `tree`.
 
     Raises ValueError, without showing the value, if the syntax cannot represent it: an integer beyond 64 bits, an
     infinite or NaN float, a datetime without a time zone or with fractional seconds, a string with a lone surrogate, or
     excessive nesting.
     """
-    return "".join(f"{line}\n" for line in _entries(_mapping(tree), 0))
+    return "".join(f"{line}\n" for line in _entries(tree, 0))
 
 
 def quoted(text: str) -> str:
@@ -65,23 +66,20 @@ def _entries(entries: Mapping[str, Renderable], depth: int) -> Iterator[str]:
         if others and key is others[0]:
             yield from (f"{indent}{_key(key)}: ${name}" for name in variables)
         value = entries[key]
-        inner = value.value if isinstance(value, ConfigValue) else value
-        separator = " " if isinstance(inner, ConfigBlock | Mapping) else ": "
-        lines = _lines(inner, depth)
+        separator = " " if isinstance(value, Mapping) else ": "
+        lines = _lines(value, depth)
         yield f"{indent}{_key(key)}{separator}{next(lines)}"
         yield from lines
 
 
 def _lines(value: Renderable, depth: int) -> Iterator[str]:
     """Yield the lines of a value. The first line is not indented, because it may follow a key."""
-    if isinstance(value, ConfigValue):
-        value = value.value
-    if isinstance(value, ConfigBlock | Mapping):
-        entries, inner = _mapping(value), _deeper(depth)
-        yield from _enclosed("{", _entries(entries, inner), "}", depth) if entries else ["{}"]
+    if isinstance(value, Mapping):
+        inner = _deeper(depth)
+        yield from _enclosed("{", _entries(value, inner), "}", depth) if value else ["{}"]
     elif isinstance(value, Sequence) and not isinstance(value, str):
         inner = _deeper(depth)
-        if any(_is_container(item) for item in value):
+        if any(isinstance(item, Mapping | Sequence) and not isinstance(item, str) for item in value):
             yield from _enclosed("[", _items(value, inner), "]", depth)
         else:
             yield _array(value)
@@ -146,16 +144,6 @@ def _key(key: str) -> str:
     if _BARE_KEY.fullmatch(key):
         return key
     raise ValueError(f"a key with both kinds of quotes cannot be written: {key!r}")
-
-
-def _mapping(value: ConfigBlock | Mapping[str, Renderable]) -> Mapping[str, Renderable]:
-    return value.entries if isinstance(value, ConfigBlock) else value
-
-
-def _is_container(value: Renderable) -> bool:
-    if isinstance(value, ConfigValue):
-        value = value.value
-    return isinstance(value, ConfigBlock | Mapping | Sequence) and not isinstance(value, str)
 
 
 def _deeper(depth: int) -> int:

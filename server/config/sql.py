@@ -22,7 +22,7 @@ BULK_INSERT_LIMIT_MIN: Final = 5
 
 
 class SqlOptions(Frozen):
-    """The options of the SQL store. They are validated by `check`, which is called only if the store type is SQL."""
+    """The options of the SQL store. They are validated by `data_source`, only if the store type is SQL."""
 
     driver: str = default("sql.driver")
     source: SecretStr = SecretStr("")
@@ -54,10 +54,6 @@ class SqlOptions(Frozen):
         except SourceError as error:
             is_known = self.driver in DRIVERS
             raise OptionError(str(error), option="--sql_source" if is_known else "--sql_driver") from None
-
-    def check(self) -> None:
-        """Raise OptionError if the driver or the data source is invalid."""
-        self.data_source()
 
     def warnings(self) -> tuple[str, ...]:
         """Return a startup warning if `bulk_insert_limit` is set but has no effect."""

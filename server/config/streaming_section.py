@@ -28,8 +28,8 @@ from .file_keys import (
     KeyType,
     Section,
 )
-from .grammar import ConfigBlock, ConfigValue, Position
-from .lexer import BOOLEANS
+from .grammar import ConfigBlock, ConfigValue
+from .lexer import BOOLEANS, Position
 from .option_error import OptionError
 from .option_table import CLUSTERED_TARGET
 from .units import DURATION_ALLOWED, parse_duration, parse_size, quote
@@ -60,23 +60,20 @@ class Settings:
 
     values: dict[str, object] = field(default_factory=dict)
     positions: dict[str, Position] = field(default_factory=dict)
-    names: dict[str, str] = field(default_factory=dict)
-    """For each setting, the key that set it, as spelled in the configuration file."""
     warnings: list[str] = field(default_factory=list)
     ineffective: list[str] = field(default_factory=list)
     """The keys in the file that have no effect, spelled as in the file."""
     is_flat: bool = False
     """Whether the file has no `streaming` section, so that streaming keys are read from the top level."""
 
-    def put(self, target: str, value: object, position: Position, name: str) -> None:
+    def put(self, target: str, value: object, position: Position) -> None:
         """Record the value of the setting `target`, replacing any earlier one (O143)."""
         self.values[target] = value
         self.positions[target] = position
-        self.names[target] = name
 
     def remove(self, target: str) -> None:
-        """Remove the value of the setting `target`, together with its file position and key name."""
-        del self.values[target], self.positions[target], self.names[target]
+        """Remove the value of the setting `target`, together with its file position."""
+        del self.values[target], self.positions[target]
 
 
 def find_section(root: ConfigBlock) -> ConfigValue | None:
@@ -95,7 +92,7 @@ def read(root: ConfigBlock) -> Settings:
         _read_block(section.value, settings)
     else:
         text = f"expected streaming section to be a map/struct, got {type_of(section)}"
-        raise _option_error(section.position, text, STREAMING_NAME)
+        raise error_at(section.position, text, STREAMING_NAME)
     return settings
 
 
@@ -129,14 +126,14 @@ def _read_section(section: Section, name: str, node: ConfigValue, settings: Sett
     if not isinstance(block, ConfigBlock):
         raise _wrong_type(name, "map", node)
     if section is CLUSTER:
-        settings.put(CLUSTERED_TARGET, True, node.position, name)
+        settings.put(CLUSTERED_TARGET, True, node.position)
     keys = {one: key for key in section.keys for one in key.names}
     for inner, value in block.entries.items():
         lower = inner.lower()
         if lower in keys:
             _read_key(keys[lower], inner, value, settings)
         elif section is LIMITS and lower in CHANNELS_NAMES:
-            settings.put(CHANNELS_TARGET, _channels(inner, value, settings), value.position, inner)
+            settings.put(CHANNELS_TARGET, _channels(inner, value, settings), value.position)
         elif not (settings.is_flat and section in _AMBIGUOUS):
             _unknown(block, inner, name, unknown_keys.place_of(section), settings)
 
@@ -144,7 +141,7 @@ def _read_section(section: Section, name: str, node: ConfigValue, settings: Sett
 def _read_key(key: Key, name: str, node: ConfigValue, settings: Settings) -> None:
     value = converted(key, name, node)
     if key.target:
-        settings.put(key.target, value, node.position, name)
+        settings.put(key.target, value, node.position)
     else:
         settings.ineffective.append(name)
 
@@ -190,7 +187,7 @@ def converted(key: Key, name: str, node: ConfigValue) -> object:
                 raise _wrong_type(name, KeyType.STRING, item, _DURATION_HINT if is_number else "")
         return tuple(_duration(name, item) for item in value)
     if key.type is KeyType.STORE and str(value).upper() not in STORE_TYPES:  # even if a flag overrides it
-        raise _option_error(node.position, f"unknown store type: {value}", name)
+        raise error_at(node.position, f"unknown store type: {value}", name)
     if key.type is KeyType.STRINGS:
         assert isinstance(value, tuple)
         return tuple(_strings(name, value))
@@ -224,7 +221,7 @@ def _duration(name: str, node: ConfigValue) -> int:
     try:
         return parse_duration(str(node.value))
     except ValueError as error:
-        raise _option_error(node.position, f"{error}: {DURATION_ALLOWED}", name) from error
+        raise error_at(node.position, f"{error}: {DURATION_ALLOWED}", name) from error
 
 
 def _strings(name: str, items: Sequence[ConfigValue]) -> Iterator[str]:
@@ -261,8 +258,8 @@ def _unknown(block: ConfigBlock, name: str, where: str, place: unknown_keys.Plac
 def _wrong_type(name: str, expected: str, node: ConfigValue, hint: str = "") -> OptionError:
     found = type_of(node)
     text = f'parameter "{name}" value is expected to be {expected}, got {found}{hint}'
-    return _option_error(node.position, text, name)
+    return error_at(node.position, text, name)
 
 
-def _option_error(position: Position, text: str, option: str) -> OptionError:
+def error_at(position: Position, text: str, option: str) -> OptionError:
     return OptionError(f"{position}: {text}", option=option)

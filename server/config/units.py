@@ -34,7 +34,6 @@ __all__ = [
     "SECOND_NS",
     "SIZE_ALLOWED",
     "format_duration",
-    "format_size",
     "friendly_bytes",
     "parse_duration",
     "parse_integer",
@@ -120,16 +119,6 @@ def parse_size(text: str) -> int:
     if not INT64_MIN <= value <= INT64_MAX:
         raise ValueError("size out of range")
     return value
-
-
-def format_size(value: int) -> str:
-    """Format `value` bytes exactly, with the largest binary suffix that divides it, else a decimal one, else none."""
-    for factor, ending in ((1024, "B"), (1000, "")):
-        for exponent in range(len(PREFIXES), 0, -1):
-            unit = factor**exponent
-            if value and value % unit == 0:
-                return f"{value // unit}{PREFIXES[exponent - 1].upper()}{ending}"
-    return str(value)
 
 
 def friendly_bytes(value: int) -> str:

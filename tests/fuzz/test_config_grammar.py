@@ -6,7 +6,8 @@ from pathlib import Path
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from server.config.grammar import GrammarError, parse_file, plain
+from server.config.grammar import parse_file, plain
+from server.config.lexer import GrammarError
 from server.config.render import render
 from tests.support.effort import examples
 from tests.unit.server.config.nats_judge import digest_of, judge, wrapped
@@ -127,7 +128,7 @@ def test_any_text_is_read_or_refused(text: str, variable: str) -> None:
         parsed = parse_file("f", {"v": variable}, lambda path: texts.get(path, ""))
     except GrammarError:
         return
-    assert plain(parse_file("f", {}, lambda _: render(parsed.root)).root) == plain(parsed.root)
+    assert plain(parse_file("f", {}, lambda _: render(plain(parsed.root))).root) == plain(parsed.root)
 
 
 @settings(max_examples=examples(100))

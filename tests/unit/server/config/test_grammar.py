@@ -15,13 +15,12 @@ from server.config.grammar import (
     WARNINGS_MAX,
     ConfigBlock,
     ConfigValue,
-    GrammarError,
     ParsedFile,
     PlainValue,
-    Position,
     parse_file,
     plain,
 )
+from server.config.lexer import GrammarError, Position
 from server.errors import ConfigError
 
 MIB = 1 << 20
@@ -233,10 +232,6 @@ def test_includes_merge_into_the_map_around_them() -> None:
         y="c: 9",
     )
     assert plain(parsed.root) == {"a": 2, "b": 5, "c": 9, "m": {"c": 9, "a": 2, "b": 3, "d": 4}, "e": 6}
-    assert parsed.files == (
-        "/etc/f.conf",
-        *("/etc/x.conf", "/etc/y.conf") * 2,
-    )
     assert parsed.root.key_positions["a"] == Position("/etc/x.conf", 1, 1)
     assert parsed.root.entries["c"].position == Position("/etc/y.conf", 1, 4)
 
@@ -253,7 +248,6 @@ def test_paths_are_relative_to_the_including_file() -> None:
     texts = {"d/f": "include e/g", "d/e/g": "include ../h\ninclude /i", "d/h": "a: 1", "d/e/i": "b: 2"}
     parsed = parse_file("d/f", {}, texts.__getitem__)
     assert plain(parsed.root) == {"a": 1, "b": 2}
-    assert parsed.files == tuple(texts)
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from server.config.grammar import GrammarError, ParsedFile, parse_file, plain
+from server.config.grammar import ParsedFile, parse_file, plain
+from server.config.lexer import GrammarError
 from tests.unit.server.config.nats_judge import digest_of, judge, wrapped
 
 WORDS_READ = [

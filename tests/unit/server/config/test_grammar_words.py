@@ -4,8 +4,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from server.config.grammar import GrammarError, Scalar, parse_file, plain
-from server.config.lexer import Position, Scanner
+from server.config.grammar import parse_file, plain
+from server.config.lexer import GrammarError, Position, Scalar, Scanner
 
 READ: list[tuple[str, Scalar]] = [
     ("0", 0),

@@ -130,14 +130,6 @@ def test_every_tree_reads_back(tree: dict[str, PlainValue]) -> None:
     assert repr(again) == repr(tree)
 
 
-@given(TREES)
-def test_parsed_trees_are_written_as_their_values(tree: dict[str, PlainValue]) -> None:
-    """Blocks and nodes need no detour, alone or among plain values."""
-    root = parse_file("f", {}, lambda _: render(tree)).root
-    assert render(root) == render(tree)
-    assert render({"root": root, **root.entries}) == render({"root": tree, **tree})
-
-
 @pytest.mark.parametrize(
     "tree",
     [

@@ -29,7 +29,7 @@ def test_refusals(driver: str, source: str, option: str, text: str) -> None:
     """O68, O69, O565: the original's texts, which name neither password nor source."""
     options = SqlOptions(driver=driver, source=SecretStr(source))
     with pytest.raises(OptionError) as refusal:
-        options.check()
+        options.data_source()
     assert (str(refusal.value), refusal.value.option) == (text, option)
     assert SECRET not in repr((refusal.value.__dict__, options))
 
@@ -37,7 +37,7 @@ def test_refusals(driver: str, source: str, option: str, text: str) -> None:
 def test_the_source_is_read() -> None:
     """O69: as the driver has it."""
     options = SqlOptions(driver="postgres", source=SecretStr(f"password={SECRET} dbname=nss"))
-    options.check()
+    options.data_source()
     assert options.data_source().arguments == {"password": SECRET, "dbname": "nss"}
 
 

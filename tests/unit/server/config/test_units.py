@@ -8,7 +8,6 @@ from server.config.units import (
     INT64_MAX,
     INT64_MIN,
     format_duration,
-    format_size,
     friendly_bytes,
     parse_duration,
     parse_integer,
@@ -203,18 +202,6 @@ def test_words_that_are_no_sizes_are_refused(text: str) -> None:
     """Blanks at the end, fractions, unknown suffixes and more than 64 bits are no sizes (O5)."""
     with pytest.raises(ValueError):
         parse_size(text)
-
-
-@given(INT64)
-def test_every_size_reads_back(value: int) -> None:
-    """What is printed reads back as the same size (O5)."""
-    assert parse_size(format_size(value)) == value
-
-
-@pytest.mark.parametrize(("value", "expected"), [(0, "0"), (1024, "1KB"), (1000, "1K"), (3 << 30, "3GB"), (999, "999")])
-def test_sizes_print_shortest(value: int, expected: str) -> None:
-    """The largest suffix that divides the size is used, powers of 1024 before those of 1000."""
-    assert format_size(value) == expected
 
 
 @pytest.mark.parametrize(
