@@ -6,6 +6,7 @@ debug level.
 """
 
 import logging
+from collections import Counter
 from collections.abc import Callable
 from enum import StrEnum
 from typing import Final
@@ -70,12 +71,12 @@ class Drops:
     def __init__(self, clock: Callable[[], float]) -> None:
         """Create empty counters. `clock` returns monotonic time in seconds."""
         self._clock = clock
-        self._counts: dict[DropReason, int] = {}
+        self.counts: Counter[DropReason] = Counter()
         self._logged: dict[DropReason, tuple[float, int]] = {}  # time of the last log line, and drops since then
 
     def note(self, reason: DropReason, message: str) -> None:
         """Count one drop and log it, subject to the rate limit. `message` describes it and must not contain payload."""
-        self._counts[reason] = self._counts.get(reason, 0) + 1
+        self.counts[reason] += 1
         now = self._clock()
         logged_s, suppressed = self._logged.get(reason, (float("-inf"), 0))
         if now - logged_s < LOG_INTERVAL_S:
@@ -83,7 +84,3 @@ class Drops:
             return
         self._logged[reason] = (now, 0)
         logger.log(_LEVELS.get(reason, logging.DEBUG), "%s reason=%s suppressed=%d", message, reason, suppressed)
-
-    def counts(self) -> dict[str, int]:
-        """Return the number of drops for each reason that has occurred, keyed by the reason's name."""
-        return {str(reason): self._counts[reason] for reason in sorted(self._counts)}

@@ -23,7 +23,7 @@ Rules:
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
@@ -118,35 +118,6 @@ class LinkEvents(Protocol):
         """Called when a complete message arrives from a connected member."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PeerLinkStatistics:
-    """Statistics of the link to one node.
-
-    `incarnation` is the random ID of that node's Raft log, `session` identifies its latest start or reconnect, and
-    `gaps` counts the times that frames from it were lost.
-    """
-
-    node_id: str
-    incarnation: str
-    is_up: bool
-    session: int
-    sent_frames: int
-    received_frames: int
-    gaps: int
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class LinksStatistics:
-    """Statistics of all of a node's links: the peers in order of node ID, and the dropped frames by reason.
-
-    `session` identifies this node's latest start or reconnect.
-    """
-
-    session: int
-    peers: tuple[PeerLinkStatistics, ...]
-    dropped: Mapping[str, int]
-
-
 @dataclass(slots=True)
 class _Peer:
     node_id: str
@@ -155,9 +126,6 @@ class _Peer:
     is_up: bool = False
     is_heard: bool = False  # a frame arrived within `SILENCE_S`, and during this node's current session
     heard_s: float = float("-inf")
-    sent_frames: int = 0
-    received_frames: int = 0
-    gaps: int = 0
 
     @property
     def heard_session(self) -> int:
@@ -341,26 +309,6 @@ class Links:
         silences = (peer.heard_s + SILENCE_S for peer in self._peers.values() if peer.is_heard)
         return min((self._hello_s, *silences))
 
-    def statistics(self) -> LinksStatistics:
-        """Return the current statistics of all links."""
-        peers = [self._peers[node_id] for node_id in sorted(self._peers)]
-        return LinksStatistics(
-            session=self._session,
-            peers=tuple(
-                PeerLinkStatistics(
-                    node_id=peer.node_id,
-                    incarnation="" if peer.session.member is None else peer.session.member.incarnation,
-                    is_up=peer.is_up,
-                    session=peer.session.session,
-                    sent_frames=peer.sent_frames,
-                    received_frames=peer.received_frames,
-                    gaps=peer.gaps,
-                )
-                for peer in peers
-            ),
-            dropped=self._drops.counts(),
-        )
-
     # ---- receiving
 
     def _receive_own(self, header: Header) -> None:
@@ -395,7 +343,6 @@ class Links:
         if not isinstance(hello, AcceptedHello):
             self._drop(hello, header)
             return
-        peer.received_frames += 1
         peer.is_heard, peer.heard_s = True, now
         if hello.is_new:
             self._down(
@@ -408,7 +355,7 @@ class Links:
         if peer.heard_session != advertised_session:
             self._send_hello(peer)
         if peer.is_up and hello.is_gap:
-            self._gap(peer, header.source)
+            self._events.on_gap(header.source)
         self._update_info(peer, header, info)
 
     def _update_info(self, peer: _Peer, header: Header, info: NodeInfo) -> None:
@@ -449,12 +396,11 @@ class Links:
             self._drop(drop_reason or DropReason.NOT_UP, header)
             return
         result = peer.session.accept(frame)
-        peer.received_frames += 1
         peer.heard_s = self._clock()
         if result.dropped is not None:
             self._drop(result.dropped, header)
         if result.is_gap:
-            self._gap(peer, header.source)
+            self._events.on_gap(header.source)
         if result.message is None:
             if result.dropped is None:
                 self._events.on_fragment(header.source)
@@ -489,10 +435,6 @@ class Links:
 
     def _forget(self, node_id: str) -> None:
         self._sequence_floor = max(self._sequence_floor, self._peers.pop(node_id).session.sequence_out)
-
-    def _gap(self, peer: _Peer, member: Member) -> None:
-        peer.gaps += 1
-        self._events.on_gap(member)
 
     def _down(self, peer: _Peer, reason: str, member: Member | None = None) -> None:
         """Mark the link to `peer` as down, and call `on_down` if it was up.
@@ -572,5 +514,4 @@ class Links:
             fragment_number=number,
             fragment_count=count,
         )
-        peer.sent_frames += 1
         self._carrier.send(peer.node_id, encode_frame(header, body, self._key))

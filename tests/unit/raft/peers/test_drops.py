@@ -23,10 +23,10 @@ def clock():
 def test_everything_is_counted_by_reason(clock):
     """Counts are independent of logging, and include only the reasons that occurred."""
     drops = Drops(clock)
-    assert drops.counts() == {}
+    assert drops.counts == {}
     for reason in (DropReason.REPEATED, DropReason.MALFORMED, DropReason.REPEATED):
         drops.note(reason, "text")
-    assert drops.counts() == {"malformed": 1, "repeated": 2}
+    assert drops.counts == {"malformed": 1, "repeated": 2}
 
 
 def test_the_first_is_logged_at_once_and_then_one_per_interval(clock, caplog):

@@ -16,7 +16,7 @@ from raft.peers.frame import (
     derive_key,
     encode_info,
 )
-from raft.peers.links import HELLO_S, SILENCE_S, LinksStatistics, PeerLinkStatistics
+from raft.peers.links import HELLO_S, SILENCE_S
 from tests.unit.raft.peers.network import NO_INFO, Network
 
 INFO = NodeInfo(genesis=bytes(16), is_fresh=True, peers_digest=7, release="1.2.3")
@@ -34,7 +34,12 @@ def append(*sizes: int) -> AppendEntries:
 
 
 def dropped(node) -> dict[str, int]:
-    return dict(node.links.statistics().dropped)
+    return dict(node.links._drops.counts)
+
+
+def sent_frames(node) -> int:
+    (peer,) = node.links._peers.values()
+    return peer.session.sequence_out
 
 
 # ---- up and down
@@ -50,14 +55,14 @@ def test_two_nodes_come_up_at_once(network):
     assert two.take_told() == [("up", one.member, INFO)]
     assert one.links.up_members() == [two.member]
     assert two.links.is_up(one.member)
-    sent = [node.links.statistics().peers[0].sent_frames for node in (one, two)]
+    sent = [sent_frames(node) for node in (one, two)]
     assert sent == [2, 1]
 
 
 def test_hellos_that_cross_do_not_chase_one_another(network):
     """When both begin at the same time each sends its hello and one answer."""
     one, two = network.pair()
-    assert [node.links.statistics().peers[0].sent_frames for node in (one, two)] == [2, 2]
+    assert [sent_frames(node) for node in (one, two)] == [2, 2]
 
 
 def test_up_needs_both_directions(network):
@@ -129,13 +134,13 @@ def test_after_silence_it_comes_up_again_without_a_gap(network):
 def test_a_reconnect_is_told_to_both(network):
     """After a reconnect, all links go down on both sides and come up again at once."""
     one, two = network.pair()
-    before = one.links.statistics().session
+    before = one.links._session
     one.links.restart()
     assert one.take_told() == [("down", two.member, "the connection to NATS was lost or re-established")]
     assert not one.links.is_up(two.member)
-    assert one.links.statistics().session > before
+    assert one.links._session > before
     hello = decode_frame(network.frames[0][1]).header
-    assert (hello.source_session, hello.destination_session) == (one.links.statistics().session, 0)
+    assert (hello.source_session, hello.destination_session) == (one.links._session, 0)
     network.deliver()
     assert one.take_told() == [("up", two.member, NO_INFO)]
     assert two.take_told() == [("down", one.member, "the node started a new session"), ("up", one.member, NO_INFO)]
@@ -172,9 +177,9 @@ def test_sessions_grow_although_the_clock_was_set_back(network):
     """A session of this process is above all before, whatever numbers are given."""
     one, two = network.pair()
     one.sessions = iter([5])
-    before = one.links.statistics().session
+    before = one.links._session
     one.links.restart()
-    assert one.links.statistics().session == before + 1
+    assert one.links._session == before + 1
     network.deliver()
     assert two.links.is_up(one.member)
 
@@ -203,20 +208,20 @@ def test_who_says_hello_is_answered_as_long_as_it_is_heard(network):
     network.nodes.remove(two)
     network.run(SILENCE_S)
     assert not one.links.is_up(two.member)
-    sent = one.links.statistics().peers[0].sent_frames
+    sent = sent_frames(one)
     network.run(2 * SILENCE_S)
-    assert one.links.statistics().peers[0].sent_frames == sent
+    assert sent_frames(one) == sent
 
 
 def test_a_former_target_stays_up_while_it_is_heard(network):
     """Taking a node off the targets does not cut the link; a node never heard is forgotten."""
     one, two = network.pair()
     one.links.set_targets(["n2", "n3"])
-    assert [peer.node_id for peer in one.links.statistics().peers] == ["n2", "n3"]
+    assert sorted(one.links._peers) == ["n2", "n3"]
     one.links.set_targets([])
     network.run(2 * SILENCE_S)
     assert one.links.is_up(two.member)
-    assert [peer.node_id for peer in one.links.statistics().peers] == ["n2"]
+    assert sorted(one.links._peers) == ["n2"]
 
 
 def test_a_target_that_was_forgotten_is_heard_when_it_comes_back(network):
@@ -295,10 +300,10 @@ def test_callbacks_may_send_and_set(network):
     assert two.links.peer_info(one.member) == INFO
     two.links.set_info(INFO)
     network.deliver()
-    assert [peer.node_id for peer in one.links.statistics().peers] == ["n2", "n3", "n4"]
+    assert sorted(one.links._peers) == ["n2", "n3", "n4"]
     network.nodes.remove(two)
     network.run(SILENCE_S)
-    assert [peer.node_id for peer in one.links.statistics().peers] == ["n2"]
+    assert sorted(one.links._peers) == ["n2"]
 
 
 # ---- messages
@@ -383,7 +388,6 @@ def test_a_lost_message_is_told(network):
     network.frames.clear()
     network.run(HELLO_S)
     assert two.take_told() == [("gap", one.member)]
-    assert two.links.statistics().peers[0].gaps == 2
 
 
 def test_slices_out_of_order_are_dropped(network):
@@ -406,36 +410,7 @@ def test_a_message_too_large_to_be_sent_is_a_bug(network):
         one.links.send(two.member, append(*[64 * 1024 * 1024, 1024 * 1024]))
 
 
-# ---- statistics, secrets
-
-
-def test_statistics_tell_each_node(network):
-    """Up or not, sessions, frames both ways and gaps are told per node, drops for all."""
-    one, two = network.pair()
-    one.links.set_targets(["n2", "n3"])
-    two.notify(one, 1, 2)
-    network.frames.pop()
-    network.run(HELLO_S / 2)
-    theirs = two.links.statistics()
-    assert one.links.statistics() == LinksStatistics(
-        session=one.links.statistics().session,
-        peers=(
-            PeerLinkStatistics(
-                node_id="n2",
-                incarnation=two.member.incarnation,
-                is_up=True,
-                session=theirs.session,
-                sent_frames=3,
-                received_frames=4,
-                gaps=1,
-            ),
-            PeerLinkStatistics(
-                node_id="n3", incarnation="", is_up=False, session=0, sent_frames=2, received_frames=0, gaps=0
-            ),
-        ),
-        dropped={},
-    )
-    assert theirs.peers[0].sent_frames == 5
+# ---- secrets
 
 
 def test_hello_names_the_session_that_is_heard(network):

@@ -37,7 +37,7 @@ def append(*sizes: int) -> AppendEntries:
 
 
 def dropped(node) -> dict[str, int]:
-    return dict(node.links.statistics().dropped)
+    return dict(node.links._drops.counts)
 
 
 # ---- frames that must not count
@@ -45,13 +45,12 @@ def dropped(node) -> dict[str, int]:
 
 def forged(one, two, *, kind=FrameKind.DATA, body=b"body", key=None, **changes) -> bytes:
     """Build the next frame from `one` to `two`, modified by `changes`."""
-    mine, theirs = one.links.statistics(), two.links.statistics()
     header = Header(
         kind=kind,
         source=one.member,
-        source_session=mine.session,
+        source_session=one.links._session,
         destination="n2",
-        destination_session=theirs.session,
+        destination_session=two.links._session,
         sequence=1000,
     )
     return b"".join(encode_frame(dataclasses.replace(header, **changes), [body], key))
@@ -210,12 +209,12 @@ def test_strangers_cannot_fill_the_memory(network):
     for number in reversed(range(1, PEERS_MAX)):
         network.now += 0.001
         stranger(number)
-    assert len(one.links.statistics().peers) == PEERS_MAX
+    assert len(one.links._peers) == PEERS_MAX
     stranger(0)
     assert dropped(one) == {"too_many_peers": 1}
     network.run(SILENCE_S + HELLO_S)
     stranger(0)
-    names = [peer.node_id for peer in one.links.statistics().peers]
+    names = sorted(one.links._peers)
     assert names == ["n2", *(f"s{number:04}" for number in range(PEERS_MAX - 1))]
 
 
