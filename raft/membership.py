@@ -23,7 +23,7 @@ from google.protobuf.message import DecodeError
 from raft import membership_pb2 as pb
 from raft.constants import MEMBERS_MAX, NODE_ID_MAX_BYTES
 from raft.errors import WireError
-from raft.journal.identity import INCARNATION_DIGITS
+from raft.journal.identity import INCARNATION_DIGITS, is_incarnation
 
 GENESIS_BYTES: Final = 16
 """The length in bytes of a cluster's random formation ID, called its genesis.
@@ -127,11 +127,6 @@ def check_member(member: Member) -> None:
             f"invalid journal ID: incarnation {member.incarnation!r}; "
             f"allowed: {INCARNATION_DIGITS} hexadecimal digits or none"
         )
-
-
-def is_incarnation(text: str) -> bool:
-    """Return whether `text` is a valid incarnation, the random ID of a journal: 32 lower-case hexadecimal digits."""
-    return len(text) == INCARNATION_DIGITS and set(text) <= set("0123456789abcdef")
 
 
 class Configurations:

@@ -53,20 +53,13 @@ def align_journal(log: Log, applied_index: int, applied_term: int, *, can_fetch:
 
 
 def _reset_log(log: Log, index: int, term: int, reason: str, *, is_expected: bool = False) -> None:
-    if is_expected:
-        logger.info(
-            "resetting the journal to the store's last entry: the journal %s last_applied=%d term=%d",
-            reason,
-            index,
-            term,
-        )
-    else:
-        logger.warning(
-            "resetting the journal to the store's last entry: the journal %s last_applied=%d term=%d",
-            reason,
-            index,
-            term,
-        )
+    logger.log(
+        logging.INFO if is_expected else logging.WARNING,
+        "resetting the journal to the store's last entry: the journal %s last_applied=%d term=%d",
+        reason,
+        index,
+        term,
+    )
     # The term of the preceding entry is unknown. It is never compared, because a follower that needs either
     # placeholder is sent a snapshot instead.
     log.reset(index, term, term)

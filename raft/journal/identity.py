@@ -6,7 +6,6 @@ rename, fsync of the directory) after the first segment has been created. A dire
 
 import json
 import os
-import string
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
@@ -38,11 +37,16 @@ class JournalIdentity:
             if not 0 < len(value.encode()) <= NODE_ID_MAX_BYTES:
                 raise ValueError(f"{name} {value!r}: allowed: 1 to {NODE_ID_MAX_BYTES} bytes")
         digits = self.incarnation
-        if len(digits) != INCARNATION_DIGITS or not set(digits) <= set(string.hexdigits.lower()):
+        if not is_incarnation(digits):
             raise ValueError(
                 f"invalid journal ID (incarnation) {digits!r}: "
                 f"allowed: {INCARNATION_DIGITS} hexadecimal digits, lower case"
             )
+
+
+def is_incarnation(text: str) -> bool:
+    """Return whether `text` is a valid incarnation, the random ID of a journal: 32 lower-case hexadecimal digits."""
+    return len(text) == INCARNATION_DIGITS and set(text) <= set("0123456789abcdef")
 
 
 def lock_directory(directory: Path) -> int:

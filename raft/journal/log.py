@@ -285,13 +285,13 @@ class Log:
         This lets old journal files be deleted even while the log is idle.
         """
         if self._is_trimmed:
-            self._emit(encode_trim(self._first_index()))
+            self._emit(encode_trim(self.first_index))
             self._is_trimmed = False
 
     @property
     def first_index(self) -> int:
         """Index of the oldest entry in memory, or 1 if the log is empty."""
-        return self._first_index()
+        return self._entries[0].index if self._entries else 1
 
     @property
     def bytes_in_memory(self) -> int:
@@ -339,7 +339,7 @@ class Log:
             record_bytes=sum(map(len, parts)),
             lsn=self._lsn,
             before=self._before,
-            first_index=self._first_index(),
+            first_index=self.first_index,
             last_index=self._last_index(),
             is_reset=self._is_reset,
         )
@@ -359,14 +359,11 @@ class Log:
         self._pending.append(record)
         self._lsn += 1
 
-    def _first_index(self) -> int:
-        return self._entries[0].index if self._entries else 1
-
     def _last_index(self) -> int:
         return self._entries[-1].index if self._entries else 0
 
     def _state(self) -> StateRecord:
-        return StateRecord(self._term, self._voted_for, self._first_index(), self._last_index() + 1)
+        return StateRecord(self._term, self._voted_for, self.first_index, self._last_index() + 1)
 
 
 def _memory(entries: Sequence[LogEntry]) -> int:

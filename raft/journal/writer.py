@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from queue import Empty, SimpleQueue
 from time import perf_counter
-from typing import Final, Protocol, TypeAlias, TypeVar
+from typing import Protocol, TypeAlias, TypeVar
 
 from raft.constants import PREPARE_IDLE_S
 
@@ -159,7 +159,7 @@ class FileWriter:
 
     def close(self) -> None:
         """Finish the submitted writes, stop the thread and close the files. Blocks until the thread has exited."""
-        self._jobs.put(_END)
+        self._jobs.put(None)  # stops the thread
         self._thread.join()
 
     def _run(self) -> None:
@@ -229,6 +229,3 @@ class _Maintenance(Enum):
 
 
 _Job: TypeAlias = tuple[WriteGroup, Done] | _Maintenance
-
-_END: Final = None
-"""Sentinel job that stops the writer thread."""

@@ -272,13 +272,13 @@ class RaftNode:
         Recent entries are kept for lagging members, and so are the entries after a snapshot that is being fetched.
         """
         index = self._trailing.trim_index(durable_index, self._trailing_bounds)
-        pinned = None if self._exchange is None else self._exchange.lowest_index()
+        pinned = None if self._exchange is None else self._exchange.server.lowest_index()
         if pinned is not None and self._log.bytes_in_memory < self._trailing_bounds.hold_bytes_max:
             index = min(index, pinned)
         if index and not self._missing_up_to:
             self._log.trim(index)
             if self._exchange is not None:
-                self._exchange.set_log_start(self._log[0].index)
+                self._exchange.server.set_log_start(self._log[0].index)
         if self._consensus.has_committed_unapplied:  # the state machine was full
             self._driver.tick_soon()
 
@@ -299,7 +299,7 @@ class RaftNode:
         """
         self._core.claim_space = claim_space
         if self._exchange is not None and level is not SpaceLevel.OK:
-            self._exchange.remove_unused()
+            self._exchange.server.remove_unused()
         if self._peers is not None and not self._driver.is_closed:
             self._peers.set_space(level, headroom_mib)
             self._driver.flush_links()

@@ -13,7 +13,7 @@ import hashlib
 import hmac
 import struct
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from enum import IntEnum
 from functools import lru_cache
 from typing import Final
@@ -134,6 +134,9 @@ class NodeInfo:
     """
     feature_level: int = 0
     """Which log entries the node can apply, or 0 if it does not report that. The application defines the numbers."""
+
+
+_INFO_FIELDS: Final = tuple(one.name for one in fields(NodeInfo))
 
 
 def derive_key(secret: bytes, cluster_id: str) -> bytes:
@@ -294,17 +297,7 @@ def encode_info(info: NodeInfo) -> bytes:
     """Encode a node's status as the body of a hello, the frame with which it periodically announces itself."""
     assert len(info.genesis) in _GENESIS_SIZES
     assert len(info.release.encode()) <= RELEASE_MAX_BYTES
-    return pb.NodeInfo(
-        genesis=info.genesis,
-        is_fresh=info.is_fresh,
-        peers_digest=info.peers_digest,
-        release=info.release,
-        settings_digest=info.settings_digest,
-        excluded_in_term=info.excluded_in_term,
-        space=info.space,
-        headroom_mib=info.headroom_mib,
-        feature_level=info.feature_level,
-    ).SerializeToString()
+    return pb.NodeInfo(**{name: getattr(info, name) for name in _INFO_FIELDS}).SerializeToString()
 
 
 def decode_info(body: bytes) -> NodeInfo:
@@ -329,14 +322,6 @@ def decode_info(body: bytes) -> NodeInfo:
             f"protocol version in a node status is too long:"
             f" release of {release_bytes} bytes; allowed: at most {RELEASE_MAX_BYTES}"
         )
-    return NodeInfo(
-        genesis=encoded.genesis,
-        is_fresh=encoded.is_fresh,
-        peers_digest=encoded.peers_digest,
-        release=encoded.release,
-        settings_digest=encoded.settings_digest,
-        excluded_in_term=encoded.excluded_in_term,
-        space=SpaceLevel(min(encoded.space, SpaceLevel.FULL)),  # a later release may define more severe levels
-        headroom_mib=encoded.headroom_mib,
-        feature_level=encoded.feature_level,
-    )
+    values = {name: getattr(encoded, name) for name in _INFO_FIELDS}
+    values["space"] = SpaceLevel(min(encoded.space, SpaceLevel.FULL))  # a later release may define more severe levels
+    return NodeInfo(**values)

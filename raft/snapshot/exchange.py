@@ -64,7 +64,7 @@ class SnapshotExchange:
         self._not_before = 0.0
         self._pause_s = UNUSABLE_RETRY_S
         self._is_closed = False
-        self._server = SnapshotServer(create=ports.create, send=send, clock=clock)
+        self.server = SnapshotServer(create=ports.create, send=send, clock=clock)
         self._puller = SnapshotPuller(open_sink=ports.open_sink, send=send, clock=clock, complete=self._complete)
 
     def fetch_snapshot(self, leader: Member, at_least: int) -> None:
@@ -84,41 +84,23 @@ class SnapshotExchange:
             # store (O608).
             self._send(member, SnapshotGone(b"", MEMBER_IS_FULL))
         else:
-            self._server.handle(member, message)
-
-    def remove_unused(self) -> None:
-        """Free disk space by removing this node's outgoing snapshot if no member is fetching it."""
-        self._server.remove_unused()
-
-    def lowest_index(self) -> int | None:
-        """Return the lowest index of a snapshot that other members may be fetching, or None if there is none.
-
-        The log entries after it must not be truncated, because those members need them to catch up.
-        """
-        return self._server.lowest_index()
-
-    def set_log_start(self, index: int) -> None:
-        """Record that the Raft log was truncated up to `index`.
-
-        A snapshot that ends before `index` is then useless to a follower, which could not continue from the log.
-        """
-        self._server.set_log_start(index)
+            self.server.handle(member, message)
 
     def next_deadline(self) -> float:
         """Return the clock time at which `tick` must next be called, or infinity if nothing is scheduled."""
-        deadlines = (self._server.next_deadline(), self._puller.next_deadline())
+        deadlines = (self.server.next_deadline(), self._puller.next_deadline())
         return min((one for one in deadlines if one is not None), default=math.inf)
 
     def tick(self) -> None:
         """Retry chunk requests that have timed out, and remove an outgoing snapshot that is idle."""
-        self._server.tick()
+        self.server.tick()
         self._puller.tick()
 
     def close(self) -> None:
         """Stop serving and fetching snapshots."""
         self._is_closed = True
         self._puller.close()
-        self._server.close()
+        self.server.close()
 
     def _complete(self, directory: Path, index: int, term: int, key: bytes) -> None:
         logger.debug("snapshot fetched index=%d term=%d", index, term)

@@ -11,7 +11,8 @@ from google.protobuf.message import DecodeError
 
 from raft.consensus.admission import INVALID_ID, MembershipCallback
 from raft.errors import WireError
-from raft.membership import Member, check_member, is_incarnation
+from raft.journal.identity import is_incarnation
+from raft.membership import Member, check_member
 from raft.node import RaftNode
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.cluster.connection import RaftConnection
