@@ -83,11 +83,7 @@ class ChildNotFoundError(ChildError):
 
 
 class ChildStartError(ChildError):
-    """The embedded NATS server did not become ready. `output` holds its last lines, which are already logged (O116)."""
-
-    def __init__(self, text: str, *, host: str, port: int, output: Sequence[str] = ()) -> None:
-        super().__init__(text)
-        self.host, self.port, self.output = host, port, tuple(output)
+    """The embedded NATS server did not become ready. Its own output has been logged already (O116)."""
 
 
 class AnotherServerError(ServerError):

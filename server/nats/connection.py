@@ -309,11 +309,9 @@ class NatsConnection:
     # Callbacks for Wire.
 
     def writing_paused(self) -> None:
-        """Callback for `Wire`: the write buffer has risen above its high-water mark."""
         self._writing_paused = True
 
     def writing_resumed(self) -> None:
-        """Callback for `Wire`: the write buffer has drained below its low-water mark."""
         self._writing_paused = False
         if self._transport is not None:
             self._on_writable()

@@ -25,15 +25,12 @@ class Owner(Protocol):
 
     def writing_paused(self) -> None:
         """Called when the write buffer rises above its high-water mark."""
-        ...
 
     def writing_resumed(self) -> None:
         """Called when the write buffer has drained below its low-water mark."""
-        ...
 
     def transport_lost(self, reason: str) -> None:
         """Called once, when the transport is closed."""
-        ...
 
 
 class Wire(asyncio.Protocol):
@@ -103,10 +100,6 @@ class Wire(asyncio.Protocol):
         """Close the transport at once, and discard the write buffer."""
         self.reason = self.reason or reason
         self._transport.abort()
-
-    def eof_received(self) -> bool:
-        """Let asyncio close the transport, since the NATS server has closed its side."""
-        return False
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Report the loss of the transport, and its reason, to the owner."""

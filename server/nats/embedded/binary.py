@@ -50,14 +50,7 @@ def find(explicit: str | None = None) -> Path:
 def help_tls(program: Path) -> str:
     """Return the output of `program --help_tls`. Raises ChildError if the command fails."""
     try:
-        return subprocess.run(  # noqa: S603  the operator chose the program
-            [program, "--help_tls"],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=VERSION_TIMEOUT_S,
-            check=True,
-        ).stdout
+        return _output(program, "--help_tls")
     except (OSError, subprocess.SubprocessError) as error:
         raise ChildError(f"{program} --help_tls failed: {error}") from error
 
@@ -65,20 +58,24 @@ def help_tls(program: Path) -> str:
 def version(program: Path) -> str:
     """Return the version, such as `2.15.1`. Raises ChildError if `program` fails or prints something unexpected."""
     try:
-        answer = subprocess.run(  # noqa: S603  the operator chose the program
-            [program, "-v"],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=VERSION_TIMEOUT_S,
-            check=True,
-        ).stdout
+        answer = _output(program, "-v")
     except (OSError, subprocess.SubprocessError) as error:
         raise ChildError(f"cannot get the version of {program}: {error}") from error
     name, separator, number = answer.strip().partition(": v")  # nats-server: v2.15.1
     if not separator or name != PROGRAM:
         raise ChildError(f"cannot get the version of {program}: unexpected output {answer[:80]!r}")
     return number
+
+
+def _output(program: Path, option: str) -> str:
+    return subprocess.run(  # noqa: S603  the operator chose the program
+        [program, option],
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        timeout=VERSION_TIMEOUT_S,
+        check=True,
+    ).stdout
 
 
 def _in_package() -> Path | None:

@@ -14,7 +14,6 @@ import os
 import re
 import signal
 import sys
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -79,8 +78,6 @@ DIRECTORY_PREFIX: Final = "nats-streaming-server-"
 
 READ_BYTES: Final = 64 * 1024
 CONFIG_MODE: Final = 0o600
-OUTPUT_KEPT: Final = 20
-"""Number of final output lines that are attached to the error when nats-server fails to start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,8 +86,6 @@ class Statistics:
 
     is_running: bool
     pid: int
-    port: int
-    http_port: int
     starts: int
     last_exit: str
 
@@ -103,7 +98,6 @@ class _Child:
     relay: asyncio.Task[None]
     guard_handle: int
     started_ns: int
-    output: deque[str]
 
     async def exited(self) -> None:
         """Wait until the process has exited and all its output has been relayed."""
@@ -180,7 +174,7 @@ class Supervisor:
     def statistics(self) -> Statistics:
         """Return the child's current state, for monitoring."""
         pid = self._child.process.pid if self._child is not None else 0
-        return Statistics(self._child is not None, pid, self.port, self.http_port, self._starts, self._last_exit)
+        return Statistics(self._child is not None, pid, self._starts, self._last_exit)
 
     async def start(
         self, cancelled: asyncio.Future[Any] | None = None, on_listening: Callable[[int], Awaitable[None]] | None = None
@@ -296,7 +290,7 @@ class Supervisor:
             try:
                 await self._launch_locked()
             except OSError as error:  # out of disk space or processes, which may be temporary
-                raise self._not_started(f": {error}") from error
+                raise ChildStartError(f"unable to start a NATS Server on {self._config.address}: {error}") from error
 
     async def _launch_locked(self) -> None:
         assert self._directory is not None
@@ -310,7 +304,7 @@ class Supervisor:
             await self._while_busy(child, (ready, exited), READY_TIMEOUT_S, STARTING)
             if not ready.done() or exited.done():
                 await self._terminate(child)
-                raise self._not_started(output=child.output)
+                raise ChildStartError(f"unable to start a NATS Server on {self._config.address}")
             self._ports = ready.result()
         finally:
             for waiter in (ready, exited):
@@ -319,11 +313,6 @@ class Supervisor:
         self._pin_ports()
         await self._announce(self.port)
         self._running.set()
-
-    def _not_started(self, reason: str = "", output: Iterable[str] = ()) -> ChildStartError:
-        config = self._config
-        text = f"unable to start a NATS Server on {config.address}{reason}"
-        return ChildStartError(text, host=config.host, port=config.port, output=tuple(output))
 
     def _write(self, directory: Path, config: ChildConfig) -> Path:
         """Write the configuration file for nats-server and return its path. Raises OSError."""
@@ -343,21 +332,20 @@ class Supervisor:
 
     async def _spawn(self, options: list[str]) -> _Child:
         process, guard_handle = await spawn([str(self._program), *options])
-        output: deque[str] = deque(maxlen=OUTPUT_KEPT)
         assert process.stdout is not None
-        relay = asyncio.get_running_loop().create_task(self._relay(process.stdout, output), name="nats-server output")
-        return _Child(process, relay, guard_handle, monotonic_ns(), output)
+        relay = asyncio.get_running_loop().create_task(self._relay(process.stdout), name="nats-server output")
+        return _Child(process, relay, guard_handle, monotonic_ns())
 
-    async def _relay(self, stream: asyncio.StreamReader, output: deque[str]) -> None:
+    async def _relay(self, stream: asyncio.StreamReader) -> None:
         """Relay the child's output line by line until EOF."""
         lines = LineJoiner()
         while data := await stream.read(READ_BYTES):
             if self._on_listening is not None and (listening := LISTENING.search(data)):
                 await self._announce(int(listening[1]))
             for line in lines.feed(data):
-                self._relay_line(line, output)
+                self._relay_line(line)
         for line in lines.end():
-            self._relay_line(line, output)
+            self._relay_line(line)
 
     async def _announce(self, port: int) -> None:
         """Call `on_listening` once with nats-server's client port, and wait for it.
@@ -369,12 +357,11 @@ class Supervisor:
             if on_listening is not None:
                 await on_listening(port)
 
-    def _relay_line(self, line: str, output: deque[str]) -> None:
+    def _relay_line(self, line: str) -> None:
         level, text = parse(line)
         if text.startswith(MONITOR_LINE):
             return  # this port is internal, and the public monitoring port is logged instead (O204)
         text = replace_positions_with_keys(without_secrets(level, text), self._keys)
-        output.append(text)
         self._on_line(level, text)
         if text.startswith(RELOADED):
             self._finish_reload("")

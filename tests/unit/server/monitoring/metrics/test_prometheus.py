@@ -67,7 +67,7 @@ INTERNALS = Internals(
     raft=RAFT,
     delivery=DeliveryStatistics(subscriptions=6, pending=21, delivered=797, redelivered=3, stalled=1, waiting=2),
     storage=STORAGE,
-    child=ChildStatistics(is_running=True, pid=77, port=4222, http_port=8223, starts=3, last_exit=""),
+    child=ChildStatistics(is_running=True, pid=77, starts=3, last_exit=""),
     is_nats_connected=True,
     nats_reconnects=4,
     silent_subscriptions=5,

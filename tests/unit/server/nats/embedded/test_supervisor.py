@@ -86,7 +86,7 @@ async def test_start_and_stop(private_temp: Path) -> None:
         assert client.server_info["server_name"] == "n1"
     await child.stop()
     await child.stop()
-    assert not is_served(statistics.port)
+    assert not is_served(child.port)
     assert not child.statistics().is_running
     assert ("INF", "Server is ready") in watched.lines
     assert watched.exits == []
@@ -144,7 +144,6 @@ async def test_taken_port_is_told(private_temp: Path) -> None:
             await watched.supervisor.start()
     assert str(caught.value) == f"unable to start a NATS Server on {HOST}:{port}"
     assert any(level == "FTL" and str(port) in text and "in use" in text for level, text in watched.lines)
-    assert any("in use" in text for text in caught.value.output)
     assert list(private_temp.iterdir()) == []
     assert watched.fatal == []
 
@@ -239,14 +238,14 @@ async def test_killed_child_comes_back_on_its_ports() -> None:
     child = watched.supervisor
     await child.start()
     try:
-        before = child.statistics()
+        before, ports = child.statistics(), (child.port, child.http_port)
         os.kill(before.pid, signal.SIGKILL)
         await watched.until(lambda: watched.exits)
         assert watched.exits == ["nats-server exited unexpectedly: killed by SIGKILL"]
         await watched.until(lambda: watched.lines.count(("INF", "Server is ready")) == 2)
         async with await RawNats.connect(child.url):
             after = child.statistics()
-        assert (after.port, after.http_port) == (before.port, before.http_port)
+        assert (child.port, child.http_port) == ports
         assert after.pid != before.pid
         assert after.starts == 2
         assert after.last_exit == "killed by SIGKILL"
@@ -356,11 +355,11 @@ async def test_ignored_signals_are_not_passed_on(tmp_path: Path) -> None:
     before = signal.signal(signal.SIGALRM, signal.SIG_IGN)
     try:
         watched = Watched(ChildConfig(host=HOST, port=-1), script(tmp_path / "p", "grep SigIgn /proc/self/status"))
-        with pytest.raises(ChildStartError) as caught:
+        with pytest.raises(ChildStartError):
             await watched.supervisor.start()
     finally:
         signal.signal(signal.SIGALRM, before)
-    ignored = int(caught.value.output[0].split()[1], 16)
+    ignored = int(watched.lines[0][1].split()[1], 16)
     assert not ignored & 1 << (signal.SIGALRM - 1)
     assert ignored & 1 << (signal.SIGPIPE - 1)
 
