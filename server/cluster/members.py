@@ -5,6 +5,7 @@ Nodes send join requests. Operators list, add and remove members, and request le
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -57,9 +58,12 @@ class MemberRequests:
         self._sids.append(connection.listen(subjects.join, self._join))
         self._sids.append(connection.listen(subjects.peers, self._peers))
         if self._allows_changes:
-            self._sids.append(connection.listen(subjects.add, self._add))
-            self._sids.append(connection.listen(subjects.remove, self._remove))
-            self._sids.append(connection.listen(subjects.transfer, self._transfer_leadership))
+            for subject, verb, change in (
+                (subjects.add, "adding", self._node.add_node),
+                (subjects.remove, "removing", self._node.remove_node),
+                (subjects.transfer, "transferring leadership to", self._transfer),
+            ):
+                self._sids.append(connection.listen(subject, partial(self._change, verb, change)))
 
     def close(self) -> None:
         """Unsubscribe from all membership requests."""
@@ -99,16 +103,7 @@ class MemberRequests:
             )
             self._connection.publish(reply, answer)
 
-    def _add(self, payload: bytes, reply: bytes) -> None:
-        self._change(payload, reply, "adding", self._node.add_node)
-
-    def _remove(self, payload: bytes, reply: bytes) -> None:
-        self._change(payload, reply, "removing", self._node.remove_node)
-
-    def _transfer_leadership(self, payload: bytes, reply: bytes) -> None:
-        self._change(payload, reply, "transferring leadership to", self._transfer)
-
-    def _change(self, payload: bytes, reply: bytes, verb: str, change: Change) -> None:
+    def _change(self, verb: str, change: Change, payload: bytes, reply: bytes) -> None:
         node_id = payload.decode(errors="replace")
 
         def done(error: str | None) -> None:

@@ -5,13 +5,6 @@ from typing import Final
 
 PREFIX: Final = "_STAN.raft"
 
-JOIN: Final = "join"
-BOOTSTRAP: Final = "bootstrap"
-ADD: Final = "node.add"
-REMOVE: Final = "node.remove"
-PEERS: Final = "node.peers"
-TRANSFER: Final = "node.transfer"
-
 
 @dataclass(frozen=True, slots=True)
 class RaftSubjects:
@@ -25,41 +18,38 @@ class RaftSubjects:
 
     def node(self, node_id: str) -> str:
         """Return the subject on which a node receives Raft frames. Option validation rejects IDs that would collide."""
-        return self._subject(node_id)
+        group = f".group.{self.group}" if self.group else ""
+        return f"{PREFIX}.{self.cluster_id}{group}.{node_id}"
 
     @property
     def join(self) -> str:
         """The subject for join requests, which the leader answers."""
-        return self._subject(JOIN)
+        return self.node("join")
 
     @property
     def bootstrap(self) -> str:
         """The subject on which nodes that were started with --cluster_bootstrap announce themselves."""
-        return self._subject(BOOTSTRAP)
+        return self.node("bootstrap")
 
     @property
     def add(self) -> str:
         """The subject for operators' requests to add a node."""
-        return self._subject(ADD)
+        return self.node("node.add")
 
     @property
     def remove(self) -> str:
         """The subject for operators' requests to remove a node."""
-        return self._subject(REMOVE)
+        return self.node("node.remove")
 
     @property
     def peers(self) -> str:
         """The subject for operators' requests to list the members."""
-        return self._subject(PEERS)
+        return self.node("node.peers")
 
     @property
     def transfer(self) -> str:
         """The subject for operators' requests to transfer leadership."""
-        return self._subject(TRANSFER)
-
-    def _subject(self, name: str) -> str:
-        group = f".group.{self.group}" if self.group else ""
-        return f"{PREFIX}.{self.cluster_id}{group}.{name}"
+        return self.node("node.transfer")
 
 
 def move_subject(cluster_id: str, group: str, verb: str) -> str:

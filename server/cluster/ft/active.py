@@ -13,10 +13,10 @@ from server.clock import Clock
 from server.cluster.ft.election import (
     CERTAIN_NS,
     HEARTBEAT_NS,
+    RENEWAL_FAILURES_MAX,
     SECOND_NS,
     Heartbeat,
     LogBackoff,
-    Tenure,
     is_alive,
     is_later,
     jittered,
@@ -59,7 +59,8 @@ class Active:
         self._send = send
         self._on_lost = on_lost
         self._own = Heartbeat(server_id=server_id, activated_ns=clock.now_ns())
-        self._tenure = Tenure()
+        self._failures = 0
+        """The number of consecutive failed lock renewals."""
         self._renewal: asyncio.Future[None] | None = None
         self._renewal_ns = 0
         """The uptime at which the latest lock renewal began, in nanoseconds."""
@@ -137,7 +138,7 @@ class Active:
             return  # the lock was released in the meantime
         error = renewal.exception()
         if error is None:
-            self._tenure.failures = 0
+            self._failures = 0
             self._certain_ns = self._renewal_ns + CERTAIN_NS
         elif isinstance(error, LockLostError):
             logger.error("%s", error)
@@ -146,7 +147,7 @@ class Active:
             self._failed(str(error))
 
     def _failed(self, reason: str) -> None:
-        self._tenure.failures += 1
-        logger.error("Unable to update store lock (failed=%d err=%s)", self._tenure.failures, reason)
-        if self._tenure.is_lost:
+        self._failures += 1
+        logger.error("Unable to update store lock (failed=%d err=%s)", self._failures, reason)
+        if self._failures >= RENEWAL_FAILURES_MAX:
             self._on_lost(FtGroupError(LOST_TEXT))

@@ -123,19 +123,6 @@ class Watch:
 
 
 @dataclass(slots=True)
-class Tenure:
-    """Counts the active server's failed lock renewals, to decide when the lock is lost."""
-
-    failures: int = 0
-    """Number of consecutive failed renewals."""
-
-    @property
-    def is_lost(self) -> bool:
-        """Whether so many renewals have failed that another server may take the lock."""
-        return self.failures >= RENEWAL_FAILURES_MAX
-
-
-@dataclass(slots=True)
 class LogBackoff:
     """Rate-limits a log line: a new message is logged at once, and repeats at exponentially growing intervals."""
 

@@ -4,6 +4,7 @@ Reading from the client connection pauses under backpressure, and heartbeats mus
 """
 
 from collections.abc import Callable
+from dataclasses import asdict
 from typing import Unpack
 
 from google.protobuf.message import DecodeError
@@ -40,13 +41,7 @@ class HeartbeatLink(Link):
 
     def send(self, heartbeat: Heartbeat) -> bool:
         """Publish a heartbeat to the FT group, including this server. Return False if NATS is disconnected."""
-        payload = heartbeat_pb2.Heartbeat(
-            server_id=heartbeat.server_id,
-            activated_ns=heartbeat.activated_ns,
-            store_id=heartbeat.store_id,
-            is_last=heartbeat.is_last,
-            rival_id=heartbeat.rival_id,
-        )
+        payload = heartbeat_pb2.Heartbeat(**asdict(heartbeat))
         return self.publish(self._subject, payload.SerializeToString())
 
 

@@ -7,11 +7,9 @@ from hypothesis import strategies as st
 from server.cluster.ft.election import (
     HEARTBEAT_NS,
     HEARTBEAT_TIMEOUT_NS,
-    RENEWAL_FAILURES_MAX,
     SECOND_NS,
     Heartbeat,
     LogBackoff,
-    Tenure,
     Watch,
     is_later,
     jittered,
@@ -84,16 +82,6 @@ def test_other_data_than_the_active_servers(told, seen, is_other):
     for store_id in told:
         watch.on_heartbeat(beat(store_id=store_id), 0, 0.5)
     assert watch.is_other_store(seen) is is_other
-
-
-def test_lock_is_lost_after_failures_in_a_row():
-    """O566: three."""
-    tenure = Tenure()
-    found = []
-    for _ in range(RENEWAL_FAILURES_MAX):
-        tenure.failures += 1
-        found.append(tenure.is_lost)
-    assert found == [False, False, True]
 
 
 def test_same_line_comes_at_growing_intervals():
