@@ -29,6 +29,12 @@ LINE_SHOWN_MAX: Final = 128
 """The number of bytes of an invalid protocol line that an error shows. The line may be as long as a socket read."""
 
 
+def os_reason(error: OSError) -> str:
+    """Return the reason for `error` as Go words it, such as `no such file or directory`."""
+    reason = error.strerror or str(error)
+    return reason[:1].lower() + reason[1:]
+
+
 class ServerError(Exception):
     """The base class of all errors that the server raises deliberately."""
 

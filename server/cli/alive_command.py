@@ -19,6 +19,7 @@ from typing import Final
 from server.config.model import Options
 from server.config.nats_urls import PORT_RANDOM
 from server.errors import ConfigError
+from server.nats.embedded.command import connectable_host, join
 from server.nats.tls import own_server
 from store.tls import client_context
 
@@ -41,8 +42,6 @@ GREETING: Final = b"INFO "
 """The first bytes that a NATS server sends on a new connection."""
 
 _REASON_MAX_BYTES: Final = 512
-_LOOPBACK_HOSTS: Final = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  not a listener
-"""The loopback address to connect to for each wildcard listen address."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,20 +57,19 @@ class CheckTarget:
     port: int
 
     def __str__(self) -> str:
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{self.scheme}://{host}:{self.port}{PATH if self.scheme.startswith('http') else ''}"
+        return f"{self.scheme}://{join(self.host, self.port)}{PATH if self.scheme.startswith('http') else ''}"
 
 
 def check_target_for(options: Options) -> CheckTarget | None:
     """Return the address at which a server with these options can be checked, or None if there is none."""
     for scheme, port in (("http", options.http_port), ("https", options.https_port)):
         if port not in (0, PORT_RANDOM):
-            return CheckTarget(scheme, _connectable_host(options.http_host or options.host), port)
+            return CheckTarget(scheme, connectable_host(options.http_host or options.host), port)
     if options.nats_urls or options.port == PORT_RANDOM:
         return None
     server = own_server(options.nats_settings)
     return CheckTarget(
-        "tls" if server is not None and server.awaits_tls else "nats", _connectable_host(options.host), options.port
+        "tls" if server is not None and server.awaits_tls else "nats", connectable_host(options.host), options.port
     )
 
 
@@ -138,10 +136,6 @@ def _check_monitoring(target: CheckTarget) -> str:
         response = connection.getresponse()
         text = response.read(_REASON_MAX_BYTES).decode(errors="replace").strip()
     return "" if response.status == http.client.OK else f"status {response.status}: {text}"
-
-
-def _connectable_host(host: str) -> str:
-    return _LOOPBACK_HOSTS.get(host, host)
 
 
 def _report_failure(text: str) -> int:

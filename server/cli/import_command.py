@@ -39,11 +39,6 @@ app = typer.Typer(
 )
 
 
-@app.callback()
-def _group() -> None:
-    """Import the data of a stopped NATS Streaming Server (the original). The source data is not modified."""
-
-
 Directory = Annotated[
     Path | None, typer.Option("--dir", help="Data directory to create for this server. It must be empty or not exist.")
 ]

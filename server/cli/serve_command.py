@@ -14,7 +14,7 @@ import store.errors
 from server.config.encryption import take_keys
 from server.config.model import Evaluation, Options
 from server.config.option_table import JSON_TARGET, TEST_TARGET
-from server.errors import ConfigError, ServerError
+from server.errors import ConfigError, ServerError, os_reason
 from server.node.component_options import log_options
 from server.runtime import descriptors
 from server.runtime.logs import output
@@ -57,11 +57,11 @@ def _serve(evaluation: Evaluation, read_again: Callable[[], Evaluation], head: H
     except LogTargetError as error:
         return fail(str(error))
     except OSError as error:
-        return fail(f"error opening file: {_os_text('open', options.log_file, error)}")
+        return fail(f"error opening file: open {options.log_file}: {os_reason(error)}")
     try:
         pid_file = PidFile(options.pid_file or os.devnull)
     except OSError as error:
-        logger.critical("Could not write pidfile: %s", _os_text("open", options.pid_file, error))
+        logger.critical("Could not write pidfile: %s", f"open {options.pid_file}: {os_reason(error)}")
         return EXIT_FAILED
     for warning in evaluation.warnings:
         logger.warning("%s", warning)
@@ -95,9 +95,3 @@ def _first_cause(error: Exception) -> Exception:
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
     return error
-
-
-def _os_text(operation: str, path: str, error: OSError) -> str:
-    """Format an operating system error as Go does: `open /a/b: no such file or directory`."""
-    reason = error.strerror or str(error)
-    return f"{operation} {path}: {reason[:1].lower()}{reason[1:]}"

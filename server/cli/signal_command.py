@@ -18,6 +18,7 @@ from typing import Final
 from server.config.option_error import OptionError
 from server.config.option_table import HELP_TARGET, HELP_TLS_TARGET, SIGNAL_TARGET, TEST_TARGET, VERSION_TARGET
 from server.config.units import quote
+from server.errors import os_reason
 
 from .flag_table import FLAGS
 from .flags import FlagError
@@ -94,8 +95,7 @@ def run(argument: str, *, proc: Path = PROC) -> int:
     try:
         os.kill(pids[0], request.number)
     except OSError as error:
-        reason = error.strerror or str(error)
-        return fail(reason[:1].lower() + reason[1:])
+        return fail(os_reason(error))
     return EXIT_DONE
 
 

@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from server.errors import os_reason
+
 from . import nats_section, streaming_section
 from .grammar import ConfigBlock, ParsedFile, parse_file
 from .lexer import Position
@@ -72,8 +74,7 @@ def _parse(path: str, option: str, environ: Mapping[str, str], warnings: list[st
     try:
         return parse_file(path, environ, partial(_read, warnings=warnings))
     except OSError as error:
-        reason = error.strerror or str(error)
-        text = f"error opening config file: open {path}: {reason[:1].lower()}{reason[1:]}"
+        text = f"error opening config file: open {path}: {os_reason(error)}"
         raise OptionError(text, option=option) from error
 
 

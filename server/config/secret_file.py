@@ -5,6 +5,8 @@ import stat
 
 from pydantic import SecretStr
 
+from server.errors import os_reason
+
 from .cluster import SECRET_MAX_BYTES
 from .option_error import OptionError
 from .units import quote
@@ -23,8 +25,7 @@ def read_secret(
             mode = os.fstat(file.fileno()).st_mode
             content = file.read(SECRET_MAX_BYTES + 2)
     except OSError as error:
-        reason = error.strerror or str(error)
-        raise OptionError(f"{name} cannot be read: {reason[:1].lower()}{reason[1:]}", option=option) from error
+        raise OptionError(f"{name} cannot be read: {os_reason(error)}", option=option) from error
     content = content.removesuffix(b"\n")
     if not 0 < len(content) <= SECRET_MAX_BYTES:
         raise OptionError(f"{name} must contain 1 to {SECRET_MAX_BYTES} bytes", option=option)

@@ -158,34 +158,27 @@ class MonitoringSource(Protocol):
 
     def options(self) -> Options:
         """Return the options now in effect, including changes from a configuration reload."""
-        ...
 
     def server(self) -> ServerSummary:
         """Return the identity, state and start time of the server."""
-        ...
 
     def state(self) -> State | None:
         """Return the replicated data (channels, clients and subscriptions), or None until it is loaded at startup.
 
         Installing a snapshot replaces the object.
         """
-        ...
 
     def dispatchers(self) -> Dispatchers:
         """Return the objects that deliver messages to subscriptions and queue groups (dispatchers), not a copy.
 
         The mapping is empty unless this node is the leader.
         """
-        ...
 
     def traffic(self) -> Traffic:
         """Return the counters of received and sent messages."""
-        ...
 
     def internals(self) -> Internals:
         """Return the statistics of Raft, delivery, storage, NATS and the event loop."""
-        ...
 
     def health(self) -> Health:
         """Return the inputs of the health checks."""
-        ...

@@ -4,6 +4,7 @@ from typing import Final
 
 from server.config.option_error import OptionError
 from server.config.units import quote
+from server.errors import os_reason
 
 FILE_MAX_BYTES: Final = 4 * 1024 * 1024
 """Maximum size of a credential, key or certificate file. A system's CA bundle is about a twentieth of this."""
@@ -18,8 +19,7 @@ def read(path: str, kind: str, option: str) -> bytes:
         with open(path, "rb") as file:  # noqa: PTH123  a Path would turn "" into the working directory
             content = file.read(FILE_MAX_BYTES + 1)
     except OSError as error:
-        reason = error.strerror or str(error)
-        raise file_error(path, kind, option, f"cannot be read: {reason[:1].lower()}{reason[1:]}") from error
+        raise file_error(path, kind, option, f"cannot be read: {os_reason(error)}") from error
     except ValueError as error:  # a NUL in the name
         raise file_error(path, kind, option, f"cannot be read: {error}") from error
     if len(content) > FILE_MAX_BYTES:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from server.config.option_error import OptionError
+from server.errors import os_reason
 from store.files.system import open_file, try_lock
 from store.files.temporary import is_abandoned
 
@@ -23,7 +24,6 @@ FILE_MODE: Final = 0o644
 
 _NAME: Final = "nats-streaming-server_{}.ports"
 _OPTION: Final = "--ports_file_dir"
-_ALLOWED: Final = "a directory that the server may write to"
 
 
 class PortsFile:
@@ -87,6 +87,5 @@ class PortsFile:
                 path.unlink(missing_ok=True)
 
     def _error(self, verb: str, error: OSError) -> OptionError:
-        reason = error.strerror or str(error)
-        text = f"ports file {self.path} cannot be {verb}: {reason[:1].lower()}{reason[1:]}"
+        text = f"ports file {self.path} cannot be {verb}: {os_reason(error)}"
         return OptionError(text, option=_OPTION)

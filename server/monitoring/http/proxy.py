@@ -36,7 +36,6 @@ class ChildProxy:
     def __init__(self, *, host: str, port: Callable[[], int], limits: HttpLimits) -> None:
         self._host = host
         self._port = port
-        self._limits = limits
         self._session = aiohttp.ClientSession(
             # Use a new connection per request: the child may restart in between, and loopback connections are cheap.
             connector=aiohttp.TCPConnector(limit=limits.child_connections_max, force_close=True),

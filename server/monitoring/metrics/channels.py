@@ -145,9 +145,7 @@ SUBSCRIPTIONS: Final[Columns] = (
 )
 
 
-def channel_metrics() -> Iterator[Metric]:
-    """Return the definitions of all channel and subscription metrics."""
-    yield from (*NSS_CHANNELS, *CHANNELS, *NSS_SUBSCRIPTIONS, *SUBSCRIPTIONS)
+METRICS: Final = (*NSS_CHANNELS, *CHANNELS, *NSS_SUBSCRIPTIONS, *SUBSCRIPTIONS)
 
 
 def channel_metric_fragments(

@@ -17,9 +17,9 @@ from server.monitoring.routes import parameters
 from server.monitoring.source import ROLES, Internals, MonitoringSource, ServerState, ServerSummary, StorageStatistics
 from server.version import COMMIT, VERSION
 
-from . import jetstream
+from . import channels, jetstream
 from . import node as definitions
-from .channels import channel_metric_fragments, channel_metrics
+from .channels import channel_metric_fragments
 from .exposition import CONTENT_TYPE, Metric, format_metrics, sample
 from .process import ProcessStatistics
 from .varz import VARZ, varz_lines
@@ -27,7 +27,7 @@ from .varz import VARZ, varz_lines
 METRICS: Final[tuple[Metric, ...]] = (
     *definitions.node_metrics(),
     *jetstream.METRICS,
-    *channel_metrics(),
+    *channels.METRICS,
     *VARZ.values(),
 )
 """The definitions of all metrics that the endpoint can return."""

@@ -20,7 +20,7 @@ from server.config.render import INDENT, render
 PORT_OFF: Final = 0
 
 LOOPBACK: Final = "127.0.0.1"
-_LOOPBACK_OF: Final = {ANY_HOST: LOOPBACK, "": LOOPBACK, "::": "::1"}  # any address -> loopback (O120)
+_LOOPBACK_OF: Final = {ANY_HOST: LOOPBACK, "": LOOPBACK, "::": "::1"}
 
 
 ROUTE_PING_S: Final = 2
@@ -82,7 +82,7 @@ class ChildConfig:
     @property
     def connect_host(self) -> str:
         """The host that this server uses to connect to the embedded server (O120)."""
-        return _LOOPBACK_OF.get(self.host, self.host)
+        return connectable_host(self.host)
 
 
 def arguments(config_path: str) -> list[str]:
@@ -163,6 +163,11 @@ def replace_positions_with_keys(message: str, keys: Sequence[str]) -> str:
     if CONFIG_NAME not in message:
         return message
     return _WRONG_TYPE.sub(r"value is expected to be \2, got \1", _POSITION.sub(named, message))
+
+
+def connectable_host(host: str) -> str:
+    """Return the host at which a local listener on `host` is reached: loopback for a wildcard address (O120)."""
+    return _LOOPBACK_OF.get(host, host)
 
 
 def join(host: str, port: int) -> str:

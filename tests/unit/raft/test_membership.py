@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 from raft import membership_pb2 as pb
 from raft.constants import MEMBERS_MAX, NODE_ID_MAX_BYTES
 from raft.errors import WireError
+from raft.journal.identity import is_incarnation
 from raft.membership import (
     GENESIS_BYTES,
     Configuration,
@@ -15,7 +16,6 @@ from raft.membership import (
     check_member,
     decode_configuration,
     digest_of_peers,
-    is_incarnation,
 )
 from tests.unit.raft.cores import GENESIS, configuration, member
 

@@ -3,7 +3,7 @@
 import pytest
 
 from server.monitoring.metrics import channels
-from server.monitoring.metrics.channels import SLICE_SIZE, channel_metric_fragments, channel_metrics
+from server.monitoring.metrics.channels import METRICS, SLICE_SIZE, channel_metric_fragments
 from server.monitoring.metrics.node import StateTotals
 from store.entries.operations import CloseClient, CreateChannel, DeleteChannel, Expire, Progress
 from store.machine.state import State
@@ -73,7 +73,7 @@ def test_channel_labels(families):
 def test_counters_wait_until_they_cannot_fall():
     """Counters are withheld until this node has caught up, so that they never decrease; gauges are reported."""
     names = set(shown(busy().state))
-    assert names == {metric.name for metric in channel_metrics()}
+    assert names == {metric.name for metric in METRICS}
     counters = {"stan_channel_published_messages_total", "stan_subscription_lost_messages_total"}
     assert names - set(shown(busy().state, has_counters=False)) == counters
 
@@ -242,7 +242,7 @@ def test_no_channels():
 def test_no_subscriptions():
     """Channels alone: no metric of a subscription."""
     found = shown(Machine(CreateChannel(1, "foo", OVERHEAD)).state)
-    assert set(found) == {metric.name for metric in channel_metrics() if "_sub" not in metric.name}
+    assert set(found) == {metric.name for metric in METRICS if "_sub" not in metric.name}
 
 
 def test_all_nodes_show_the_same():

@@ -12,6 +12,7 @@ from server.nats.embedded.command import (
     ChildConfig,
     arguments,
     config_text,
+    connectable_host,
     join,
     keys_by_line,
     replace_positions_with_keys,
@@ -205,7 +206,7 @@ def test_other_texts_stay() -> None:
 )
 def test_child_is_reached_over_loopback(host: str, expected: str) -> None:
     """O120."""
-    assert ChildConfig(host=host, port=1).connect_host == expected
+    assert connectable_host(host) == expected
 
 
 def test_ipv6_address_gets_brackets() -> None:
