@@ -75,7 +75,6 @@ class Configuration:
         return len(self.members) // 2 + 1
 
     def find(self, node_id: str) -> Member | None:
-        """Return the member with this node ID, or None."""
         return next((member for member in self.members if member.node_id == node_id), None)
 
     def with_member(self, member: Member) -> "Configuration":
@@ -84,7 +83,6 @@ class Configuration:
         return Configuration.of(self.genesis, [*others, member])
 
     def without(self, node_id: str) -> "Configuration":
-        """Return a copy without the member that has this node ID."""
         return Configuration.of(self.genesis, [one for one in self.members if one.node_id != node_id])
 
     def encode(self) -> bytes:
@@ -114,7 +112,6 @@ def decode_configuration(data: bytes | memoryview) -> Configuration:
 
 
 def decode_optional_configuration(data: bytes) -> Configuration | None:
-    """Parse an encoded configuration, or return None if `data` is empty."""
     return decode_configuration(data) if data else None
 
 

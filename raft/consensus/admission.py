@@ -161,7 +161,6 @@ class Admission:
             self._changes.append(_Change(node_id, is_addition=True, done=done, since_s=self.clock()))
 
     def remove(self, node_id: str, done: MembershipCallback) -> None:
-        """Queue an operator's request to remove a node."""
         configuration = self.core.configuration
         if not self._is_serving or configuration is None:
             done(NOT_LEADER)

@@ -454,7 +454,6 @@ class RaftCore:
         )
 
     def log_has(self, index: int, term: int) -> bool:
-        """Return whether the log contains an entry with this index and term."""
         first, last = self._log[0].index, self._log[-1].index
         return first <= index <= last and self._log[index - first].term == term
 

@@ -132,7 +132,6 @@ class Consensus:
 
     @property
     def is_taking_over(self) -> bool:
-        """Whether the leader has asked this node to take over leadership."""
         return self._kernel.is_taking_over()
 
     def propose(self, parts: Sequence[bytes | memoryview], callback: ResultCallback | None = None) -> None:
@@ -166,7 +165,6 @@ class Consensus:
 
     @property
     def election_deadline_s(self) -> float:
-        """The clock time at which the election timeout expires."""
         return self._kernel.election_deadline_s()
 
     @property

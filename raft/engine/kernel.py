@@ -83,7 +83,6 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self.raise_commit(index)
 
     def raise_commit(self, index: int) -> None:
-        """Raise the commit index to at least `index`."""
         self._SyncObj__raftCommitIndex = max(index, self.raftCommitIndex)
 
     def set_voters(self, voters: Iterable[PeerNode]) -> None:
@@ -120,14 +119,12 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         return 2 * len([node for node in nodes if matches[node] > committed]) >= len(nodes)
 
     def election_deadline_s(self) -> float:
-        """Return the clock time at which the election timeout expires."""
         return self._SyncObj__raftElectionDeadline
 
     def set_election_deadline(self, deadline_s: float) -> None:
         self._SyncObj__raftElectionDeadline = deadline_s
 
     def is_taking_over(self) -> bool:
-        """Return whether the leader has asked this node to take over leadership."""
         return self._SyncObj__transferInProgress
 
     def next_heartbeat_s(self) -> float:

@@ -496,7 +496,6 @@ def recover(directory: Path, seed: int, cipher: EntryCipher | None = None) -> Jo
 
 
 def segment_file(directory: Path, number: int) -> Path:
-    """Return the path of the segment with the given number."""
     return directory / f"{number:016d}{SEGMENT_SUFFIX}"
 
 
@@ -506,5 +505,4 @@ def segment_numbers(directory: Path) -> list[int]:
 
 
 def _free_spare_file(directory: Path) -> Path:
-    """Return an unused path for a spare file."""
     return next(file for number in range(1, 1_000_000) if not (file := directory / f"{number}{SPARE_SUFFIX}").exists())

@@ -75,7 +75,6 @@ class MemoryWriter:
         self._post = post
 
     def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:  # noqa: ARG002  never blocks
-        """Schedule `done(group)` on the event loop without writing anything."""
         self._post(done, group)
 
     def sync(self) -> None:
@@ -85,7 +84,6 @@ class MemoryWriter:
         """Do nothing: there are no files."""
 
     def statistics(self) -> WriterStatistics:
-        """Return statistics that are all zero."""
         return WriterStatistics()
 
     def close(self) -> None:
@@ -154,7 +152,6 @@ class FileWriter:
         self._jobs.put(_Maintenance.SHRINK)
 
     def statistics(self) -> WriterStatistics:
-        """Return the current write counters and the size of the journal's files."""
         return WriterStatistics(self._writes, self._write_s, self._files.disk_bytes())
 
     def close(self) -> None:

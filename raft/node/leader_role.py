@@ -95,7 +95,6 @@ class LeaderRole:
         self.advance_admission_if_busy()
 
     def advance_admission_if_busy(self) -> None:
-        """Continue the pending membership changes, if there are any."""
         if self._admission.is_busy:
             self.advance_admission()
 

@@ -171,12 +171,10 @@ class RaftNode:
 
     @property
     def term(self) -> int:
-        """The current Raft term."""
         return self._consensus.term
 
     @property
     def last_applied(self) -> int:
-        """The index of the last entry that was applied to the state machine."""
         return self._state_machine.last_applied()[0]
 
     @property
@@ -217,7 +215,6 @@ class RaftNode:
         return self._messenger.is_full(member)
 
     def statistics(self) -> NodeStatistics:
-        """Return the node's current Raft state and counters."""
         return NodeStatistics(
             role=self._consensus.role,
             term=self._consensus.term,

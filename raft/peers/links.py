@@ -305,7 +305,6 @@ class Links:
             self._hello_all()
 
     def next_deadline(self) -> float:
-        """Return the clock time at which `tick` must next be called."""
         silences = (peer.heard_s + SILENCE_S for peer in self._peers.values() if peer.is_heard)
         return min((self._hello_s, *silences))
 

@@ -207,7 +207,6 @@ class Peers:
         self._report_unreachable(self._clock())
 
     def next_deadline(self) -> float:
-        """Return the clock time at which `tick` must next be called."""
         return self._links.next_deadline()
 
     # ---- link events

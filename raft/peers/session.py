@@ -77,7 +77,6 @@ class LinkSession:
     _is_gap_reported: bool = field(default=False, init=False)  # reset when the next message starts
 
     def next_sequence(self) -> int:
-        """Allocate and return the sequence number of the next frame to this peer."""
         self.sequence_out += 1
         return self.sequence_out
 

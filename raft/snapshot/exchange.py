@@ -97,7 +97,6 @@ class SnapshotExchange:
         self._puller.tick()
 
     def close(self) -> None:
-        """Stop serving and fetching snapshots."""
         self._is_closed = True
         self._puller.close()
         self.server.close()

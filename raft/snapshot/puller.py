@@ -81,7 +81,6 @@ class _Transfer:
     """The chunks that were requested and have not arrived, as a map from offset to retry deadline."""
 
     def length_at(self, offset: int) -> int:
-        """Return the expected length of the chunk at `offset`."""
         return min(CHUNK_BYTES, self.size - offset)
 
     @property
@@ -277,7 +276,6 @@ class SnapshotPuller:
 
 
 def _describe_chunk(chunk: SnapshotChunk) -> str:
-    """Format a chunk's fields, without its data, for a log line."""
     return (
         f"id={chunk.snapshot_id.hex()} index={chunk.index} term={chunk.term} size={chunk.size} offset={chunk.offset}"
         f" length={len(chunk.data)}"

@@ -35,7 +35,6 @@ class BootstrapProbe:
         self._announce()
 
     def stop(self) -> None:
-        """Stop sending announcements."""
         if self._timer is not None:
             self._timer.cancel()
 

@@ -54,7 +54,6 @@ class RaftConnection(Link):
 
     @property
     def max_bytes(self) -> int:
-        """The size of the largest payload that can be sent, in bytes."""
         return self.connection.max_payload - PAYLOAD_RESERVE_BYTES
 
     def send(self, node_id: str, parts: Sequence[bytes | memoryview]) -> None:

@@ -66,7 +66,6 @@ class MemberRequests:
                 self._sids.append(connection.listen(subject, partial(self._change, verb, change)))
 
     def close(self) -> None:
-        """Unsubscribe from all membership requests."""
         for sid in self._sids:
             self._connection.unsubscribe(sid)
         self._sids.clear()

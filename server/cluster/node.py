@@ -83,12 +83,10 @@ class ClusterNode:
 
     @property
     def snapshots(self) -> SnapshotPorts:
-        """The callbacks with which the Raft node creates and installs snapshots."""
         return self._snapshots.ports()
 
     @property
     def connection(self) -> NatsConnection:
-        """The NATS connection to the other nodes."""
         return self._connection.connection
 
     def adopt_limits(self, limits: StoreLimits) -> None:

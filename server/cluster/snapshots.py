@@ -41,7 +41,6 @@ class Snapshots:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="snapshot")
 
     def ports(self) -> SnapshotPorts:
-        """Return the snapshot callbacks for the Raft node."""
         return SnapshotPorts(
             create=self._create,
             open_sink=self._files.open_sink,

@@ -75,7 +75,6 @@ class Bench:
         await run_concurrently([*(one.run() for one in self.subscribers), *(one.run() for one in self.publishers)])
 
     async def close(self) -> None:
-        """Disconnect all clients."""
         await run_concurrently([disconnect(client) for client in self._clients])
 
     def total_count(self) -> int:
@@ -131,7 +130,6 @@ class BenchPublisher:
         self._end_ns = monotonic_ns()
 
     def sample(self) -> Sample:
-        """Return this publisher's message count, byte count and duration."""
         return Sample(
             count=self._share,
             size_bytes=self._share * self._payloads.size,
@@ -197,7 +195,6 @@ class Goal:
         self._left = count
 
     def advance(self, count: int) -> None:
-        """Record that `count` more messages were received."""
         self._left -= count
         if self._left <= 0 and not self.reached.done():
             self.reached.set_result(None)

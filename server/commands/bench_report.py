@@ -33,7 +33,6 @@ class Sample:
 
     @property
     def rate(self) -> int:
-        """The number of messages per second."""
         return int(self.count / self.seconds)
 
     @property

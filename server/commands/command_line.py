@@ -69,11 +69,9 @@ class Values:
         return text
 
     def number(self, target: str) -> int:
-        """Return the value of an integer option."""
         return int(str(self._values.get(target, self._defaults[target] or 0)))
 
     def is_on(self, target: str) -> bool:
-        """Return the value of a boolean option."""
         return self._values.get(target) is True
 
 

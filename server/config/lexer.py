@@ -177,7 +177,6 @@ class Scanner:
         return quote(self.char)[1:-1] if self.char else "EOF"
 
     def skip_spaces(self) -> None:
-        """Skip spaces and tabs."""
         self.offset = self._end(_SPACES_AND_TABS)
 
     def skip_whitespace(self) -> None:

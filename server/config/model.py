@@ -252,7 +252,6 @@ class Options(Frozen):
             raise OptionError("Can't start monitoring: TLS cert and key required for HTTPS", option="--https_port")
 
     def _check_log(self) -> None:
-        """Raise OptionError if the logging options conflict."""
         if self.log_json and not self.log_file and (self.syslog or self.remote_syslog):
             raise OptionError("option --log_json cannot be combined with syslog", option="--log_json")
 

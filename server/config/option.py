@@ -59,7 +59,6 @@ class Option:
 
     @property
     def default_value(self) -> object:
-        """The default, parsed."""
         match self.kind:
             case FlagKind.BOOL:
                 return self.default == "true"

@@ -400,7 +400,6 @@ BY_TARGET: Final = {option.target: option for option in OPTIONS if option.target
 
 
 def default(target: str) -> Any:
-    """Return the default value of a model's field."""
     return BY_TARGET[target].default_value
 
 

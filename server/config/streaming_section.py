@@ -97,7 +97,6 @@ def read(root: ConfigBlock) -> Settings:
 
 
 def has_keys_of(section: Section, block: ConfigBlock) -> bool:
-    """Return whether `block` contains any key that `section` defines."""
     known = {name for key in section.keys for name in key.names}
     return any(name.lower() in known for name in block.entries)
 

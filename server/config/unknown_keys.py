@@ -24,7 +24,6 @@ It is high because the user would have had to get both the spelling and the bloc
 
 
 def place_of(section: Section) -> Place:
-    """Return the path of the block that holds the keys of `section`."""
     return (STREAMING_NAME, section.names[0])
 
 

@@ -43,7 +43,6 @@ class Monitoring:
         )
 
     def start(self, port: MonitoringPort, accepting: asyncio.Event) -> None:
-        """Serve on `port` as soon as `accepting` is set."""
         self._server.start(port, accepting)
 
     async def stop(self) -> None:

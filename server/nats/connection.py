@@ -146,7 +146,6 @@ class NatsConnection:
 
     @property
     def is_connected(self) -> bool:
-        """Whether the connection is up, so that `write` can send."""
         return self._transport is not None
 
     @property

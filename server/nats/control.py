@@ -55,7 +55,6 @@ class ErrorLine:
 
     @property
     def denies_publish(self) -> bool:
-        """Whether the NATS server refused a publish to `subject`."""
         return self.text.lower().startswith("permissions violation for publish")
 
 

@@ -187,5 +187,4 @@ class Link:
 
 
 def new_inbox() -> str:
-    """Return a new, random inbox subject."""
     return f"_INBOX.{secrets.token_hex(11)}"

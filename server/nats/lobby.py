@@ -182,7 +182,6 @@ class Lobby(asyncio.Protocol):
         self.abort()
 
     def abort(self) -> None:
-        """Disconnect at once."""
         if self._transport is not None:
             self._transport.abort()
         self._transport = None

@@ -157,7 +157,6 @@ def system_trust() -> ssl.SSLContext:
 
 
 def failure(error: ssl.SSLError) -> str:
-    """Return the error message for a failed TLS handshake."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"nats: TLS certificate of the NATS server cannot be verified: {error.verify_message.rstrip('.')}"
     reason = (error.reason or str(error)).replace("_", " ").lower()

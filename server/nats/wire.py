@@ -81,7 +81,6 @@ class Wire(asyncio.Protocol):
         self._transport.max_size = size  # type: ignore[attr-defined]  # only plain socket transports use it
 
     def pause_reading(self) -> None:
-        """Stop reading from the socket until `resume_reading`."""
         self._is_paused = True
         self._update_reading()
 
@@ -102,7 +101,6 @@ class Wire(asyncio.Protocol):
         self._transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report the loss of the transport, and its reason, to the owner."""
         self._owner.transport_lost(self.reason or (str(exc) if exc is not None else "EOF"))
 
     def pause_writing(self) -> None:

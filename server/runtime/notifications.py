@@ -49,7 +49,6 @@ class Notifications:
                 logger.error("%s", error)  # noqa: TRY400  a configuration error needs no traceback
 
     def ready(self) -> None:
-        """Notify systemd that startup is complete."""
         self._is_ready = True
         self._notifier.ready()
 

@@ -76,11 +76,9 @@ class Notifier:
         self._report(f"RELOADING=1\nMONOTONIC_USEC={monotonic_ns() // 1000}")
 
     def stopping(self) -> None:
-        """Report that the shutdown has started."""
         self._report("STOPPING=1")
 
     def watchdog(self) -> None:
-        """Send a watchdog ping."""
         self._send("WATCHDOG=1")
 
     def close(self) -> None:
@@ -135,7 +133,6 @@ class SystemdWatchdog:
             self._check()
 
     def stop(self) -> None:
-        """Stop sending pings."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -107,7 +107,6 @@ class Watch:
         self.due_ns = now_ns + jittered(HEARTBEAT_TIMEOUT_NS, chance)
 
     def is_due(self, now_ns: int) -> bool:
-        """Return whether it is time to try to acquire the lock."""
         return now_ns >= self.due_ns
 
     def begin_attempt(self) -> None:

@@ -46,7 +46,6 @@ class HeartbeatLink(Link):
 
 
 def group_subject(cluster_id: str, group: str) -> str:
-    """Return the subject for the heartbeats of an FT group."""
     return f"_STAN.ft.{cluster_id}.{group}"
 
 

@@ -39,7 +39,6 @@ class Ownership:
         return self._widest.entry_of(channel) or (channel if self._homes().get(channel) == self._group else None)
 
     def has(self, channel: str) -> bool:
-        """Return whether `channel` belongs to this server."""
         home = self._homes().get(channel)
         return self._widest.entry_of(channel) is not None if home is None else home == self._group
 

@@ -47,7 +47,6 @@ def close_object(pad: str) -> str:
 
 
 def closed_object(fields: Iterable[Field], pad: str) -> str:
-    """Return a complete JSON object with these fields."""
     return open_object(fields, pad) + close_object(pad)
 
 

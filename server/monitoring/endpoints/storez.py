@@ -28,7 +28,6 @@ It is used to estimate when generating the response must yield to the event loop
 
 
 def store_fragments(source: MonitoringSource, state: State, zone: tzinfo | None) -> Fragments:
-    """Generate the `storez` document."""
     options = source.options()
     fields = [*identity(source, zone), ("type", string(_store_type(options)))]
     yield Fragment(open_object(fields, ""), len(fields) * FIELD_US)

@@ -91,7 +91,6 @@ class HttpConnection(web.RequestHandler, asyncio.BufferedProtocol):
         super().connection_made(transport)
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        """Cancel the deadline and notify the acceptor."""
         self._set_deadline(None)
         super().connection_lost(exc)
         self._on_lost(self)
@@ -205,7 +204,6 @@ class Acceptor:
 
     @property
     def connection_count(self) -> int:
-        """Number of open connections."""
         return len(self._open)
 
     async def close(self) -> None:

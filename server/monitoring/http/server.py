@@ -66,7 +66,6 @@ class MonitoringServer:
 
     @property
     def connection_count(self) -> int:
-        """Number of open connections."""
         return self._acceptor.connection_count if self._acceptor is not None else 0
 
     def start(self, port: MonitoringPort, accepting: asyncio.Event) -> None:

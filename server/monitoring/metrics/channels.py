@@ -57,7 +57,6 @@ class Rows:
         self.columns: list[list[int]] = [[] for _ in range(columns)]
 
     def add(self, labels: str, *values: int) -> None:
-        """Append a row with one value for each column."""
         self.labels.append(labels)
         for column, value in zip(self.columns, values, strict=True):
             column.append(value)

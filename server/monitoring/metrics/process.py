@@ -40,7 +40,6 @@ class ProcessStatistics:
 
 
 def read_process(memory: Path = STATM_PATH) -> ProcessStatistics:
-    """Return the current resource use of this process."""
     return ProcessStatistics(
         cpu_s=time.process_time(),
         resident_bytes=_resident_bytes(memory, peak=_peak(), platform=sys.platform),

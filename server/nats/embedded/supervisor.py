@@ -172,7 +172,6 @@ class Supervisor:
         return f"nats://{join(self._config.connect_host, self.port)}"
 
     def statistics(self) -> Statistics:
-        """Return the child's current state, for monitoring."""
         pid = self._child.process.pid if self._child is not None else 0
         return Statistics(self._child is not None, pid, self._starts, self._last_exit)
 
@@ -337,7 +336,6 @@ class Supervisor:
         return _Child(process, relay, guard_handle, monotonic_ns())
 
     async def _relay(self, stream: asyncio.StreamReader) -> None:
-        """Relay the child's output line by line until EOF."""
         lines = LineJoiner()
         while data := await stream.read(READ_BYTES):
             if self._on_listening is not None and (listening := LISTENING.search(data)):

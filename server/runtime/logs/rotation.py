@@ -167,7 +167,6 @@ class LogFile(logging.Handler):
             self._remove_old(target)
 
     def _is_current(self, target: Path) -> bool:
-        """Return whether `target` is the file that is currently open."""
         try:
             return os.path.samestat(target.lstat(), os.fstat(self._descriptor))
         except FileNotFoundError:
