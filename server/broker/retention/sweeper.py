@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain
 from typing import Final
 
@@ -128,7 +129,14 @@ class Sweeper:
             self._timer = None
             self._start_timer()
         else:
-            self._timer = self.shell.call_later(0, self._sweep)
+            self._timer = self.shell.call_later(0, partial(self._continue_sweep, self.shell.resumed_ns))
+
+    def _continue_sweep(self, resumed_ns: int) -> None:
+        if resumed_ns == self.shell.resumed_ns:
+            self._sweep()
+        else:
+            self._timer = None
+            self._start_timer()
 
     # ---- age
 
@@ -208,6 +216,8 @@ class Sweeper:
 
     def _delete_inactive(self, channel: Channel, view: LiveChannel, now_ns: int) -> None:
         inactivity_ns = self.limits_of(channel.name).max_inactivity_ns
+        if not inactivity_ns:
+            return  # the limit was removed after this check was scheduled
         due_ns = self._active_ns[channel.channel_id] + inactivity_ns
         if self.has_subscribers(channel) or view.seq > channel.last_seq:
             due_ns = now_ns + inactivity_ns

@@ -403,3 +403,37 @@ def test_unreadable_channel_is_kept(idling, caplog):
     repair()
     idling.loop.move(11)
     assert idling.store.state.channels == {}
+
+
+def test_sweep_that_a_suspension_interrupts_waits_for_the_unread_publishes(idling, monkeypatch):
+    """B338, B401: a channel is not deleted between the renewal of the lease and the next read from NATS."""
+    me = idling.client()
+    me.publish("foo")
+    me.publish("bar")
+    monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
+    idling.log.is_applying_at_once = False
+    idling.loop.now_ns += 11 * S
+    idling.loop.iterate()  # the first time slice checks one channel
+    idling.leadership.suspend()
+    idling.loop.run()
+    idling.leadership.resume()
+    me.publish("bar")
+    idling.log.is_applying_at_once = True
+    idling.log.apply_next()
+    idling.loop.move(1)
+    assert {name: held(one) for name, one in idling.store.state.channels.items()} == {"bar": (1, 2)}
+
+
+def test_sweep_during_a_reload_that_removes_the_limit_deletes_nothing(idling, monkeypatch):
+    """O509: a check that was scheduled under the old limit can become due before the reload has cancelled it."""
+    me = idling.client()
+    me.subscribe("foo", "in")
+    me.publish("foo")
+    me.publish("bar")
+    idling.loop.move(9)
+    me.publish("bar")
+    monkeypatch.setattr("server.runtime.time_slices.TIME_SLICE_NS", 0)
+    idling.leadership.adopt_limits(StoreLimits())
+    idling.loop.now_ns += 2 * S
+    idling.loop.move(1)
+    assert sorted(idling.store.state.channels) == ["bar", "foo"]
