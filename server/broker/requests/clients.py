@@ -28,7 +28,7 @@ from server.protocol.stan_pb2 import (
 from server.protocol.subjects import Subjects
 from store.entries.operations import ConnectClient
 from store.machine import refusals
-from store.machine.state import Client, Refusal, Result, State
+from store.machine.state import Client, Refusal, Result
 
 logger = logging.getLogger(__name__)
 
@@ -65,7 +65,6 @@ class Clients:
     It tracks only the connects in progress. Registered clients are part of the replicated state.
     """
 
-    state: State
     batches: Batches
     outbox: Outbox
     requests: Requests
@@ -270,7 +269,7 @@ class Clients:
             self._refuse_connect(reply, result.text, request)
             return
         self._note_answered(request.clientID, reply)
-        if request.clientID in self.state.clients:  # otherwise a later operation in the same entry closed it
+        if self.unapplied.client(request.clientID) is not None:  # otherwise it is already closing or closed
             self.prober.start(request.clientID)
         logger.debug("[Client:%s] %s (Inbox=%s)", request.clientID, log_text, request.heartbeatInbox)
         subjects = self.subjects

@@ -178,7 +178,7 @@ class Components:
             on_ended=lambda client_id, is_answered: probes.heartbeat_ended(client_id, is_answered=is_answered),
         )
         self.clients = Clients(
-            state, self.batches, outbox, self.requests, self.prober, self.departures, self.subjects,
+            self.batches, outbox, self.requests, self.prober, self.departures, self.subjects,
             self.refused, self.unapplied, self.early, ports.missed,
         )  # fmt: skip
         if self.partition is not None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from raft.node.proposals import Applied
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.support.leader_harness import Client, leading
@@ -288,3 +289,18 @@ def test_publishes_received_before_the_timeout_are_stored_and_acked():
         assert [ack.error for ack in leader.pub_acks()] == ["", "", ""]
         assert leader.store.state.clients == {}
         assert leader.channel("foo").last_seq == 3
+
+
+def test_client_that_is_closed_before_its_connect_is_durable_gets_no_heartbeat(leader):
+    """O522: an SQL store shows the client before it reports the result of the connect, so a close can come between."""
+    me = Client(leader, "me")
+    leader.log.is_applying_at_once = False
+    leader.feed(me.connect_bytes())
+    connect = leader.log.proposed.pop()
+    results = leader.log._commit(connect)
+    leader.feed(me.close_bytes())
+    leader.log.is_applying_at_once = True
+    connect.done(Applied(results))
+    leader.loop.move(11)
+    assert leader.answer("r.close.me", pb.CloseResponse).error == ""
+    assert (leader.fatal, leader.take("hb.me")) == ([], [])
