@@ -158,11 +158,10 @@ class Leadership:
         Requests that arrive before NATS has processed the unsubscribes are still served, and none arrive after that.
         """
         components, shell = self.components, self.shell
-        self.is_serving = self._is_delivering = False
+        self.is_serving = False
         self.listener.stop()
         with suppress(NatsUnavailableError):  # without a connection, no more requests can arrive anyway
             await self._ports.connection.barrier()
-        self._stop_serving()
         shell.stop()
         await shell.run_in_slices(components.departures.steps)
         await components.proposer.drain()

@@ -576,3 +576,20 @@ def test_stop_while_held_ends_with_the_release(leader):
     leader.loop.move(1)
     assert task.done()
     assert leader.store.state.progress_is_exact
+
+
+def test_hold_during_a_stop_does_not_prevent_the_final_deliveries(leader):
+    """O234, B401: the messages of the last entries are delivered after the renewal."""
+    me = leader.client()
+    me.subscribe("foo", "in")
+    leader.log.is_applying_at_once = False
+    me.publish("foo", 2)
+    task = asyncio.Task(leader.leadership.stop(), loop=leader.loop)
+    leader.loop.run()
+    hold(leader)
+    release(leader)
+    leader.log.is_applying_at_once = True
+    leader.log.apply_next()
+    leader.loop.run()
+    assert task.done()
+    assert leader.seqs("in") == [1, 2]
