@@ -22,6 +22,7 @@ from server.config.model import Options
 from server.config.units import quote
 from server.node.routing import ClientRouter
 from server.protocol import responses
+from server.storage.archiving import Archiving
 from server.storage.compaction import Compactor
 from server.storage.disk_watch import MEASURE_INTERVAL_S, DiskWatch, Space, StorageSpace, Usage
 from server.storage.opening import Data
@@ -30,6 +31,9 @@ logger = logging.getLogger(__name__)
 
 IDLE_ROUNDS: Final = 10
 """Number of consecutive free-space checks with no write to the Raft log after which its unused files are deleted."""
+
+ARCHIVE_RESTART_S: Final = 10.0
+"""The delay in seconds before the task that archives messages on a nearly full disk is restarted after an error."""
 
 UNAPPLIED_COUNTED_MAX: Final = 4096
 """The maximum number of unapplied log entries whose sizes are summed to estimate the disk space still needed.
@@ -90,8 +94,16 @@ class SpaceGuard:
         self._quorum.start()
         self._compactor.start()
         if (archiving := self._data.archiving) is not None:
-            self._archive_watch = self._loop.create_task(archiving.watch(self._data.store, self._storage_space))
+            self._archive_watch = self._loop.create_task(self._watch_archive(archiving))
         self._timer = self._loop.call_later(MEASURE_INTERVAL_S, self._tick)
+
+    async def _watch_archive(self, archiving: Archiving) -> None:
+        while True:
+            try:
+                await archiving.watch(self._data.store, self._storage_space)
+            except Exception:  # top level of the task; the node can serve clients without it
+                logger.exception("the archive watch failed, retrying in %gs", ARCHIVE_RESTART_S)
+            await asyncio.sleep(ARCHIVE_RESTART_S)
 
     def stop(self) -> None:
         """Stop the measurements and the background compaction."""

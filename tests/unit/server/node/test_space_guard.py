@@ -2,6 +2,7 @@
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -10,7 +11,7 @@ from raft.journal import files
 from raft.membership import GENESIS_BYTES, Configuration, Member
 from raft.node import NodeEvents, RaftNode
 from server.config.model import Options
-from server.node.space_guard import IDLE_ROUNDS, SpaceGuard
+from server.node.space_guard import ARCHIVE_RESTART_S, IDLE_ROUNDS, SpaceGuard
 from server.storage.disk_watch import MEASURE_INTERVAL_S
 from server.storage.opening import open_data
 from tests.support.moved_loop import MovedLoop
@@ -52,3 +53,19 @@ async def test_idle_journal_gives_space_back(tmp_path, monkeypatch, rounds, is_s
     assert len(list(tmp_path.glob("journal/*.segment"))) == (1 if is_shrunk else 4)
     if is_shrunk:
         assert [spare.stat().st_size for spare in tmp_path.glob("journal/*.spare")] == [BALLAST_BYTES]
+
+
+def test_archive_watch_is_restarted_after_an_error(monkeypatch, caplog):
+    """O606: without the watch, removed messages would no longer be archived when the disk is nearly full."""
+    for name in ("StorageSpace", "DiskWatch", "Compactor", "SpaceGuard._tick"):
+        monkeypatch.setattr(f"server.node.space_guard.{name}", MagicMock())
+    loop, data = MovedLoop(), MagicMock()
+    data.archiving.watch = AsyncMock(side_effect=RuntimeError("can't start new thread"))
+    guard = SpaceGuard(data, MagicMock(), MagicMock(), loop, Options())
+    guard.start()
+    loop.move(1.5 * ARCHIVE_RESTART_S)
+    guard.stop()
+    loop.run()
+    assert data.archiving.watch.await_count == 2
+    assert caplog.text.count("the archive watch failed") == 2
+    assert loop.timers() == []
