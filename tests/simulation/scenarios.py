@@ -220,16 +220,15 @@ def answer_of_an_earlier_term(world: Scenario) -> None:
         2.0,
     )
     world.wait(0.05)  # so that n1's answers have come
-    second.stop()
-    world.until(lambda: first.node.is_serving, "n1 does not lead again", 2.0)
+    world.hand_over("n1")
+    second.kill()
     heal_between()
     witness = next(one for one in ("n3", "n4", "n5") if one != second.host.node_id)
     absent = next(one for one in ("n3", "n4", "n5") if one not in (second.host.node_id, witness))
     heal_absent = world.part("n1", [absent], both_ways=False)
     world.network.slow("n1", "n2", 3.0)
     world.propose(first, 60)
-    if world.time.now - begin > LATE_S:
-        raise AssertionError("choose a seed with which this is faster")
+    assert world.time.now - begin < LATE_S, "the late answer came too early"
     world.wait(LATE_S + 0.7 - (world.time.now - begin))
     heal_absent()
     world.network.heal()

@@ -16,6 +16,12 @@ SEED = 0
 """Any seed will do: it decides only latencies, timeouts and identities."""
 
 
+def run_until_it_fails(scenario: str) -> None:
+    """Try a few seeds, because the phase of the heartbeats decides whether one of the defects does harm."""
+    for seed in range(SEED, SEED + 5):
+        SCENARIOS[scenario](seed)
+
+
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_scenario_ends_well(name: str) -> None:
     """R1, R6, R7, R8, R19, R20, B126, B277, O476: the guarantees hold in situations that were built to break them."""
@@ -29,7 +35,7 @@ def test_scenario_ends_well(name: str) -> None:
 def test_scenario_finds_the_defect(name: str) -> None:
     """With the defect planted, its scenario violates one of the invariants that the defect names."""
     with planted(name), pytest.raises(ViolationError) as found:
-        SCENARIOS[DEFECTS[name].scenario](SEED)
+        run_until_it_fails(DEFECTS[name].scenario)
     assert found.value.rule in DEFECTS[name].rules
 
 

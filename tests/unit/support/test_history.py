@@ -127,3 +127,10 @@ def test_one_id_cannot_be_used_twice() -> None:
     history = history_of(("a", 0, 1, Outcome.OK))
     with pytest.raises(AssertionError, match="'a' is used twice"):
         history.invoke("w", CHANNEL, "a", 5)
+
+
+def test_second_puback_is_found() -> None:
+    """R18: a publish is acknowledged at most once."""
+    history = history_of(("a", 0, 1, Outcome.OK))
+    history.returned("a", Outcome.OK, 2)
+    assert invariants(history, (1, "a")) == ["R18"]
