@@ -3,6 +3,7 @@
 import pytest
 
 from raft.journal.log import Log
+from tests.unit.raft.nodes import Nodes
 
 
 class FakeTimer:
@@ -55,6 +56,15 @@ class FakeLoop:
 def loop():
     """A loop at time 100 s."""
     return FakeLoop()
+
+
+@pytest.fixture
+def three(loop):
+    """Three nodes, one of which leads."""
+    nodes = Nodes(loop, "abc")
+    nodes.leader()
+    nodes.move(1)
+    return nodes
 
 
 @pytest.fixture

@@ -23,15 +23,6 @@ from tests.unit.raft.cores import member
 from tests.unit.raft.nodes import Nodes, other_journal
 
 
-@pytest.fixture
-def three(loop):
-    """Three nodes, one of which leads."""
-    nodes = Nodes(loop, "abc")
-    nodes.leader()
-    nodes.move(1)
-    return nodes
-
-
 class Told:
     """What a request was answered: nothing yet, None for done, or the reason against."""
 

@@ -14,15 +14,6 @@ from tests.unit.raft.nodes import Nodes
 LONG_S = 10.0
 
 
-@pytest.fixture
-def three(loop):
-    """Three nodes, one of which leads."""
-    nodes = Nodes(loop, "abc")
-    nodes.leader()
-    nodes.move(1)
-    return nodes
-
-
 async def transferred(nodes, leader, *, seconds=1.0, timeout_s=LONG_S):
     """Begin a transfer, let time pass, and return the task."""
     task = asyncio.create_task(leader.node.transfer(timeout_s))

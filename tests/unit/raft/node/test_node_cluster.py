@@ -23,15 +23,6 @@ TIMING = Timing()
 LEASE_AND_TIMER_S = TIMING.lease_s + 0.01
 
 
-@pytest.fixture
-def three(loop):
-    """Three nodes, one of which leads."""
-    nodes = Nodes(loop, "abc")
-    nodes.leader()
-    nodes.move(1)
-    return nodes
-
-
 def all_data(nodes):
     """What the nodes have applied, if all have applied the same."""
     found = [machine.data for machine in nodes.machines.values()]

@@ -4,27 +4,21 @@ import logging
 import os
 import select
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from pathlib import Path
 
 import pytest
 
 from server.runtime.logs import backlog, output
 from server.runtime.logs.pipe import PipeHandler, write_stderr
+from tests.unit.server.runtime.logs.loggers import logging_through
 
 DEADLINE_S = 30
 
 
-@contextmanager
-def logging_to(descriptor: int) -> Iterator[logging.Logger]:
+def logging_to(descriptor: int) -> AbstractContextManager[logging.Logger]:
     """A logger of its own, whose lines are their bare text."""
-    handler = PipeHandler(descriptor)
-    logger = logging.Logger("test")  # noqa: LOG001  it must not outlive the test
-    logger.addHandler(handler)
-    try:
-        yield logger
-    finally:
-        handler.close()
+    return logging_through(PipeHandler(descriptor))
 
 
 @pytest.fixture

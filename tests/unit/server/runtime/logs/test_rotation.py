@@ -9,30 +9,24 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 import pytest
 
 from server.runtime.logs.output import JsonFormatter, LineFormatter, RepeatedLine
 from server.runtime.logs.rotation import LogFile
+from tests.unit.server.runtime.logs.loggers import logging_through
 
 BACKUP = re.compile(r"log\.\d{4}\.\d\d\.\d\d\.\d\d\.\d\d\.\d\d\.\d{9}")
 
 
-@contextmanager
 def logging_to(
     path: Path, *, limit: int = 0, files_max: int = 0, now_ns: int | None = None
-) -> Iterator[logging.Logger]:
+) -> AbstractContextManager[logging.Logger]:
     """A logger of its own, whose lines are their bare text, with a log file at `path`."""
     clock = {} if now_ns is None else {"now_ns": lambda: now_ns}
-    handler = LogFile(str(path), size_limit_bytes=limit, files_max=files_max, **clock)
-    logger = logging.Logger("test")  # noqa: LOG001  it must not outlive the test
-    logger.addHandler(handler)
-    try:
-        yield logger
-    finally:
-        handler.close()
+    return logging_through(LogFile(str(path), size_limit_bytes=limit, files_max=files_max, **clock))
 
 
 def log_file(logger: logging.Logger) -> LogFile:
