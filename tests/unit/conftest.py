@@ -5,6 +5,12 @@ from collections.abc import Iterator
 import pytest
 
 from store.encryption import operator_key
+from tests.support.steady_loop import SteadyLoop
+
+
+def pytest_asyncio_loop_factories() -> dict[str, type[SteadyLoop]]:
+    """Keep a stall of the test process from triggering the short timeouts of asynchronous tests."""
+    return {"steady": SteadyLoop}
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -4,8 +4,9 @@ It consists of its data, its Raft member and the components in server/cluster.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -18,12 +19,32 @@ from server.cluster.step_down import StepDown
 from server.cluster.subjects import RaftSubjects
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
-from server.nats.address import Login
+from server.nats.address import Login, parse
 from server.nats.dial import Security
 from server.storage.opening import Data, open_data
+from tests.support.steady_loop import steady_loop
 
 DEADLINE_S = 20.0
 SECURITY = Security(login=Login(user=None, password="", token=None))
+
+
+@contextmanager
+def keeping_pace(url: str) -> Iterator[None]:
+    """Hold the loop and its clock whenever the NATS server at `url` stalls, so that no timeout fires because of it."""
+    address = parse(url)
+    with socket.create_connection((address.host, address.port), DEADLINE_S) as probe, probe.makefile("rb") as lines:
+
+        def ping() -> None:
+            probe.sendall(b"PING\r\n")
+            assert b"PONG\r\n" in lines
+
+        probe.sendall(b"CONNECT {}\r\n")
+        pacers = steady_loop().pacers
+        pacers.append(ping)
+        try:
+            yield
+        finally:
+            pacers.remove(ping)
 
 
 class Peer:
@@ -41,6 +62,7 @@ class Peer:
             dir=str(home / node_id / "data"),
             cluster=cluster.model_copy(update={"node_id": node_id, "log_path": str(home / node_id / "log")}),
         )
+        self._stack = ExitStack()
         self.data: Data | None = None
         self._cluster: ClusterNode | None = None
         self._raft: RaftNode | None = None
@@ -59,6 +81,7 @@ class Peer:
 
     async def __aenter__(self) -> Self:
         loop = asyncio.get_running_loop()
+        self._stack.enter_context(keeping_pace(self._url))
         options = self._options.cluster
         assert options is not None
         self.data = data = open_data(self._options, loop=loop, on_durable=self._durable, on_fatal=self._failed)
@@ -101,6 +124,7 @@ class Peer:
         await self.raft.close()
         await self._cluster.close()
         self.data.close()
+        self._stack.close()
         if self.fatal.done():
             self.fatal.exception()
 

@@ -11,6 +11,7 @@ from server.cluster import bootstrap
 from server.cluster.cluster_pb2 import JoinRequest, JoinResponse
 from server.config.cluster import ClusterOptions
 from server.errors import JoinError
+from store.entries.operations import FEATURE_LEVEL
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import NatsMessage, RawNats
 from tests.unit.server.cluster.peers import DEADLINE_S, Peer, until
@@ -118,6 +119,7 @@ async def test_nobody_accepts(nats: NatsProcess, tmp_path: Path, cluster_id: str
             assert str(error) == f"failed to join Raft group {cluster_id}"
             assert peer.raft.is_new
             wanted = JoinRequest(version=1, node_id="a", incarnation=peer.raft.member.incarnation)
+            wanted.feature_level = FEATURE_LEVEL
         await raw.flush()
         assert len(requests) == bootstrap.JOIN_TRIES
         assert all(request == wanted for request in requests)

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
 
 import pytest
 
@@ -11,25 +10,8 @@ from server.nats.address import Login
 from server.nats.connection import CLOSE_TIMEOUT_S, FIRST_PONG_S, MISSED_PINGS_MAX, PING_INTERVAL_S, RECONNECT_WAIT_S
 from server.nats.dial import NO_SERVERS, Security
 from tests.support.ports import HOST, free_port
+from tests.support.steady_loop import steady_loop
 from tests.unit.server.nats.harness import FakeNats, Recorder
-
-
-class MovedLoop(asyncio.SelectorEventLoop):
-    """An event loop whose clock the test moves."""
-
-    offset_s = 0.0
-    stopped_at_s: float | None = None
-
-    def time(self) -> float:
-        return super().time() + self.offset_s if self.stopped_at_s is None else self.stopped_at_s
-
-
-def run_moved(test: Callable[[MovedLoop], Coroutine[None, None, None]]) -> None:
-    """Run `test` on a loop with a moved clock."""
-    with asyncio.Runner(loop_factory=MovedLoop) as runner:
-        loop = runner.get_loop()
-        assert isinstance(loop, MovedLoop)
-        runner.run(test(loop))
 
 
 def tasks_of_connections() -> int:
@@ -153,40 +135,37 @@ async def test_harmless_error_goes_on(caplog: pytest.LogCaptureFixture) -> None:
     )
 
 
-def test_refused_subscription_is_asked_for_until_it_is_permitted(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.asyncio
+async def test_refused_subscription_is_asked_for_until_it_is_permitted(caplog: pytest.LogCaptureFixture) -> None:
     """O244: each refusal is reported once, and so is the later permission, which NATS does not announce."""
     caplog.set_level(logging.INFO, logger="server")
     refusal = b"-ERR 'Permissions Violation for Subscription to \"%b\"'\r\n"
-
-    async def refused(loop: MovedLoop) -> None:
-        async with FakeNats() as server:
-            recorder = Recorder(server.url)
-            async with recorder as connection:
-                for subject in ("a", "b", "c"):
-                    connection.subscribe(subject)
-                await connection.barrier()
-                assert connection.refusal == ""
-                session = server.sessions[0]
-                session.answers_pings = False  # its answer comes behind its refusals
-                session.send(refusal % b"a" + refusal % b"b" + refusal % b"gone" + b"MSG c 3 0\r\n\r\n")
-                await recorder.until(lambda: recorder.messages)
-                assert connection.refusal == 'Permissions Violation for Subscription to "a"'
-                loop.offset_s += FIRST_PONG_S
-                await server.changes.until(lambda: session.received.count(b"PING") == 3)
-                session.send(refusal % b"b" + b"PONG\r\nMSG a 1 0\r\n\r\n")
-                await recorder.until(lambda: len(recorder.messages) == 2)
-                assert connection.refusal == 'Permissions Violation for Subscription to "b"'
-                loop.offset_s += PING_INTERVAL_S
-                await server.changes.until(lambda: session.received.count(b"PING") == 4)
-                connection.unsubscribe(2)
-                assert connection.refusal == ""
-                session.answers_pings = True
-                session.send(b"PONG\r\n")
-                loop.offset_s += PING_INTERVAL_S
-                await server.changes.until(lambda: session.received.count(b"PING") == 5)
-                assert [session.received.count(b"SUB %b " % subject) for subject in (b"a", b"b", b"c")] == [2, 3, 1]
-
-    run_moved(refused)
+    async with FakeNats() as server:
+        recorder = Recorder(server.url)
+        async with recorder as connection:
+            for subject in ("a", "b", "c"):
+                connection.subscribe(subject)
+            await connection.barrier()
+            assert connection.refusal == ""
+            session = server.sessions[0]
+            session.answers_pings = False  # its answer comes behind its refusals
+            session.send(refusal % b"a" + refusal % b"b" + refusal % b"gone" + b"MSG c 3 0\r\n\r\n")
+            await recorder.until(lambda: recorder.messages)
+            assert connection.refusal == 'Permissions Violation for Subscription to "a"'
+            steady_loop().now_s += FIRST_PONG_S
+            await server.changes.until(lambda: session.received.count(b"PING") == 3)
+            session.send(refusal % b"b" + b"PONG\r\nMSG a 1 0\r\n\r\n")
+            await recorder.until(lambda: len(recorder.messages) == 2)
+            assert connection.refusal == 'Permissions Violation for Subscription to "b"'
+            steady_loop().now_s += PING_INTERVAL_S
+            await server.changes.until(lambda: session.received.count(b"PING") == 4)
+            connection.unsubscribe(2)
+            assert connection.refusal == ""
+            session.answers_pings = True
+            session.send(b"PONG\r\n")
+            steady_loop().now_s += PING_INTERVAL_S
+            await server.changes.until(lambda: session.received.count(b"PING") == 5)
+            assert [session.received.count(b"SUB %b " % subject) for subject in (b"a", b"b", b"c")] == [2, 3, 1]
     told = [record.getMessage() for record in caplog.records]
     assert [line.partition(": nats")[0] for line in told] == [
         *(f"Asynchronous error on connection _NSS-test-general, subject {subject}" for subject in ("a", "b", "gone")),
@@ -201,41 +180,38 @@ def test_refused_subscription_is_asked_for_until_it_is_permitted(caplog: pytest.
         (b"-ERR 'Permissions Violation for Publish to \"answers\"'\r\n", 'publish to "answers"'),
     ],
 )
-def test_what_is_refused_is_awaited(refusal: bytes, permission: str, caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.asyncio
+async def test_what_is_refused_is_awaited(refusal: bytes, permission: str, caplog: pytest.LogCaptureFixture) -> None:
     """O244: subscriptions that are not named, and answers; after a reconnect all counts anew."""
     caplog.set_level(logging.INFO, logger="server")
-
-    async def refused(loop: MovedLoop) -> None:
-        async with FakeNats() as server:
-            recorder = Recorder(server.url, answers_on="answers")
-            async with recorder as connection:
-                connection.subscribe("a")
-                await connection.wait_permitted()
-                session = server.sessions[0]
-                session.answers_pings = False
-                permitted = asyncio.create_task(connection.wait_permitted())
-                await server.changes.until(lambda: session.received.count(b"PING") == 3)
-                session.send(refusal * 2 + b"PONG\r\nMSG a 1 0\r\n\r\n")
-                await recorder.until(lambda: recorder.messages)
-                for pings in (4, 5):
-                    assert connection.refusal.encode() in refusal
-                    assert not permitted.done()
-                    before = len(session.received)
-                    loop.offset_s += PING_INTERVAL_S
-                    await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
-                    assert b"PUB answers 0\r\n\r\n" in session.received[before:]
-                    assert (b"SUB a 1\r\n" in session.received[before:]) == (b"maximum" in refusal)
-                    session.answers_pings = pings == 5
-                    session.send(refusal * (pings == 4) + b"PONG\r\n")
-                await asyncio.wait_for(permitted, 10)
-                session.send(refusal)
-                await recorder.until(lambda: connection.refusal)
-                permitted = asyncio.create_task(connection.wait_permitted())
-                session.close()
-                await asyncio.wait_for(permitted, 10)
-                assert len(server.sessions) == 2
-
-    run_moved(refused)
+    async with FakeNats() as server:
+        recorder = Recorder(server.url, answers_on="answers")
+        async with recorder as connection:
+            connection.subscribe("a")
+            await connection.wait_permitted()
+            session = server.sessions[0]
+            session.answers_pings = False
+            permitted = asyncio.create_task(connection.wait_permitted())
+            await server.changes.until(lambda: session.received.count(b"PING") == 3)
+            session.send(refusal * 2 + b"PONG\r\nMSG a 1 0\r\n\r\n")
+            await recorder.until(lambda: recorder.messages)
+            for pings in (4, 5):
+                assert connection.refusal.encode() in refusal
+                assert not permitted.done()
+                before = len(session.received)
+                steady_loop().now_s += PING_INTERVAL_S
+                await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
+                assert b"PUB answers 0\r\n\r\n" in session.received[before:]
+                assert (b"SUB a 1\r\n" in session.received[before:]) == (b"maximum" in refusal)
+                session.answers_pings = pings == 5
+                session.send(refusal * (pings == 4) + b"PONG\r\n")
+            await asyncio.wait_for(permitted, 10)
+            session.send(refusal)
+            await recorder.until(lambda: connection.refusal)
+            permitted = asyncio.create_task(connection.wait_permitted())
+            session.close()
+            await asyncio.wait_for(permitted, 10)
+            assert len(server.sessions) == 2
     told = [record.getMessage() for record in caplog.records]
     assert [line.partition(" ")[0] for line in told].count("Asynchronous") == 2
     assert told.count(f'connection "_NSS-test-general" may now {permission}') == 1
@@ -284,26 +260,23 @@ async def test_barrier_that_nobody_waits_for_takes_its_pong() -> None:
 
 
 @pytest.mark.parametrize("speaks", [True, False])
-def test_silent_server_holds_up_no_end(speaks: bool) -> None:
+@pytest.mark.asyncio
+async def test_silent_server_holds_up_no_end(speaks: bool) -> None:
     """During shutdown an unresponsive server is soon abandoned, with all barriers; a busy server is not."""
-
-    async def ending(loop: MovedLoop) -> None:
-        async with FakeNats() as server, Recorder(server.url) as connection:
-            session = await server.session(0)
-            session.answers_pings = False
-            connection.shorten_timeouts()
-            barrier = asyncio.create_task(connection.barrier())
-            for pings in range(3, 3 + MISSED_PINGS_MAX):
-                await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
-                if speaks:
-                    session.send(b"PING\r\n")
-                    await server.changes.until(lambda pings=pings: session.received.count(b"PONG") == pings - 2)
-                loop.offset_s += CLOSE_TIMEOUT_S / MISSED_PINGS_MAX
-            session.send(b"PONG\r\n" * 3 * speaks)
-            (error,) = await asyncio.wait_for(asyncio.gather(barrier, return_exceptions=True), 10)
-            assert isinstance(error, NatsUnavailableError) != speaks
-
-    run_moved(ending)
+    async with FakeNats() as server, Recorder(server.url) as connection:
+        session = await server.session(0)
+        session.answers_pings = False
+        connection.shorten_timeouts()
+        barrier = asyncio.create_task(connection.barrier())
+        for pings in range(3, 3 + MISSED_PINGS_MAX):
+            await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
+            if speaks:
+                session.send(b"PING\r\n")
+                await server.changes.until(lambda pings=pings: session.received.count(b"PONG") == pings - 2)
+            steady_loop().now_s += CLOSE_TIMEOUT_S / MISSED_PINGS_MAX
+        session.send(b"PONG\r\n" * 3 * speaks)
+        (error,) = await asyncio.wait_for(asyncio.gather(barrier, return_exceptions=True), 10)
+        assert isinstance(error, NatsUnavailableError) != speaks
 
 
 @pytest.mark.asyncio
@@ -391,24 +364,21 @@ async def test_paused_reading_lasts_over_a_reconnect() -> None:
             assert len(recorder.messages) == 1
 
 
-def test_pause_does_not_make_a_server_stale() -> None:
+@pytest.mark.asyncio
+async def test_pause_does_not_make_a_server_stale() -> None:
     """A server is not considered stale while reading is paused; pings continue, to detect a lost connection."""
-
-    async def paused(loop: MovedLoop) -> None:
-        async with FakeNats() as server:
-            recorder = Recorder(server.url)
-            async with recorder as connection:
-                await connection.barrier()
-                connection.pause_reading()
-                session = server.sessions[0]
-                loop.offset_s += FIRST_PONG_S
-                for pings in range(3, 3 + 2 * MISSED_PINGS_MAX):
-                    await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
-                    loop.offset_s += PING_INTERVAL_S
-                assert connection.is_connected
-                assert recorder.events == ["connected"]
-
-    run_moved(paused)
+    async with FakeNats() as server:
+        recorder = Recorder(server.url)
+        async with recorder as connection:
+            await connection.barrier()
+            connection.pause_reading()
+            session = server.sessions[0]
+            steady_loop().now_s += FIRST_PONG_S
+            for pings in range(3, 3 + 2 * MISSED_PINGS_MAX):
+                await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
+                steady_loop().now_s += PING_INTERVAL_S
+            assert connection.is_connected
+            assert recorder.events == ["connected"]
 
 
 @pytest.mark.asyncio
@@ -469,65 +439,56 @@ async def test_log_shows_no_login(caplog: pytest.LogCaptureFixture) -> None:
     assert not {"bob", "secret", "carl", "hidden"} & set(caplog.text.replace(":", " ").split())
 
 
-def test_attempts_are_a_quarter_of_a_second_apart() -> None:
+@pytest.mark.asyncio
+async def test_attempts_are_a_quarter_of_a_second_apart() -> None:
     """O243: a server that ends every connection is not hammered."""
-
-    async def lost(loop: MovedLoop) -> None:
-        async with FakeNats() as server:
-            recorder = Recorder(server.url)
-            async with recorder as connection:
-                await connection.barrier()
-                loop.stopped_at_s = loop.time()
-                server.sessions[0].close()
-                await recorder.until(lambda: not connection.is_connected)
-                for _ in range(5):  # others get through meanwhile
-                    reader, writer = await asyncio.open_connection(HOST, server.port)
-                    await reader.readline()
-                    writer.close()
-                assert len(server.sessions) == 1
-                loop.stopped_at_s += RECONNECT_WAIT_S
-                await recorder.reconnected()
-                assert len(server.sessions) == 2
-
-    run_moved(lost)
+    async with FakeNats() as server:
+        recorder = Recorder(server.url)
+        async with recorder as connection:
+            await connection.barrier()
+            steady_loop().is_clock_stopped = True
+            server.sessions[0].close()
+            await recorder.until(lambda: not connection.is_connected)
+            for _ in range(5):  # others get through meanwhile
+                reader, writer = await asyncio.open_connection(HOST, server.port)
+                await reader.readline()
+                writer.close()
+            assert len(server.sessions) == 1
+            steady_loop().now_s += RECONNECT_WAIT_S
+            await recorder.reconnected()
+            assert len(server.sessions) == 2
 
 
-def test_silent_server_is_given_up_after_missed_pings() -> None:
+@pytest.mark.asyncio
+async def test_silent_server_is_given_up_after_missed_pings() -> None:
     """A server that does not speak for two ping intervals is stale; one that speaks is kept."""
-
-    async def silence(loop: MovedLoop) -> None:
-        async with FakeNats() as server:
-            recorder = Recorder(server.url)
-            async with recorder as connection:
-                await connection.barrier()
-                session = server.sessions[0]
-                loop.offset_s += FIRST_PONG_S
-                await server.changes.until(lambda: session.received.count(b"PING") == 3)
-                await connection.barrier()
-                session.answers_pings = False
-                for pings in range(5, 5 + MISSED_PINGS_MAX):
-                    assert connection.is_connected
-                    loop.offset_s += PING_INTERVAL_S
-                    await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
-                loop.offset_s += PING_INTERVAL_S
-                await recorder.until(lambda: "disconnected: nats: stale connection" in recorder.events)
-                await recorder.reconnected()
-
-    run_moved(silence)
+    async with FakeNats() as server:
+        recorder = Recorder(server.url)
+        async with recorder as connection:
+            await connection.barrier()
+            session = server.sessions[0]
+            steady_loop().now_s += FIRST_PONG_S
+            await server.changes.until(lambda: session.received.count(b"PING") == 3)
+            await connection.barrier()
+            session.answers_pings = False
+            for pings in range(5, 5 + MISSED_PINGS_MAX):
+                assert connection.is_connected
+                steady_loop().now_s += PING_INTERVAL_S
+                await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
+            steady_loop().now_s += PING_INTERVAL_S
+            await recorder.until(lambda: "disconnected: nats: stale connection" in recorder.events)
+            await recorder.reconnected()
 
 
-def test_server_that_ended_during_the_handover_is_noticed() -> None:
+@pytest.mark.asyncio
+async def test_server_that_ended_during_the_handover_is_noticed() -> None:
     """The end may come before our protocol took the transport; then the first PONG is missed soon."""
-
-    async def ended(loop: MovedLoop) -> None:
-        async with FakeNats() as server:
-            server.answers_pings = False
-            recorder = Recorder(server.url)
-            async with recorder:
-                loop.offset_s += FIRST_PONG_S
-                await recorder.reconnected()
-
-    run_moved(ended)
+    async with FakeNats() as server:
+        server.answers_pings = False
+        recorder = Recorder(server.url)
+        async with recorder:
+            steady_loop().now_s += FIRST_PONG_S
+            await recorder.reconnected()
 
 
 @pytest.mark.asyncio

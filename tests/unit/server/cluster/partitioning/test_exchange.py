@@ -7,13 +7,14 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from server.cluster.partitioning import lists
-from server.cluster.partitioning.exchange import Exchange
+from server.cluster.partitioning.exchange import RESEND_DELAY_S, Exchange
 from server.cluster.partitioning.ownership import Ownership
 from server.errors import PartitioningError
 from server.nats.dial import Security
 from server.protocol.subjects import Subjects
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import NatsMessage, RawNats
+from tests.support.steady_loop import steady_loop
 
 SUBJECT = "_STAN.part.c"
 DEADLINE_S = 20.0
@@ -123,9 +124,11 @@ async def test_servers_that_start_at_the_same_time(nats):
     """O467: the list of each may be sent before its NATS server knows that the other one listens."""
     async with listening(nats) as (_, questions):
         first = Side(nats, "first", "foo")
+        steady_loop().is_clock_stopped = True
         beginning = asyncio.create_task(first.exchange.begin())
         await questions.get()
-        async with listening(nats) as (late, missed), asyncio.timeout(DEADLINE_S):
+        async with listening(nats) as (late, missed):
+            steady_loop().now_s += RESEND_DELAY_S
             late.publish((await missed.get()).reply, lists.answer(OTHER, "foo"))
             with pytest.raises(PartitioningError, match='"foo" causes conflict'):
                 await beginning

@@ -117,14 +117,15 @@ async def test_a_stop_ends_a_stream_that_has_only_begun() -> None:
 @pytest.mark.asyncio
 async def test_a_reader_that_does_not_read_is_cut_off() -> None:
     """O311: others do not notice it."""
-    pages = Events(size=1 << 20)
+    pages = Events(size=1 << 14)  # the kernel cuts off a reader too if a stall leaves its receive buffer full
     limits = HttpLimits(event_s=0.02, write_s=2.0)
     async with (
         serving(pages, limits=limits) as server,
-        Client(server.port, limit=1 << 22) as reader,
+        Client(server.port) as reader,
         Client(server.port) as sleeper,
     ):
         reader.ask(TARGET)
+        sleeper.writer.transport.pause_reading()
         sleeper.ask(TARGET)
         await until(lambda: server.connection_count == 2)
         async with asyncio.timeout(DEADLINE_S):

@@ -1,6 +1,7 @@
 """Covers server/nats/embedded/supervisor.py and launcher.py with the real nats-server and with faulty programs."""
 
 import asyncio
+import itertools
 import os
 import re
 import shutil
@@ -10,11 +11,12 @@ import stat
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import pytest_asyncio
 
 from server.errors import ChildError, ChildStartError
 from server.nats.address import Login, parse
@@ -25,9 +27,11 @@ from server.nats.embedded.command import ChildConfig
 from server.nats.embedded.supervisor import Supervisor, keep_private, write_private
 from tests.support.ports import HOST, is_served, wait_served
 from tests.support.raw_nats import RawNats
+from tests.support.steady_loop import steady_loop
 from tests.unit.server.nats.harness import Changes
 
 ROOT = Path(__file__).parents[5]
+CONFIG = ChildConfig(host=HOST, port=-1, http_port=-1)
 
 
 class Watched:
@@ -69,6 +73,15 @@ def private_temp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     folder.mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(folder))
     return folder
+
+
+@pytest_asyncio.fixture
+async def watched() -> AsyncIterator[Watched]:
+    """A running child with `CONFIG`."""
+    started = Watched(CONFIG)
+    await started.supervisor.start()
+    yield started
+    await started.supervisor.stop()
 
 
 @pytest.mark.asyncio
@@ -168,15 +181,28 @@ async def test_child_that_never_gets_ready_is_ended(tmp_path: Path, monkeypatch:
     monkeypatch.setattr(supervisor, "STOP_TIMEOUT_S", 0.1)
     stubborn = script(tmp_path / "stubborn", "trap '' TERM; echo waiting; while :; do read -r _ || sleep 1; done")
     watched = Watched(ChildConfig(host=HOST, port=4999), stubborn)
+    steady_loop().is_clock_stopped = True  # until the child ignores SIGTERM
+    starting = asyncio.create_task(watched.supervisor.start())
+    await watched.until(lambda: watched.lines)
+    steady_loop().is_clock_stopped = False
     with pytest.raises(ChildStartError):
-        await watched.supervisor.start()
+        await starting
     assert watched.lines[0] == ("INF", "waiting")
     assert watched.supervisor.statistics().last_exit == "killed by SIGKILL"
 
 
+@pytest.fixture
+def busy(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Short timeouts, and a CPU time that grows with every reading, which that of a starved process would not."""
+    readings = itertools.count()
+    monkeypatch.setattr(supervisor, "cpu_s", lambda _pid: next(readings))
+    monkeypatch.setattr(supervisor, "READY_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(supervisor, "STOP_TIMEOUT_S", 0.1)
+
+
 def until_there(path: Path) -> str:
-    """Return a shell command that stays busy until the file exists, to simulate a long recovery or save."""
-    return f'while [ ! -e "{path}" ]; do :; done'
+    """Return a shell command that runs until the file exists, to simulate a long recovery or save."""
+    return f'while [ ! -e "{path}" ]; do sleep 0.01; done'
 
 
 def is_awaited(line: tuple[str, str], doing: str) -> bool:
@@ -185,13 +211,12 @@ def is_awaited(line: tuple[str, str], doing: str) -> bool:
 
 
 @pytest.mark.asyncio
-async def test_child_that_recovers_is_awaited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_child_that_recovers_is_awaited(tmp_path: Path, busy: None) -> None:
     """O111: with data of JetStream it listens after minutes; the log says that it is at work."""
-    monkeypatch.setattr(supervisor, "READY_TIMEOUT_S", 1.0)
     slow = script(tmp_path / "slow", f'{until_there(tmp_path / "go")}; exec "{find()}" "$@"')
     watched = Watched(ChildConfig(host=HOST, port=-1), slow)
     starting = asyncio.create_task(watched.supervisor.start())
-    await watched.until(lambda: len(watched.lines) == 2)
+    await watched.until(lambda: len(watched.lines) >= 2)
     assert is_awaited(watched.lines[1], "is not accepting clients")
     (tmp_path / "go").touch()
     assert await starting
@@ -200,13 +225,12 @@ async def test_child_that_recovers_is_awaited(tmp_path: Path, monkeypatch: pytes
 
 
 @pytest.mark.asyncio
-async def test_start_is_given_up(tmp_path: Path, private_temp: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_start_is_given_up(tmp_path: Path, private_temp: Path, busy: None) -> None:
     """O234: a signal amid the recovery ends the child, which obeys at once, and nothing is left."""
-    monkeypatch.setattr(supervisor, "READY_TIMEOUT_S", 0.5)
-    watched = Watched(ChildConfig(host=HOST, port=-1), script(tmp_path / "slow", until_there(tmp_path / "never")))
+    watched = Watched(ChildConfig(host=HOST, port=-1), script(tmp_path / "slow", "echo recovering; exec sleep 600"))
     given_up = asyncio.get_running_loop().create_future()
     starting = asyncio.create_task(watched.supervisor.start(given_up))
-    await watched.until(lambda: watched.lines)
+    await watched.until(lambda: ("INF", "recovering") in watched.lines)
     given_up.set_result(0)
     assert not await starting
     assert watched.supervisor.statistics().last_exit == "killed by SIGTERM"
@@ -214,15 +238,15 @@ async def test_start_is_given_up(tmp_path: Path, private_temp: Path, monkeypatch
 
 
 @pytest.mark.asyncio
-async def test_child_that_saves_is_awaited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_child_that_saves_is_awaited(tmp_path: Path, busy: None) -> None:
     """O234: what JetStream keeps is saved when it ends, however long that takes."""
-    monkeypatch.setattr(supervisor, "STOP_TIMEOUT_S", 1.0)
     ready = (
         """echo '{"nats": ["nats://127.0.0.1:1"]}' >"$(dirname "$2")/stand-in_$$.ports"; while :; do sleep 0.01; done"""
     )
     slow = script(tmp_path / "slow", f"trap '{until_there(tmp_path / 'saved')}; exit 0' TERM; {ready}")
     watched = Watched(ChildConfig(host=HOST, port=-1), slow)
     await watched.supervisor.start()
+    watched.lines.clear()
     stopping = asyncio.create_task(watched.supervisor.stop())
     await watched.until(lambda: watched.lines)
     assert is_awaited(watched.lines[0], "has not exited")
@@ -288,13 +312,10 @@ async def test_stop_during_a_restart_leaves_nothing(private_temp: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_child_has_its_own_session() -> None:
+async def test_child_has_its_own_session(watched: Watched) -> None:
     """O119: Ctrl-C of the terminal reaches only us."""
-    watched = Watched(ChildConfig(host=HOST, port=-1))
-    await watched.supervisor.start()
     pid = watched.supervisor.statistics().pid
     assert os.getsid(pid) == pid != os.getsid(0)
-    await watched.supervisor.stop()
 
 
 PARENT = """
@@ -365,50 +386,38 @@ async def test_ignored_signals_are_not_passed_on(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_reload_with_random_ports() -> None:
+async def test_reload_with_random_ports(watched: Watched) -> None:
     """O227: the child reloads on its current ports; a bad reload is refused, and the next one is accepted."""
-    config = ChildConfig(host=HOST, port=-1, http_port=-1)
-    watched = Watched(config)
-    await watched.supervisor.start()
-    try:
-        port, http_port = watched.supervisor.port, watched.supervisor.http_port
-        assert await watched.supervisor.reload(replace(config, settings={"max_payload": 2_000_000})) == ""
-        refused = await watched.supervisor.reload(replace(config, settings={"max_payload": "abc"}))
-        assert refused.startswith('configuration, key "max_payload": ')
-        assert await watched.supervisor.reload(replace(config, settings={"max_payload": 3_000_000})) == ""
-        dialled = await dial(parse(watched.supervisor.url), "test", Security())
-        assert dialled.info["max_payload"] == 3_000_000
-        await dialled.close()
-        assert (watched.supervisor.port, watched.supervisor.http_port) == (port, http_port)
-    finally:
-        await watched.supervisor.stop()
+    port, http_port = watched.supervisor.port, watched.supervisor.http_port
+    assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})) == ""
+    refused = await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": "abc"}))
+    assert refused.startswith('configuration, key "max_payload": ')
+    assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 3_000_000})) == ""
+    dialled = await dial(parse(watched.supervisor.url), "test", Security())
+    assert dialled.info["max_payload"] == 3_000_000
+    await dialled.close()
+    assert (watched.supervisor.port, watched.supervisor.http_port) == (port, http_port)
 
 
 @pytest.mark.asyncio
-async def test_restart_after_a_reload() -> None:
+async def test_restart_after_a_reload(watched: Watched) -> None:
     """O227, O118: a child that dies restarts on its ports with the last reloaded settings, and can reload again."""
-    config = ChildConfig(host=HOST, port=-1, http_port=-1)
-    watched = Watched(config)
-    await watched.supervisor.start()
-    try:
-        port = watched.supervisor.port
-        assert await watched.supervisor.reload(replace(config, settings={"max_payload": 2_000_000})) == ""
-        os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
-        await watched.until(
-            lambda: (
-                watched.supervisor.statistics().starts == 2
-                and any("Server is ready" in text for _, text in watched.lines[-6:])
-            )
+    port = watched.supervisor.port
+    assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})) == ""
+    os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
+    await watched.until(
+        lambda: (
+            watched.supervisor.statistics().starts == 2
+            and any("Server is ready" in text for _, text in watched.lines[-6:])
         )
-        async with asyncio.timeout(20):
-            while not is_served(port):
-                await asyncio.sleep(0)
-        dialled = await dial(parse(watched.supervisor.url), "test", Security())
-        assert dialled.info["max_payload"] == 2_000_000
-        await dialled.close()
-        assert await watched.supervisor.reload(config) == ""
-    finally:
-        await watched.supervisor.stop()
+    )
+    async with asyncio.timeout(20):
+        while not is_served(port):
+            await asyncio.sleep(0)
+    dialled = await dial(parse(watched.supervisor.url), "test", Security())
+    assert dialled.info["max_payload"] == 2_000_000
+    await dialled.close()
+    assert await watched.supervisor.reload(CONFIG) == ""
 
 
 @pytest.mark.asyncio
@@ -448,60 +457,42 @@ def test_folder_of_somebody_else_is_not_used(tmp_path: Path, monkeypatch: pytest
 
 
 @pytest.mark.asyncio
-async def test_reload_while_the_child_starts_again() -> None:
+async def test_reload_while_the_child_starts_again(watched: Watched) -> None:
     """O227, O118: a request between the child's death and its being ready again is obeyed, once it is ready."""
-    config = ChildConfig(host=HOST, port=-1)
-    watched = Watched(config)
-    await watched.supervisor.start()
-    try:
-        os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
-        async with asyncio.timeout(20):
-            while watched.supervisor.statistics().starts == 1:
-                await asyncio.sleep(0)
-        assert await watched.supervisor.reload(replace(config, settings={"max_payload": 2_000_000})) == ""
-        dialled = await dial(parse(watched.supervisor.url), "test", Security())
-        assert dialled.info["max_payload"] == 2_000_000
-        await dialled.close()
-    finally:
-        await watched.supervisor.stop()
+    os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
+    async with asyncio.timeout(20):
+        while watched.supervisor.statistics().starts == 1:
+            await asyncio.sleep(0)
+    assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})) == ""
+    dialled = await dial(parse(watched.supervisor.url), "test", Security())
+    assert dialled.info["max_payload"] == 2_000_000
+    await dialled.close()
 
 
 @pytest.mark.asyncio
-async def test_bad_reload_between_two_runs() -> None:
+async def test_bad_reload_between_two_runs(watched: Watched) -> None:
     """O227, O118: invalid settings are refused while the child is down too, and do not prevent its restart."""
-    config = ChildConfig(host=HOST, port=-1)
-    watched = Watched(config)
-    await watched.supervisor.start()
-    try:
-        os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
-        await watched.until(lambda: watched.exits)
-        assert not watched.supervisor.statistics().is_running
-        refused = await watched.supervisor.reload(replace(config, settings={"max_payload": "abc"}))
-        assert refused.startswith('configuration, key "max_payload": ')
-        assert watched.supervisor.statistics().is_running
-        assert len(watched.exits) == 1
-    finally:
-        await watched.supervisor.stop()
+    os.kill(watched.supervisor.statistics().pid, signal.SIGKILL)
+    await watched.until(lambda: watched.exits)
+    assert not watched.supervisor.statistics().is_running
+    refused = await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": "abc"}))
+    assert refused.startswith('configuration, key "max_payload": ')
+    assert watched.supervisor.statistics().is_running
+    assert len(watched.exits) == 1
 
 
 @pytest.mark.asyncio
-async def test_child_that_dies_during_a_reload() -> None:
+async def test_child_that_dies_during_a_reload(watched: Watched) -> None:
     """O227, O118: the caller learns of it at once, and the child comes back with the old settings."""
-    config = ChildConfig(host=HOST, port=-1)
-    watched = Watched(config)
-    await watched.supervisor.start()
-    try:
-        pid = watched.supervisor.statistics().pid
-        os.kill(pid, signal.SIGSTOP)
-        reload = asyncio.create_task(watched.supervisor.reload(replace(config, settings={"max_payload": 2_000_000})))
-        await asyncio.sleep(0)
-        os.kill(pid, signal.SIGKILL)
-        assert await reload == "nats-server exited during the reload"
-        assert await watched.supervisor.reload(replace(config, settings={"max_payload": 3_000_000})) == ""
-        await watched.until(lambda: watched.supervisor.statistics().starts == 2)
-        assert await watched.supervisor.reload(replace(config, settings={"max_payload": 3_000_000})) == ""
-    finally:
-        await watched.supervisor.stop()
+    pid = watched.supervisor.statistics().pid
+    os.kill(pid, signal.SIGSTOP)
+    reload = asyncio.create_task(watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 2_000_000})))
+    await asyncio.sleep(0)
+    os.kill(pid, signal.SIGKILL)
+    assert await reload == "nats-server exited during the reload"
+    assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 3_000_000})) == ""
+    await watched.until(lambda: watched.supervisor.statistics().starts == 2)
+    assert await watched.supervisor.reload(replace(CONFIG, settings={"max_payload": 3_000_000})) == ""
 
 
 @pytest.mark.asyncio
