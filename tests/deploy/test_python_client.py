@@ -64,7 +64,7 @@ PUBLISH = """
 import asyncio, sys, stan
 
 async def main():
-    async with stan.connect("test-cluster", "app", sys.argv[1]) as client:
+    async with stan.connect("test-cluster", "app", sys.argv[1], connect_timeout=30) as client:
         assert not (await client.publish("orders", b"tea")).error
 
 asyncio.run(main())

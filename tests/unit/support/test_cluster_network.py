@@ -32,8 +32,7 @@ import socket, sys, time
 from tests.support.cluster.namespaces import enter_namespace
 enter_namespace(sys.argv[1])
 try:
-    connection = socket.create_connection((sys.argv[2], int(sys.argv[3])), timeout=0.5)
-    connection.settimeout(30)  # the kernel has accepted, and the server may take its time
+    connection = socket.create_connection((sys.argv[2], int(sys.argv[3])), timeout=float(sys.argv[4]))
     print("reached" if connection.recv(5) == b"INFO " else "strange")
 except TimeoutError:
     print("silence")
@@ -116,10 +115,10 @@ def _works(program: str) -> bool:
     return True
 
 
-def attempt(network: Network, source: str, target: str = "b") -> str:
-    """What a connection from one node to the nats-server of the other comes to."""
-    arguments = [network.namespace_of(source), network.addresses[target], str(network.places[target].client_port)]
-    return run(sys.executable, "-c", CONNECT, *arguments).strip()
+def attempt(network: Network, source: str, timeout_s: float = 10) -> str:
+    """What a connection from a node to the nats-server of node b comes to."""
+    arguments = [network.namespace_of(source), network.addresses["b"], str(network.places["b"].client_port)]
+    return run(sys.executable, "-c", CONNECT, *arguments, str(timeout_s)).strip()
 
 
 def test_every_node_and_the_clients_reach_a_server(network: Network) -> None:
@@ -131,19 +130,19 @@ def test_every_node_and_the_clients_reach_a_server(network: Network) -> None:
 @pytest.mark.parametrize(
     ("break_link", "expected"),
     [
-        (lambda links: links.cut("a", "b"), {"silence"}),
-        (lambda links: links.cut_one_way("a", "b"), {"silence"}),
-        (lambda links: links.cut_one_way("b", "a"), {"silence"}),
-        (lambda links: links.reset("a", "b"), {"Connection refused"}),
+        (lambda links: links.cut("a", "b"), "silence"),
+        (lambda links: links.cut_one_way("a", "b"), "silence"),
+        (lambda links: links.cut_one_way("b", "a"), "silence"),
+        (lambda links: links.reset("a", "b"), "Connection refused"),
     ],
     ids=["cut", "there", "back", "reset"],
 )
 def test_broken_link_keeps_one_out_until_healed(
-    network: Network, links: LinkFaults, break_link: Callable[[LinkFaults], None], expected: set[str]
+    network: Network, links: LinkFaults, break_link: Callable[[LinkFaults], None], expected: str
 ) -> None:
     """F4, F5, F7: the other node cannot be reached, clients still can, and after healing all is as before."""
     break_link(links)
-    assert attempt(network, "a") in expected
+    assert attempt(network, "a", 0.5 if expected == "silence" else 10) == expected
     assert attempt(network, CLIENTS) == "reached"
     links.heal()
     assert attempt(network, "a") == "reached"
@@ -205,8 +204,9 @@ def test_network_of_a_killed_maker_is_removed() -> None:
         "import os, signal, subprocess\n"
         "from tests.support.cluster.namespaces import Network\n"
         "made = Network(['a'])\n"
-        "left = subprocess.Popen([*made.places['a'].prefix, 'sleep', '600'],"
-        " stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)\n"
+        "left = subprocess.Popen([*made.places['a'].prefix, 'sh', '-c', 'echo; exec sleep 600'],"
+        " stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)\n"
+        "left.stdout.readline()\n"  # it has entered the namespace
         "print(made.clients_namespace, made.places['a'].namespace, left.pid, flush=True)\n"
         "os.kill(os.getpid(), signal.SIGKILL)\n"
     )

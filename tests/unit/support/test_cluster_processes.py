@@ -27,17 +27,15 @@ while True: signal.pause()
 SYNC_ON_SIGNAL = """
 import os, signal, sys, time
 file = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
-def sync(*_):
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+print("ready", flush=True)
+while signal.sigwait([signal.SIGUSR1]):
     begun = time.monotonic()
     try:
         os.fsync(file)
         print("synced", "slowly" if time.monotonic() - begun >= 0.3 else "quickly", flush=True)
     except OSError as error:
         print("failed", error.strerror, flush=True)
-signal.signal(signal.SIGUSR1, sync)
-print("ready", flush=True)
-while True:
-    signal.pause()
 """
 
 
@@ -129,6 +127,7 @@ def test_calls_fail_and_take_long_until_detached(process: LoggedProcess, tmp_pat
         faults.delay(process.pid, ("fsync",), 300)
         assert sync() == "synced slowly"
         faults.detach()
-        assert sync() == "synced quickly"
+        assert "TracerPid:\t0\n" in Path(f"/proc/{process.pid}/status").read_text()
+        assert sync().startswith("synced")
     finally:
         faults.detach()

@@ -9,6 +9,7 @@ import pytest
 import server.storage.archive_scripts as module
 from server.storage.archive_scripts import ArchiveScripts
 from store.archive.files import ArchivedSlice
+from tests.support.processes import wait_until
 
 DEADLINE_S = 20.0
 
@@ -18,13 +19,13 @@ def calls(tmp_path, caplog, monkeypatch):
     """Runs a shell script for some channels, to the end; the log lines."""
     caplog.set_level("INFO")
 
-    def call(text, *channels, max_s=DEADLINE_S, mode=0o700):
+    def call(text, *channels, mode=0o700, **options):
         script = tmp_path / "script"
         script.write_text(text)
         script.chmod(mode)
-        return run(script, channels, max_s)
+        return run(script, channels, **options)
 
-    def run(script, channels, max_s=DEADLINE_S):
+    def run(script, channels, max_s=DEADLINE_S, stops_when=lambda _scripts: True):
         monkeypatch.setattr(module, "STOP_MAX_S", max_s)
         units = []
         for channel in channels or ("c",):
@@ -36,6 +37,7 @@ def calls(tmp_path, caplog, monkeypatch):
         for unit in units[1:]:
             scripts.call(unit)
         scripts.start()
+        wait_until(lambda: stops_when(scripts), "the moment to stop")
         scripts.stop()
         return [record.getMessage() for record in caplog.records if "again for" not in record.getMessage()]
 
@@ -100,8 +102,8 @@ def test_at_most_four_at_once(calls, tmp_path):
 cd {tmp_path}
 mkdir running.$1
 ls -d running.* | wc -l
-while [ $1 != 5 ] && [ $(ls -d running.* began.* 2>/dev/null | wc -l) -lt 4 ]; do sleep 0.01; done
-touch began.$1
+touch counted.$1
+while [ $(ls counted.* | wc -l) -lt 4 ]; do sleep 0.01; done
 rmdir running.$1
 """
     lines = calls(text, *"12345")
@@ -110,9 +112,14 @@ rmdir running.$1
     assert max(counts) == 4
 
 
-def test_hanging_script_is_ended_with_the_server(calls):
+def test_hanging_script_is_ended_with_the_server(calls, tmp_path):
     """It is waited for, within bounds; the next start calls it again, and those that did not begin."""
-    lines = calls("#!/bin/sh\ntrap '' TERM\nwhile :; do sleep 0.1; done\n", *"12345", max_s=0.1)
+
+    def are_running(scripts):
+        return len(scripts._processes) == len(list(tmp_path.glob("deaf.*"))) == module.SCRIPTS_MAX
+
+    text = f"#!/bin/sh\ntrap '' TERM\ntouch {tmp_path}/deaf.$1\nexec sleep 600\n"
+    lines = calls(text, *"12345", max_s=0.1, stops_when=are_running)
     assert lines == ["terminating archive scripts that take too long, they will run again at the next start"]
     assert all(map(calls.is_due, "12345"))
     for thread in threading.enumerate():
@@ -121,9 +128,10 @@ def test_hanging_script_is_ended_with_the_server(calls):
             assert not thread.is_alive()
 
 
-def test_long_script_is_reported(calls, monkeypatch):
+def test_long_script_is_reported(calls, monkeypatch, caplog, tmp_path):
     """Scripts that hang stop all archiving: an operator must learn of it."""
     monkeypatch.setattr(module, "SLOW_WARNING_S", 0.01)
-    warning, output = calls("#!/bin/sh\nsleep 0.1\necho done\n")
+    with caplog.filtering(lambda record: record.levelname != "WARNING" or not (tmp_path / "logged").touch()):
+        warning, output = calls(f"#!/bin/sh\nuntil [ -e {tmp_path}/logged ]; do sleep 0.01; done\necho done\n")
     assert warning.startswith("archive script has been running for ")
     assert output.endswith(": done")

@@ -3,8 +3,6 @@
 import threading
 from collections import Counter
 from random import Random
-from time import monotonic
-from unittest.mock import patch
 
 import psycopg
 import pymysql
@@ -17,6 +15,7 @@ from store.sql.mysql import MysqlSession
 from store.sql.postgres import PostgresSession
 from store.sql.write import OtherWriterError
 from tests.support.databases import DRIVERS, created, new_server
+from tests.support.lock_conflicts import wait_until
 from tests.support.store_digest import digest
 from tests.unit.store.builders import SETUP, Host, fill, log_entry, no_op, opened
 from tests.unit.store.places import Tables
@@ -49,14 +48,6 @@ def test_any_log_is_kept(driver, is_caching):
     assert digest(store) == expected
     store.close()
     assert host.fatal == []
-
-
-def wait_for(condition):
-    """Look until it holds, or the deadline is over."""
-    pause, end = threading.Event(), monotonic() + DEADLINE_S
-    while not condition():
-        assert monotonic() < end
-        pause.wait(0.05)
 
 
 def test_outage_is_outlasted(monkeypatch):
@@ -100,22 +91,27 @@ def test_outage_is_outlasted(monkeypatch):
         server.remove()
 
 
-def test_hanging_database_is_waited_for_once():
+def test_hanging_database_is_waited_for_once(monkeypatch):
     """O565: whoever reads does nothing else meanwhile, and many want to."""
     server = new_server("postgres")
     try:
-        with opened(Tables("postgres", f"{server.created()} readTimeout=1s"), tail_max_bytes=0) as (store, _):
+        with opened(Tables("postgres", f"{server.created()} readTimeout=15s connect_timeout=5"), tail_max_bytes=0) as (
+            store,
+            _,
+        ):
             store.apply([log_entry(1, SETUP)])
             fill(store, 10)
             store.flush()
-            with server.paused():
-                wait_for(lambda: store.write_error != "")  # though nobody writes
-                with (
-                    patch.object(store._backend, "_reader", None),  # a query would wait for the database again
-                    pytest.raises(UnreadableError, match=r"^channel 1, sequence 1 cannot be read: sql: "),
-                ):
+            with server.paused(), monkeypatch.context() as patch:
+                short = property(lambda _: 0.1, lambda *_: None)  # for open connections too, and only in this phase
+                patch.setattr("store.sql.postgres._Connection.read_timeout_s", short)
+                patch.setattr(
+                    "store.sql.reader.TableReader.block_at", lambda *_: pytest.fail("the database was queried")
+                )
+                wait_until(lambda: store.write_error != "")  # though nobody writes
+                with pytest.raises(UnreadableError, match=r"^channel 1, sequence 1 cannot be read: sql: "):
                     store.read_messages(store.state.channels["foo"], 1, 1, 1000)
-            wait_for(lambda: store.write_error == "")
+            wait_until(lambda: store.write_error == "")
             assert len(store.read_messages(store.state.channels["foo"], 1, 99, 99999)[1]) == 10
     finally:
         server.remove()

@@ -136,7 +136,9 @@ def test_a_transaction_that_confirmed_cannot_be_overtaken(database: Database) ->
         with database.transaction() as connection:
             connection.execute("INSERT INTO ServerInfo (id, version) VALUES ('x', 1)")
             owner.confirm(connection)
-            contender = pool.submit(LockRow(database, "other", pause=Looks()).acquire)
+            has_looked = threading.Event()
+            contender = pool.submit(LockRow(database, "other", pause=Looks(has_looked.set)).acquire)
+            assert has_looked.wait(10)
             with pytest.raises(TimeoutError):
                 contender.result(0.2)
         assert not contender.result(10)

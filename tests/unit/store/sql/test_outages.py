@@ -4,17 +4,15 @@ import threading
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
 from store.errors import DatabaseError, DatabaseLostError, DatabaseUnreachableError
-from store.sql.database import Database
+from store.sql.database import Connection, Database
 from store.sql.lock_row import LockRow
 from store.sql.source import parse_source
 from tests.support.databases import DRIVERS, PASSWORD, DatabaseServer, shared_server
-
-LIMIT_S = 0.5
-"""The read and write timeout of the data source, in seconds."""
 
 DEADLINE_S = 20.0
 
@@ -28,15 +26,25 @@ def server(request: pytest.FixtureRequest) -> Iterator[DatabaseServer]:
         server.start()
 
 
+def limited(server: DatabaseServer, limit_s: float) -> Database:
+    """A new database with a read and a write timeout (O563, O564), not yet connected."""
+    driver, first, second = ("postgres", " ", " ") if server.account == "postgres" else ("mysql", "?", "&")
+    text = f"{server.created()}{first}readTimeout={limit_s}s{second}writeTimeout={limit_s}s"
+    return Database(parse_source(driver, text))
+
+
 @pytest.fixture
 def database(server: DatabaseServer) -> Iterator[Database]:
-    """A new database, with time limits (O563, O564)."""
-    driver = "postgres" if server.account == "postgres" else "mysql"
-    limits = f"readTimeout={LIMIT_S}s{'&' if driver == 'mysql' else ' '}writeTimeout={LIMIT_S}s"
-    text = f"{server.created()}{'?' if driver == 'mysql' else ' '}{limits}"
-    database = Database.connect(parse_source(driver, text))
-    yield database
-    database.close()
+    """A new database whose timeouts do not fire on a busy machine."""
+    with closing(limited(server, DEADLINE_S)) as database:
+        yield database
+
+
+def hurry(connection: Connection) -> None:
+    """Shorten the timeouts that this connection got from the data source, when they are about to fire."""
+    values = vars(connection._session._connection)
+    for name in values.keys() & {"read_timeout_s", "write_timeout_s", "_read_timeout", "_write_timeout"}:
+        values[name] /= 100
 
 
 def add(database: Database, number: int, data: bytes = b"") -> None:
@@ -86,13 +94,14 @@ def test_a_server_that_hangs_gives_an_error_in_time(server: DatabaseServer, data
 
     def hanging(data: bytes) -> None:
         with database.transaction() as connection, server.paused():
+            hurry(connection)
             connection.execute("INSERT INTO Messages (id, seq, data) VALUES (1, 2, %s)", (data,))
 
     for data in (b"", bytes(8_000_000)):
         with pytest.raises(DatabaseLostError, match=r"time(d )?out"):
             hanging(data)
-    with server.paused(), pytest.raises(DatabaseLostError):
-        add(database, 3)
+    with closing(limited(server, 0.5)) as impatient, server.paused(), pytest.raises(DatabaseLostError):
+        add(impatient, 3)
     add(database, 4)
     assert numbers(database) == [4]
 
@@ -100,7 +109,8 @@ def test_a_server_that_hangs_gives_an_error_in_time(server: DatabaseServer, data
 def test_a_statement_that_takes_too_long_is_given_up(database: Database) -> None:
     """O563, O564: the connection works, but there is no answer."""
     sleep = "SELECT pg_sleep(60)" if database.driver == "postgres" else "SELECT SLEEP(60)"
-    with pytest.raises(DatabaseLostError) as lost, database.transaction() as connection:
+    with pytest.raises(DatabaseLostError) as lost, database.transaction() as connection:  # noqa: PT012
+        hurry(connection)
         connection.execute(sleep)
     assert lost.value.statement == sleep
 
@@ -133,8 +143,8 @@ def test_a_machine_that_is_gone_does_not_keep_the_lock(server: DatabaseServer) -
     """O566: even if it was in the middle of a transaction, and the server of the database never hears of its end."""
     text = server.created()
     driver = "postgres" if server.account == "postgres" else "mysql"
-    silent, living = (Database.connect(parse_source(driver, source)) for source in (text + server.impatience, text))
-    lease = LockRow(silent, "gone")
+    silent, living = (Database(parse_source(driver, source)) for source in (text + server.impatience, text))
+    lease = LockRow(living, "gone")  # a stall must not end the transaction that takes the lock
     assert lease.acquire()
 
     def stalled() -> None:

@@ -10,7 +10,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 import pytest
@@ -19,6 +19,8 @@ from server.errors import ConfigError
 from server.runtime.logs import backlog, syslog
 from server.runtime.logs.syslog import LogTargetError, Receiver, SyslogHandler, SyslogNetwork, parse_remote
 from tests.support.ports import HOST, free_port
+from tests.support.processes import wait_until
+from tests.unit.server.runtime.logs.loggers import logging_through
 
 DEADLINE_S = 30
 REMOTE = r"<(\d+)>(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:Z|[+-]\d\d:\d\d)) (\S+) nats-streaming-server\[%d\]: (.*)\n"
@@ -28,6 +30,12 @@ LOCAL = r"<(\d+)>([A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d) nats-streaming-server\[%
 def parts(pattern: str, message: bytes) -> re.Match[str] | None:
     """The groups of a message of this process, None for any other."""
     return re.fullmatch(pattern % os.getpid(), message.decode(), re.DOTALL)
+
+
+@pytest.fixture(autouse=True)
+def _patient_close(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep `close` from abandoning a writer thread that merely stalls."""
+    monkeypatch.setattr(syslog, "CLOSE_WAIT_S", DEADLINE_S)
 
 
 @pytest.fixture
@@ -81,16 +89,9 @@ def first_message(receiver: socket.socket) -> bytes:
         return connection.recv(65536)
 
 
-@contextmanager
-def logging_to(receiver: Receiver, *, is_utc: bool = False) -> Iterator[logging.Logger]:
+def logging_to(receiver: Receiver, *, is_utc: bool = False) -> AbstractContextManager[logging.Logger]:
     """A logger of its own, whose lines are their bare text."""
-    handler = SyslogHandler(receiver, is_utc=is_utc)
-    logger = logging.Logger("test", level=1)  # noqa: LOG001  it must not outlive the test
-    logger.addHandler(handler)
-    try:
-        yield logger
-    finally:
-        handler.close()
+    return logging_through(SyslogHandler(receiver, is_utc=is_utc))
 
 
 def udp_receiver(receiver: socket.socket) -> Receiver:
@@ -332,8 +333,8 @@ def test_unreachable_receiver(kind: str, path: str, monkeypatch: pytest.MonkeyPa
 
 def test_lost_connection_is_made_again() -> None:
     """A receiver that restarts gets everything that was logged after it stopped (O195)."""
-    with listener(socket.AF_INET, (HOST, 0)) as receiver:
-        address = receiver.getsockname()
+    address = (HOST, free_port())
+    with listener(socket.AF_INET, address) as receiver:
         handler = SyslogHandler(tcp_receiver(receiver))
         logger = logging.Logger("test")  # noqa: LOG001  it must not outlive the test
         logger.addHandler(handler)
@@ -460,23 +461,26 @@ def test_closing_sends_what_waits() -> None:
     assert not writing_threads()
 
 
-def test_closing_ends_without_a_receiver(path: str) -> None:
+def test_closing_ends_without_a_receiver(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A receiver that takes nothing, or is not there any more, cannot keep the process from ending."""
-    with datagrams(socket.AF_UNIX, path), logging_to(parse_remote(f"unix://{path}")) as logger:
-        for number in range(1000):
-            logger.info("%d", number)
-    assert not writing_threads()
+    monkeypatch.setattr(syslog, "CLOSE_WAIT_S", 0.1)
+    with datagrams(socket.AF_UNIX, path):
+        with logging_to(parse_remote(f"unix://{path}")) as logger:
+            for number in range(1000):
+                logger.info("%d", number)
+        wait_until(lambda: not writing_threads(), "the end of the thread")
     with datagrams(socket.AF_UNIX, f"{path}2") as receiver, logging_to(parse_remote(f"unix://{path}2")) as logger:
         receiver.close()
         logger.info("text")
-    assert not writing_threads()
+    wait_until(lambda: not writing_threads(), "the end of the thread")
 
 
 def test_end_of_the_process_sends_what_waits() -> None:
     """No explicit close is needed, because the interpreter's exit flushes the queue."""
     program = """
 import logging, sys
-from server.runtime.logs import output
+from server.runtime.logs import output, syslog
+syslog.CLOSE_WAIT_S = 30
 output.set_up(output.LogOptions(remote_syslog=sys.argv[1]))
 for number in range(100):
     logging.getLogger("server").info("%d", number)
