@@ -2,8 +2,10 @@
 
 import asyncio
 import logging
+from collections.abc import AsyncIterator
 
 import pytest
+import pytest_asyncio
 
 from server.errors import NatsUnavailableError, ProtocolError
 from server.nats.address import Login
@@ -12,6 +14,12 @@ from server.nats.dial import NO_SERVERS, Security
 from tests.support.ports import HOST, free_port
 from tests.support.steady_loop import steady_loop
 from tests.unit.server.nats.harness import FakeNats, Recorder
+
+
+@pytest_asyncio.fixture
+async def server() -> AsyncIterator[FakeNats]:
+    async with FakeNats() as fake:
+        yield fake
 
 
 def tasks_of_connections() -> int:
@@ -53,18 +61,15 @@ async def test_subscribe_while_connected_is_written_at_once() -> None:
 
 
 @pytest.mark.asyncio
-async def test_no_data_before_connected_and_none_lost() -> None:
+async def test_no_data_before_connected_and_none_lost(server: FakeNats) -> None:
     """Bytes that came with the handshake are handed on after `on_connected`."""
-    async with FakeNats() as server:
-        server.after_pong = b'INFO {"max_payload": 77}\r\nMSG s 1 2\r\nhi\r\n'
-        recorder = Recorder(
-            server.url, on_connected=lambda _: recorder.events.append(f"{len(recorder.messages)} messages")
-        )
-        async with recorder as connection:
-            await recorder.until(lambda: recorder.messages)
-            assert recorder.events == ["connected", "0 messages"]
-            assert recorder.messages == [(b"MSG s 1 2", b"hi")]
-            assert connection.max_payload == 77
+    server.after_pong = b'INFO {"max_payload": 77}\r\nMSG s 1 2\r\nhi\r\n'
+    recorder = Recorder(server.url, on_connected=lambda _: recorder.events.append(f"{len(recorder.messages)} messages"))
+    async with recorder as connection:
+        await recorder.until(lambda: recorder.messages)
+        assert recorder.events == ["connected", "0 messages"]
+        assert recorder.messages == [(b"MSG s 1 2", b"hi")]
+        assert connection.max_payload == 77
 
 
 @pytest.mark.asyncio
@@ -218,45 +223,43 @@ async def test_what_is_refused_is_awaited(refusal: bytes, permission: str, caplo
 
 
 @pytest.mark.asyncio
-async def test_barriers_are_released_in_order_by_their_pongs() -> None:
+async def test_barriers_are_released_in_order_by_their_pongs(server: FakeNats) -> None:
     """A barrier waits for the PONG of its own PING, which is written after all earlier data."""
-    async with FakeNats() as server:
-        server.answers_pings = False
-        async with Recorder(server.url) as connection:
-            session = await server.session(0)
-            connection.write((b"PUB a 1\r\nx\r\n",))
-            done: list[int] = []
-            barriers = [asyncio.create_task(connection.barrier()) for _ in range(2)]
-            for number, barrier in enumerate(barriers):
-                barrier.add_done_callback(lambda _, number=number: done.append(number))
-            await server.changes.until(lambda: session.received.count(b"PING") == 3)
-            assert session.received == b"PING\r\nPUB a 1\r\nx\r\nPING\r\nPING\r\n"
-            session.send(b"PONG\r\n")  # of the connection's own first ping
-            session.send(b"PONG\r\n")
-            await asyncio.wait_for(barriers[0], 10)
-            assert done == [0]
-            session.send(b"PONG\r\n")
-            await asyncio.wait_for(barriers[1], 10)
-            assert done == [0, 1]
+    server.answers_pings = False
+    async with Recorder(server.url) as connection:
+        session = await server.session(0)
+        connection.write((b"PUB a 1\r\nx\r\n",))
+        done: list[int] = []
+        barriers = [asyncio.create_task(connection.barrier()) for _ in range(2)]
+        for number, barrier in enumerate(barriers):
+            barrier.add_done_callback(lambda _, number=number: done.append(number))
+        await server.changes.until(lambda: session.received.count(b"PING") == 3)
+        assert session.received == b"PING\r\nPUB a 1\r\nx\r\nPING\r\nPING\r\n"
+        session.send(b"PONG\r\n")  # of the connection's own first ping
+        session.send(b"PONG\r\n")
+        await asyncio.wait_for(barriers[0], 10)
+        assert done == [0]
+        session.send(b"PONG\r\n")
+        await asyncio.wait_for(barriers[1], 10)
+        assert done == [0, 1]
 
 
 @pytest.mark.asyncio
-async def test_barrier_that_nobody_waits_for_takes_its_pong() -> None:
+async def test_barrier_that_nobody_waits_for_takes_its_pong(server: FakeNats) -> None:
     """After a barrier was given up the next one is not released by the other's PONG."""
-    async with FakeNats() as server:
-        server.answers_pings = False
-        async with Recorder(server.url) as connection:
-            session = await server.session(0)
-            given_up = asyncio.create_task(connection.barrier())
-            await server.changes.until(lambda: session.received.count(b"PING") == 2)
-            given_up.cancel()
-            second = asyncio.create_task(connection.barrier())
-            await server.changes.until(lambda: session.received.count(b"PING") == 3)
-            session.send(b"PONG\r\nPONG\r\nPING\r\n")
-            await server.changes.until(lambda: b"PONG" in session.received)
-            assert not second.done()
-            session.send(b"PONG\r\n")
-            await asyncio.wait_for(second, 10)
+    server.answers_pings = False
+    async with Recorder(server.url) as connection:
+        session = await server.session(0)
+        given_up = asyncio.create_task(connection.barrier())
+        await server.changes.until(lambda: session.received.count(b"PING") == 2)
+        given_up.cancel()
+        second = asyncio.create_task(connection.barrier())
+        await server.changes.until(lambda: session.received.count(b"PING") == 3)
+        session.send(b"PONG\r\nPONG\r\nPING\r\n")
+        await server.changes.until(lambda: b"PONG" in session.received)
+        assert not second.done()
+        session.send(b"PONG\r\n")
+        await asyncio.wait_for(second, 10)
 
 
 @pytest.mark.parametrize("speaks", [True, False])
@@ -280,38 +283,36 @@ async def test_silent_server_holds_up_no_end(speaks: bool) -> None:
 
 
 @pytest.mark.asyncio
-async def test_barrier_fails_with_the_connection() -> None:
+async def test_barrier_fails_with_the_connection(server: FakeNats) -> None:
     """A waiter fails at once when the connection goes down, or if it is already down."""
-    async with FakeNats() as server:
-        server.answers_pings = False
-        recorder = Recorder(server.url)
-        async with recorder as connection:
-            barrier = asyncio.create_task(connection.barrier())
-            session = await server.session(0)
-            await server.changes.until(lambda: session.received.count(b"PING") == 2)
-            session.close()
-            with pytest.raises(NatsUnavailableError):
-                await asyncio.wait_for(barrier, 10)
-            assert not connection.is_connected
-            with pytest.raises(NatsUnavailableError):
-                await connection.barrier()
+    server.answers_pings = False
+    recorder = Recorder(server.url)
+    async with recorder as connection:
+        barrier = asyncio.create_task(connection.barrier())
+        session = await server.session(0)
+        await server.changes.until(lambda: session.received.count(b"PING") == 2)
+        session.close()
+        with pytest.raises(NatsUnavailableError):
+            await asyncio.wait_for(barrier, 10)
+        assert not connection.is_connected
+        with pytest.raises(NatsUnavailableError):
+            await connection.barrier()
 
 
 @pytest.mark.asyncio
-async def test_writes_while_down_are_dropped_and_never_replayed() -> None:
+async def test_writes_while_down_are_dropped_and_never_replayed(server: FakeNats) -> None:
     """B236: a write without connection says False, and no later connection sees it."""
-    async with FakeNats() as server:
-        recorder = Recorder(server.url)
-        async with recorder as connection:
-            (await server.session(0)).close()
-            await recorder.until(lambda: not connection.is_connected)
-            assert connection.write((b"PUB stale 0\r\n\r\n",)) is False
-            assert not connection.is_writable
-            await recorder.reconnected()
-            assert connection.write((b"PUB ", b"fresh 0\r\n\r\n")) is True
-            await connection.barrier()
-            assert b"PUB fresh 0\r\n\r\n" in server.sessions[1].received
-            assert b"stale" not in server.sessions[1].received
+    recorder = Recorder(server.url)
+    async with recorder as connection:
+        (await server.session(0)).close()
+        await recorder.until(lambda: not connection.is_connected)
+        assert connection.write((b"PUB stale 0\r\n\r\n",)) is False
+        assert not connection.is_writable
+        await recorder.reconnected()
+        assert connection.write((b"PUB ", b"fresh 0\r\n\r\n")) is True
+        await connection.barrier()
+        assert b"PUB fresh 0\r\n\r\n" in server.sessions[1].received
+        assert b"stale" not in server.sessions[1].received
 
 
 @pytest.mark.asyncio
@@ -340,45 +341,43 @@ async def test_server_that_does_not_read_makes_us_unwritable(monkeypatch: pytest
 
 
 @pytest.mark.asyncio
-async def test_paused_reading_lasts_over_a_reconnect() -> None:
+async def test_paused_reading_lasts_over_a_reconnect(server: FakeNats) -> None:
     """Nothing is received until `resume_reading`, whichever transport it is."""
-    async with FakeNats() as server:
-        recorder = Recorder(server.url)
-        async with recorder as connection:
-            (await server.session(0)).close()
-            await recorder.until(lambda: not connection.is_connected)
-            connection.pause_reading()
-            await recorder.reconnected()
-            session = await server.session(1)
-            session.send(b"MSG a 1 0\r\n\r\n")
-            for number in range(3):  # time for the loop to read, if it did
-                connection.write((b"PUB probe.%d 0\r\n\r\n" % number,))
-                await server.changes.until(lambda number=number: b"probe.%d" % number in session.received)
-            assert recorder.messages == []
-            connection.resume_reading()
-            await recorder.until(lambda: recorder.messages)
-            connection.pause_reading()
-            session.send(b"MSG b 1 0\r\n\r\n")
-            connection.write((b"PUB probe.x 0\r\n\r\n",))
-            await server.changes.until(lambda: b"probe.x" in session.received)
-            assert len(recorder.messages) == 1
+    recorder = Recorder(server.url)
+    async with recorder as connection:
+        (await server.session(0)).close()
+        await recorder.until(lambda: not connection.is_connected)
+        connection.pause_reading()
+        await recorder.reconnected()
+        session = await server.session(1)
+        session.send(b"MSG a 1 0\r\n\r\n")
+        for number in range(3):  # time for the loop to read, if it did
+            connection.write((b"PUB probe.%d 0\r\n\r\n" % number,))
+            await server.changes.until(lambda number=number: b"probe.%d" % number in session.received)
+        assert recorder.messages == []
+        connection.resume_reading()
+        await recorder.until(lambda: recorder.messages)
+        connection.pause_reading()
+        session.send(b"MSG b 1 0\r\n\r\n")
+        connection.write((b"PUB probe.x 0\r\n\r\n",))
+        await server.changes.until(lambda: b"probe.x" in session.received)
+        assert len(recorder.messages) == 1
 
 
 @pytest.mark.asyncio
-async def test_pause_does_not_make_a_server_stale() -> None:
+async def test_pause_does_not_make_a_server_stale(server: FakeNats) -> None:
     """A server is not considered stale while reading is paused; pings continue, to detect a lost connection."""
-    async with FakeNats() as server:
-        recorder = Recorder(server.url)
-        async with recorder as connection:
-            await connection.barrier()
-            connection.pause_reading()
-            session = server.sessions[0]
-            steady_loop().now_s += FIRST_PONG_S
-            for pings in range(3, 3 + 2 * MISSED_PINGS_MAX):
-                await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
-                steady_loop().now_s += PING_INTERVAL_S
-            assert connection.is_connected
-            assert recorder.events == ["connected"]
+    recorder = Recorder(server.url)
+    async with recorder as connection:
+        await connection.barrier()
+        connection.pause_reading()
+        session = server.sessions[0]
+        steady_loop().now_s += FIRST_PONG_S
+        for pings in range(3, 3 + 2 * MISSED_PINGS_MAX):
+            await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
+            steady_loop().now_s += PING_INTERVAL_S
+        assert connection.is_connected
+        assert recorder.events == ["connected"]
 
 
 @pytest.mark.asyncio
@@ -409,13 +408,12 @@ async def test_first_connection_must_succeed() -> None:
 
 
 @pytest.mark.asyncio
-async def test_first_connection_tells_why_a_server_refused() -> None:
+async def test_first_connection_tells_why_a_server_refused(server: FakeNats) -> None:
     """A server that is there and does not want us is the text, as in the original's client."""
-    async with FakeNats() as server:
-        server.pong = b"-ERR 'Authorization Violation'\r\n"
-        recorder = Recorder(f"nats://{HOST}:{free_port()}", server.url)
-        with pytest.raises(NatsUnavailableError, match=r"^nats: Authorization Violation$"):
-            await recorder.connection.connect()
+    server.pong = b"-ERR 'Authorization Violation'\r\n"
+    recorder = Recorder(f"nats://{HOST}:{free_port()}", server.url)
+    with pytest.raises(NatsUnavailableError, match=r"^nats: Authorization Violation$"):
+        await recorder.connection.connect()
 
 
 @pytest.mark.asyncio
@@ -440,87 +438,82 @@ async def test_log_shows_no_login(caplog: pytest.LogCaptureFixture) -> None:
 
 
 @pytest.mark.asyncio
-async def test_attempts_are_a_quarter_of_a_second_apart() -> None:
+async def test_attempts_are_a_quarter_of_a_second_apart(server: FakeNats) -> None:
     """O243: a server that ends every connection is not hammered."""
-    async with FakeNats() as server:
-        recorder = Recorder(server.url)
-        async with recorder as connection:
-            await connection.barrier()
-            steady_loop().is_clock_stopped = True
-            server.sessions[0].close()
-            await recorder.until(lambda: not connection.is_connected)
-            for _ in range(5):  # others get through meanwhile
-                reader, writer = await asyncio.open_connection(HOST, server.port)
-                await reader.readline()
-                writer.close()
-            assert len(server.sessions) == 1
-            steady_loop().now_s += RECONNECT_WAIT_S
-            await recorder.reconnected()
-            assert len(server.sessions) == 2
+    recorder = Recorder(server.url)
+    async with recorder as connection:
+        await connection.barrier()
+        steady_loop().is_clock_stopped = True
+        server.sessions[0].close()
+        await recorder.until(lambda: not connection.is_connected)
+        for _ in range(5):  # others get through meanwhile
+            reader, writer = await asyncio.open_connection(HOST, server.port)
+            await reader.readline()
+            writer.close()
+        assert len(server.sessions) == 1
+        steady_loop().now_s += RECONNECT_WAIT_S
+        await recorder.reconnected()
+        assert len(server.sessions) == 2
 
 
 @pytest.mark.asyncio
-async def test_silent_server_is_given_up_after_missed_pings() -> None:
+async def test_silent_server_is_given_up_after_missed_pings(server: FakeNats) -> None:
     """A server that does not speak for two ping intervals is stale; one that speaks is kept."""
-    async with FakeNats() as server:
-        recorder = Recorder(server.url)
-        async with recorder as connection:
-            await connection.barrier()
-            session = server.sessions[0]
-            steady_loop().now_s += FIRST_PONG_S
-            await server.changes.until(lambda: session.received.count(b"PING") == 3)
-            await connection.barrier()
-            session.answers_pings = False
-            for pings in range(5, 5 + MISSED_PINGS_MAX):
-                assert connection.is_connected
-                steady_loop().now_s += PING_INTERVAL_S
-                await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
+    recorder = Recorder(server.url)
+    async with recorder as connection:
+        await connection.barrier()
+        session = server.sessions[0]
+        steady_loop().now_s += FIRST_PONG_S
+        await server.changes.until(lambda: session.received.count(b"PING") == 3)
+        await connection.barrier()
+        session.answers_pings = False
+        for pings in range(5, 5 + MISSED_PINGS_MAX):
+            assert connection.is_connected
             steady_loop().now_s += PING_INTERVAL_S
-            await recorder.until(lambda: "disconnected: nats: stale connection" in recorder.events)
-            await recorder.reconnected()
+            await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
+        steady_loop().now_s += PING_INTERVAL_S
+        await recorder.until(lambda: "disconnected: nats: stale connection" in recorder.events)
+        await recorder.reconnected()
 
 
 @pytest.mark.asyncio
-async def test_server_that_ended_during_the_handover_is_noticed() -> None:
+async def test_server_that_ended_during_the_handover_is_noticed(server: FakeNats) -> None:
     """The end may come before our protocol took the transport; then the first PONG is missed soon."""
-    async with FakeNats() as server:
-        server.answers_pings = False
-        recorder = Recorder(server.url)
-        async with recorder:
-            steady_loop().now_s += FIRST_PONG_S
-            await recorder.reconnected()
+    server.answers_pings = False
+    recorder = Recorder(server.url)
+    async with recorder:
+        steady_loop().now_s += FIRST_PONG_S
+        await recorder.reconnected()
 
 
 @pytest.mark.asyncio
-async def test_close_writes_what_waits_and_ends_everything() -> None:
+async def test_close_writes_what_waits_and_ends_everything(server: FakeNats) -> None:
     """Data written before `close` is delivered and answered, `on_closed` comes last, and `close` is idempotent."""
-    async with FakeNats() as server:
-        recorder = Recorder(server.url)
-        connection = await recorder.__aenter__()
-        payload = b"x" * (2 << 20)
-        connection.write((b"PUB last %d\r\n" % len(payload), payload, b"\r\n"))
-        await connection.close()
-        await connection.close()
-        session = await server.session(0)
-        await server.changes.until(lambda: session.received.endswith(b"x\r\nPING\r\n"))
-        assert recorder.events == ["connected", "closed: closed"]
-        assert connection.write((b"x",)) is False
-        assert tasks_of_connections() == 0
+    recorder = Recorder(server.url)
+    connection = await recorder.__aenter__()
+    payload = b"x" * (2 << 20)
+    connection.write((b"PUB last %d\r\n" % len(payload), payload, b"\r\n"))
+    await connection.close()
+    await connection.close()
+    session = await server.session(0)
+    await server.changes.until(lambda: session.received.endswith(b"x\r\nPING\r\n"))
+    assert recorder.events == ["connected", "closed: closed"]
+    assert connection.write((b"x",)) is False
+    assert tasks_of_connections() == 0
 
 
 @pytest.mark.asyncio
-async def test_reconnect_frees_the_connection_before() -> None:
+async def test_reconnect_frees_the_connection_before(server: FakeNats) -> None:
     """What the library keeps per connection does not grow with the number of reconnects."""
-    async with FakeNats() as server:
-        recorder = Recorder(server.url)
-        async with recorder as connection:
+    recorder = Recorder(server.url)
+    async with recorder as connection:
+        await connection.barrier()
+        before = tasks_of_connections()
+        for times in (1, 2):
+            server.sessions[-1].close()
+            await recorder.reconnected(times)
             await connection.barrier()
-            before = tasks_of_connections()
-            for times in (1, 2):
-                server.sessions[-1].close()
-                await recorder.reconnected(times)
-                await connection.barrier()
-            assert tasks_of_connections() == before > 0
+        assert tasks_of_connections() == before > 0
 
 
 @pytest.mark.asyncio

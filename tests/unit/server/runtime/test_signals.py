@@ -78,16 +78,20 @@ def release(process: subprocess.Popen[str]) -> None:
     process.stdin.flush()
 
 
+def stop(process: subprocess.Popen[str], number: signal.Signals) -> int:
+    """Send the signal, follow the process through its orderly stop, and return its exit status."""
+    process.send_signal(number)
+    for line in ("stopping", "loop closed"):
+        expect(process, line)
+        release(process)
+    return process.wait(ENDED_IN_TIME_S)
+
+
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGTERM, 143)])
 def test_stop_signals_end_orderly_with_their_status(number: signal.Signals, status: int) -> None:
     """SIGINT ends with 0, SIGTERM with 143, both through an orderly stop (O225)."""
     with running() as process:
-        process.send_signal(number)
-        expect(process, "stopping")
-        release(process)
-        expect(process, "loop closed")
-        release(process)
-        assert process.wait(ENDED_IN_TIME_S) == status
+        assert stop(process, number) == status
 
 
 @pytest.mark.parametrize("second", [signal.SIGINT, signal.SIGTERM])
@@ -118,12 +122,7 @@ def test_other_signals_keep_the_server_running(number: signal.Signals, line: str
         for _ in range(2):
             process.send_signal(number)
             assert log_line(process) == line
-        process.send_signal(signal.SIGINT)
-        expect(process, "stopping")
-        release(process)
-        expect(process, "loop closed")
-        release(process)
-        assert process.wait(ENDED_IN_TIME_S) == 0
+        assert stop(process, signal.SIGINT) == 0
 
 
 def test_each_sighup_asks_for_a_reload() -> None:
@@ -132,12 +131,7 @@ def test_each_sighup_asks_for_a_reload() -> None:
         for _ in range(3):
             process.send_signal(signal.SIGHUP)
             expect(process, "reload")
-        process.send_signal(signal.SIGINT)
-        expect(process, "stopping")
-        release(process)
-        expect(process, "loop closed")
-        release(process)
-        assert process.wait(ENDED_IN_TIME_S) == 0
+        assert stop(process, signal.SIGINT) == 0
 
 
 def test_a_signal_wakes_the_loop() -> None:

@@ -282,22 +282,28 @@ async def test_a_child_that_speaks_no_http(answer: bytes, reason: str) -> None:
     assert (reply.status, reply.text) == (502, f"502 the NATS server did not respond: {reason}\n")
 
 
+class Hanging:
+    """A child that never answers. It counts the requests, and the connections that were then closed."""
+
+    asked = left = 0
+
+    async def serve(self, reader: asyncio.StreamReader, _writer: asyncio.StreamWriter) -> None:
+        await head(reader)
+        self.asked += 1
+        await reader.read()
+        self.left += 1
+
+
 @pytest.mark.asyncio
 async def test_a_child_that_hangs() -> None:
     """O303: 502 after a time, and our own pages meanwhile."""
-    asked = asyncio.Event()
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await head(reader)
-        asked.set()
-        await reader.read()
-
+    child = Hanging()
     async with (
-        upstream(serve) as port,
+        upstream(child.serve) as port,
         serving(has_child=True, child_port=lambda: port, limits=HttpLimits(child_read_s=0.5)) as server,
     ):
         waiting = asyncio.create_task(fetch(server.port, "/x"))
-        await asked.wait()
+        await until(lambda: child.asked)
         assert (await fetch(server.port, "/healthz?kind=live")).status == 200
         reply = await waiting
     assert (reply.status, reply.text) == (502, "502 the NATS server did not respond: timeout\n")
@@ -306,33 +312,22 @@ async def test_a_child_that_hangs() -> None:
 @pytest.mark.asyncio
 async def test_an_answer_may_take_longer_than_a_head() -> None:
     """The time for a request's head is over once it is complete."""
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await reader.read()
-
+    child = Hanging()
     limits = HttpLimits(head_s=0.5, child_read_s=1)
-    async with upstream(serve) as port, serving(has_child=True, child_port=lambda: port, limits=limits) as server:
+    async with upstream(child.serve) as port, serving(has_child=True, child_port=lambda: port, limits=limits) as server:
         assert (await fetch(server.port, "/x")).status == 502
 
 
 @pytest.mark.asyncio
 async def test_a_client_that_leaves_is_not_served_on() -> None:
     """The child's page is given up with the client, not when the child answers at last."""
-    asked, left = asyncio.Event(), asyncio.Event()
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await head(reader)
-        asked.set()
-        await reader.read()
-        left.set()
-
+    child = Hanging()
     limits = HttpLimits(child_read_s=1000, response_s=1000)
-    async with upstream(serve) as port, serving(has_child=True, child_port=lambda: port, limits=limits) as server:
+    async with upstream(child.serve) as port, serving(has_child=True, child_port=lambda: port, limits=limits) as server:
         async with Client(server.port) as client:
             client.ask("/x")
-            await asked.wait()
-        async with asyncio.timeout(20):
-            await left.wait()
+            await until(lambda: child.asked)
+        await until(lambda: child.left)
 
 
 @pytest.mark.asyncio
@@ -341,17 +336,11 @@ async def test_a_crowd_before_a_hanging_child() -> None:
 
     This server's own endpoints do not wait for those requests.
     """
-    connections = 0
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        nonlocal connections
-        connections += 1
-        await reader.read()
-
+    child = Hanging()
     limits = HttpLimits(child_connections_max=2, child_connect_s=0.3, child_read_s=1)
-    async with upstream(serve) as port, serving(has_child=True, child_port=lambda: port, limits=limits) as server:
+    async with upstream(child.serve) as port, serving(has_child=True, child_port=lambda: port, limits=limits) as server:
         crowd = [asyncio.create_task(fetch(server.port, "/x")) for _ in range(20)]
-        await until(lambda: connections == 2)
+        await until(lambda: child.asked == 2)
         assert (await fetch(server.port, "/streaming/small")).status == 200
         replies = await asyncio.gather(*crowd)
     assert {reply.status for reply in replies} == {502}
@@ -381,20 +370,14 @@ async def test_a_child_that_fails_amid_a_page(ends: bool) -> None:
 @pytest.mark.asyncio
 async def test_stop_amid_a_hanging_page() -> None:
     """A child that hangs does not keep the server."""
-    asked = asyncio.Event()
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        await head(reader)
-        asked.set()
-        await reader.read()
-
+    child = Hanging()
     async with (
-        upstream(serve) as port,
+        upstream(child.serve) as port,
         serving(has_child=True, child_port=lambda: port) as server,
         Client(server.port) as client,
     ):
         client.ask("/x")
-        await asked.wait()
+        await until(lambda: child.asked)
         async with asyncio.timeout(10):
             await server.stop()
         assert await client.end() == b""
