@@ -59,6 +59,11 @@ class Simulation:
         """The event loop of all clients and operators."""
         self.links: list[Link] = []
         self.history = History()
+        self.removed_below = 1
+        """The highest first sequence that the channel `limited` has had.
+
+        A move may bring back messages that the donor removed during the copy, which subscribers have then skipped.
+        """
         self.users = Users(self)
         self._disturbed: list[tuple[int, int]] = []
         self._stack = ExitStack()
@@ -225,11 +230,12 @@ class Simulation:
             letters[letter.durable].append((letter.sequence, unique_id(message.data)))
         for recording in self.history.recordings:
             for _, channel in self._stored(recording.channel):
-                recording.first_kept, recording.dead_letters = channel.first_seq, letters[recording.name]
+                recording.first_kept = self.removed_below if channel.name == "limited" else 1
+                recording.dead_letters = letters[recording.name]
                 done = {one.sequence for one in recording.events if isinstance(one, Acked)} | {
                     *dict(recording.dead_letters)
                 }
-                if not recording.is_abandoned and (left := {*range(channel.first_seq, channel.last_seq + 1)} - done):
+                if not recording.is_abandoned and (left := {*range(recording.first_kept, channel.last_seq + 1)} - done):
                     return f"{recording.name} has neither acked nor given up {min(left)} of {recording.channel}"
         return ""
 

@@ -5,10 +5,11 @@ from dataclasses import replace
 import pytest
 
 from tests.simulation import client_scenarios  # noqa: F401  registers its scenarios
+from tests.simulation.client import Client
 from tests.simulation.defects import DEFECTS, planted
 from tests.simulation.network import NetworkFaults
-from tests.simulation.profile import draw
-from tests.simulation.scenarios import SCENARIOS
+from tests.simulation.profile import Profile, draw
+from tests.simulation.scenarios import SCENARIOS, Scenario
 from tests.simulation.simulation import run_seed
 from tests.simulation.violation import ViolationError
 
@@ -45,3 +46,20 @@ def test_harmless_defects_break_nothing(name: str) -> None:
     profile = replace(draw(SEED, (3,), "rough"), network=NetworkFaults(loss=0.02, duplicate=0.05, is_fifo=False))
     with planted(name):
         assert run_seed(SEED, profile)[1] is None
+
+
+@pytest.mark.xfail(reason="the recipient keeps copied messages that the donor removes", raises=AssertionError)
+def test_messages_removed_during_a_move_stay_removed() -> None:
+    """The donor's `max_msgs` removes messages that the recipient, which has no such limit, has already copied."""
+    with Scenario(SEED, Profile(node_counts=(1, 1), max_msgs=2)) as world:
+        world.form()
+        client, recipient = Client(world, "me"), world.groups[1].leader().store.state
+        world.do(client.connect())
+        client.publish("limited")
+        world.wait(0.1)
+        world.do(client.command("change.channels.move", channel="limited", to="us"))
+        world.until(lambda: "limited" in recipient.channels and recipient.channels["limited"].count, "no copy")
+        client.publish("limited")
+        client.publish("limited")
+        world.until(lambda: recipient.homes, "the channel did not move")
+        assert recipient.channels["limited"].first_seq == world.removed_below == 2
