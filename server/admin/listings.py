@@ -84,7 +84,6 @@ def pending_of(channels: Iterable[Entry]) -> list[Entry]:
 
 
 def channels_table(channels: Sequence[Entry]) -> Columns:
-    """Return a table with one row per channel."""
     return Columns(
         CHANNEL_COLUMNS,
         [
@@ -102,7 +101,6 @@ def channels_table(channels: Sequence[Entry]) -> Columns:
 
 
 def clients_table(clients: Sequence[Entry]) -> Columns:
-    """Return a table with one row per client."""
     return Columns(CLIENT_COLUMNS, [(one["id"], str(one["subs_count"]), one["hb_inbox"]) for one in clients])
 
 

@@ -16,7 +16,6 @@ from server.runtime.standard_streams import prepare_streams
 
 
 def main() -> None:
-    """Run `stan-admin` with the arguments of this process."""
     prepare_streams()
     for stream in (sys.stdout, sys.stderr):
         # Names may contain characters that the terminal's encoding lacks.

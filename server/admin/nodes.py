@@ -100,7 +100,6 @@ class NodeStatus:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the node's health is `ready`."""
         return self.health == "ready"
 
 

@@ -51,7 +51,6 @@ class Screen:
         self._size = live.console.size
 
     def draw(self, view: RenderableType) -> None:
-        """Replace the contents of the screen with `view`."""
         self._live.update(view, refresh=True)
 
     def wait_for_quit(self, *, wakeup: int | None = None, timeout_s: float = float("inf")) -> bool:

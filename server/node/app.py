@@ -227,7 +227,6 @@ class Server:
     async def _join_cluster(
         self, options: Options, cluster: ClusterOptions, nats: NatsAccess, data: Data
     ) -> ClusterNode:
-        """Create the cluster node and open its connection to the other nodes."""
         node = ClusterNode(
             cluster,
             cluster_id=options.cluster_id,
@@ -272,6 +271,5 @@ class Server:
             self.shutdown.fail(error)
 
     def _apply_reload(self, plan: ReloadPlan) -> None:
-        """Apply the settings that a reload has changed."""
         if self._role is not None:
             self._role.apply_reload(plan)

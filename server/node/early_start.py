@@ -101,7 +101,6 @@ class EarlyStart:
         self.reloader.request(self._loop, self.nats.child)
 
     def _apply_reload(self, plan: ReloadPlan, identity: Security | None) -> None:
-        """Apply the settings that a reload has changed."""
         if identity is not None:
             self.nats.set_security(identity)
         self.on_reload(plan)

@@ -52,7 +52,6 @@ class Listeners:
         """The NATS server's log lines as (level, text), buffered until `report` because logging may not be set up."""
 
     def start_child(self, config: ChildConfig, program: Path) -> None:
-        """Start the embedded NATS server in the background."""
         self.child = Supervisor(
             config,
             program=program,

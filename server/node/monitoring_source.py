@@ -71,7 +71,6 @@ class NodeMonitoringSource:
         self._sample(self.loop.time())
 
     def stop(self) -> None:
-        """Stop sampling the event loop."""
         if self._timer is not None:
             self._timer.cancel()
 

@@ -112,7 +112,6 @@ class RaftRole:
 
     @property
     def has_started(self) -> bool:
-        """Whether startup has succeeded."""
         return self._started.done() and self._started.exception() is None
 
     async def start(self, lobby: Lobby | None) -> None:

@@ -54,7 +54,6 @@ class Reloader:
         self._task = loop.create_task(self._run(child), name="reload")
 
     async def stop(self) -> None:
-        """Cancel the running reload, if there is one."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait((self._task,))

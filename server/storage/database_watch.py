@@ -26,7 +26,6 @@ class DatabaseWatch:
     _timer: asyncio.TimerHandle | None = field(default=None, init=False)
 
     def start(self) -> None:
-        """Check the database now and then every CHECK_INTERVAL_S."""
         self._timer = self.loop.call_later(CHECK_INTERVAL_S, self.start)
         self._failed_checks = self._failed_checks + 1 if self.current_error() else 0
         if self._failed_checks >= FAILED_CHECKS_MAX:

@@ -132,12 +132,10 @@ class DiskWatch:
             self._timer = self.loop.call_later(pause_s, self.start)
 
     def measure_now(self) -> None:
-        """Measure the free space immediately instead of waiting for the timer."""
         self.stop()
         self.start()
 
     def stop(self) -> None:
-        """Cancel the next measurement."""
         if self._timer is not None:
             self._timer.cancel()
 
@@ -253,7 +251,6 @@ class StorageSpace:
         return (RESERVE_MAX_BYTES if directory is None else read_volume(directory).reserve_bytes) * 5 // 4
 
     def start(self) -> None:
-        """Measure the free space now and then periodically."""
         for watch in self._watches.values():
             watch.start()
 

@@ -40,9 +40,7 @@ class StoreLock(Protocol):
         """
         ...
 
-    def release(self) -> None:
-        """Release the lock so that another server can acquire it."""
-        ...
+    def release(self) -> None: ...
 
     def store_id(self) -> str | None:
         """Return the ID that shows whether the servers of an FT group share the same store.

@@ -122,7 +122,6 @@ def _open(
     on_fatal: Callable[[BaseException], None],
     lock: StoreLock | None,
 ) -> Data:
-    """Open or create the journal and store for the configured store type."""
     if options.store == "MEMORY":
         node_id, incarnation = random_node_id(), secrets.token_hex(16)
         store = open_store(

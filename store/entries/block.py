@@ -23,7 +23,6 @@ assert array(LENGTH_CODE).itemsize == LENGTH_BYTES
 
 
 def encode(messages: Sequence[bytes]) -> bytes:
-    """Encode one or more messages as a block."""
     return b"".join(encode_parts(messages))
 
 
@@ -45,12 +44,10 @@ def split(block: bytes | memoryview) -> list[bytes]:
 
 
 def count(block: bytes | memoryview) -> int:
-    """Return the number of messages in the block."""
     return int.from_bytes(block[:LENGTH_BYTES], "little")
 
 
 def lengths(block: bytes | memoryview) -> "memoryview[int] | array[int]":
-    """Return the length in bytes of each message in the block."""
     table = memoryview(block)[HEADER.size : _messages_offset(count(block))]
     if _IS_LITTLE_ENDIAN:
         return table.cast(LENGTH_CODE)
@@ -115,7 +112,6 @@ def verify(block: bytes | memoryview) -> tuple[int, int]:
 
 
 def _messages_offset(number: int) -> int:
-    """Return the offset of the first message in a block of `number` messages."""
     return HEADER.size + LENGTH_BYTES * number
 
 

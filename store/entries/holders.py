@@ -278,7 +278,6 @@ class Holders:
         return holders
 
     def copy(self) -> "Holders":
-        """Return a copy that can be changed without affecting this instance."""
         holders = Holders(self.last)
         holders._pages = {number: page[:] for number, page in self._pages.items()}
         holders._changed = self._changed.copy()

@@ -104,7 +104,6 @@ def redelivered(message: bytes, count: int) -> bytes:
 
 
 def varint(value: int) -> bytes:
-    """Encode a non-negative integer as a protobuf varint."""
     encoded = bytearray()
     while value > 0x7F:
         encoded.append(value & 0x7F | 0x80)

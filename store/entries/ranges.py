@@ -62,7 +62,6 @@ class Ranges:
         return zip(self._first, self._last, strict=True)
 
     def count(self) -> int:
-        """Return the number of sequences in the set."""
         return sum(self._last) - sum(self._first) + len(self._first)
 
     def encode(self) -> bytes:

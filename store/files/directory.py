@@ -129,7 +129,6 @@ class DataDirectory:
         self._lock.guard()
 
     def unlock(self) -> None:
-        """Release the directory's lock."""
         self._lock.release()
 
 
@@ -143,7 +142,6 @@ def _lock(descriptor: int) -> bool:
 
 
 def is_in_use(directory: Path) -> bool:
-    """Return whether a process currently holds the lock on the data directory."""
     with hold_shared_lock(directory / LOCK_FILE) as is_free:
         return not is_free
 

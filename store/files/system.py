@@ -69,7 +69,6 @@ if sys.platform == "win32":
         return os.write(descriptor, buffers[0] if len(buffers) == 1 else b"".join(buffers))
 
     def sync_data(descriptor: int) -> None:
-        """Flush the file's data to stable storage (fsync)."""
         os.fsync(descriptor)
 
     def start_writeback(descriptor: int, offset: int, length: int) -> None:
@@ -171,7 +170,6 @@ else:
         return os.pwritev(descriptor, buffers[:_BUFFERS_MAX], offset)
 
     def sync_data(descriptor: int) -> None:
-        """Flush the file's data to stable storage (fsync)."""
         os.fdatasync(descriptor)
 
     def start_writeback(descriptor: int, offset: int, length: int) -> None:

@@ -150,7 +150,6 @@ class LmdbBackend:
             self._compaction = None
 
     def space(self) -> Space:
-        """Return the current usage of the data file and the status of compaction."""
         usage = self._environment.usage()
         return Space(
             file_bytes=usage.file_bytes,

@@ -24,7 +24,6 @@ class LmdbReader:
         self.switch_to(environment)
 
     def switch_to(self, environment: Environment) -> None:
-        """Read from `environment` from now on."""
         self._environment = environment
         self._messages = environment.databases[layout.MESSAGES]
 

@@ -69,12 +69,10 @@ def decode_identity(content: bytes) -> tuple[str, str, str]:
 
 
 def encode_applied(index: int, term: int) -> bytes:
-    """Encode the index and term of the last applied entry."""
     return APPLIED.pack(index, term)
 
 
 def decode_applied(content: bytes) -> tuple[int, int]:
-    """Decode the index and term of the last applied entry."""
     index, term = APPLIED.unpack(content)
     return index, term
 

@@ -31,7 +31,6 @@ PLAIN_ID: Final = b""
 
 
 def count(value: bytes | memoryview) -> int:
-    """Return the number of messages in a stored block."""
     return block.count(value) or int.from_bytes(value[4:8], "little")
 
 

@@ -92,7 +92,6 @@ class Channel:
 
     @property
     def count(self) -> int:
-        """The number of messages in the channel."""
         return self.last_seq - self.first_seq + 1
 
     @property
@@ -207,7 +206,6 @@ GroupKey = tuple[int, str, str]
 
 
 def group_key(member: Subscription | Subscribe) -> GroupKey:
-    """Return the key of the queue group that `member` subscribes to."""
     return member.channel_id, member.durable_name, member.queue_group
 
 

@@ -37,7 +37,6 @@ class Block:
 
     @property
     def last_seq(self) -> int:
-        """The sequence of the block's last message."""
         return self.first_seq + self.count - 1
 
 
@@ -62,7 +61,6 @@ class ChannelTail:
         return self._blocks[position] if position >= self._start else None
 
     def append(self, block: Block) -> None:
-        """Add `block` as the channel's newest block."""
         self._blocks.append(block)
         self._first_seqs.append(block.first_seq)
 
@@ -117,7 +115,6 @@ class Tail:
         self._split_bytes = 0
 
     def add(self, tail: ChannelTail, block: Block) -> None:
-        """Add `block` as the newest block of the channel that `tail` belongs to."""
         block.number = self._next_number
         self._next_number += 1
         self._blocks[block.number] = (block, tail)

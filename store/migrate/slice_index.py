@@ -53,12 +53,10 @@ class SliceIndex:
 
     @property
     def first_seq(self) -> int:
-        """Sequence of the first indexed message."""
         return self._seq(0)
 
     @property
     def last_seq(self) -> int:
-        """Sequence of the last indexed message."""
         return self._seq(self._count - 1)
 
     def offset(self, seq: int) -> int | None:

@@ -132,7 +132,6 @@ class Connection:
             return self._session.execute(statement, parameters)
 
     def rows(self, statement: str, parameters: Sequence[object] = ()) -> list[Row]:
-        """Run the query and return all rows."""
         with self._translating_errors(statement):
             return self._session.rows(statement, parameters)
 

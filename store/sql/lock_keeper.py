@@ -83,7 +83,6 @@ class LockKeeper:
         self._thread.start()
 
     def release(self) -> None:
-        """Stop renewing the lock and release it."""
         self._stopped.set()
         if self._thread.is_alive():
             self._thread.join()

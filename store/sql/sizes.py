@@ -48,7 +48,6 @@ class _ChannelSizes:
     """
 
     def add(self, first_seq: int, sizes: Sequence[int]) -> None:
-        """Record the sizes of new messages, starting at `first_seq`."""
         length = chunked.CHUNK_ROWS
         while sizes:
             number, offset = divmod(first_seq - self.end_seq, length)

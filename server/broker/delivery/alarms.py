@@ -36,7 +36,6 @@ class Alarm:
             self._alarms.ended()
 
     def ring(self) -> None:
-        """Clear the deadline and call the callback."""
         self.due_ns = NEVER_NS
         if self._action is not None:
             self._action()
@@ -75,7 +74,6 @@ class Alarms:
             self.stop()
 
     def stop(self) -> None:
-        """Discard all scheduled alarms and cancel the timer."""
         self._heap.clear()
         self._active_count = 0
         if self._timer is not None:

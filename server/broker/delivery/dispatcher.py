@@ -227,7 +227,6 @@ class Dispatcher(ABC):
         return self.held(slot) - (0 if self.triage is None else self.triage.attempts.idle[slot])
 
     def acked(self, subscriber: Subscriber, now_ns: int) -> None:
-        """Record that acks have arrived from the subscriber."""
         subscriber.active_ns = now_ns
         if not subscriber.contact.first_unanswered:  # otherwise the probe has yet to show whether deliveries were lost
             subscriber.quiet_since_ns = None

@@ -44,12 +44,10 @@ class PrunedHeap(Generic[E]):
             self._unchecked, self._heap = self._heap, []
 
     def peek(self) -> E | None:
-        """Return the smallest entry without removing it, or None if the heap is empty."""
         heap = self._with_smallest() if self._unchecked else self._heap
         return heap[0] if heap else None
 
     def pop(self) -> E:
-        """Remove and return the smallest entry."""
         return heappop(self._with_smallest() if self._unchecked else self._heap)
 
     def clear(self) -> None:

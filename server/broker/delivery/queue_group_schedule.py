@@ -144,7 +144,6 @@ class QueueGroupSchedule:
 
     @property
     def next_due_ns(self) -> int | None:
-        """The earliest deadline, or None if the schedule is empty."""
         entry = self._entries.peek()
         return None if entry is None else entry[0]
 

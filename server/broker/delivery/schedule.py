@@ -192,6 +192,5 @@ class Schedule:
 
     @property
     def next_due_ns(self) -> int | None:
-        """The earliest deadline, or None if the schedule is empty."""
         earliest = self._earliest()
         return earliest[0].due_ns if earliest else None

@@ -63,7 +63,6 @@ class Watchdog:
     """
 
     def start(self) -> None:
-        """Schedule the next periodic check."""
         self.shell.set_timeout(INTERVAL_S, self._check)
 
     def _check(self) -> None:

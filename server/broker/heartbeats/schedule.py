@@ -43,7 +43,6 @@ class Heartbeats:
         self._schedule(session, now_ns + self.interval_ns)
 
     def stop(self, client_id: str) -> None:
-        """Remove a client from the schedule."""
         self.sessions.pop(client_id, None)
 
     def take_due(self, now_ns: int) -> Iterator[ClientHeartbeats]:

@@ -40,7 +40,6 @@ class HeartbeatSender:
             yield
 
     def start(self, client_id: str) -> None:
-        """Start heartbeats for a newly registered client."""
         self.heartbeats.start(client_id, self.shell.monotonic_ns())
         self._arm()
 

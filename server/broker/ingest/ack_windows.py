@@ -53,7 +53,6 @@ class AckWindow:
         assert 0 <= self.ahead <= self.next_seq - self.floor
 
     def pending_count(self) -> int:
-        """Return the number of messages that are sent and not acked."""
         return self.next_seq - self.floor - self.ahead
 
     def is_pending(self, seq: int) -> bool:
@@ -162,7 +161,6 @@ class MemberWindow(AckWindow):
         self.slot: int = slot
 
     def pending_count(self) -> int:
-        """Return the number of messages that are pending on this queue member."""
         return self.group.held[self.slot]
 
     def ack(self, seq: int) -> bool:

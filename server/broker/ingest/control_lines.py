@@ -77,7 +77,6 @@ class LineParser:
     # ---- changes of state
 
     def add_publish_sids(self, sids: Iterable[int]) -> None:
-        """Treat the messages of these NATS subscriptions as publishes."""
         self._publish_sids.update(sids)
 
     def remove_publish_sid(self, sid: int, channel: str) -> None:
@@ -86,16 +85,13 @@ class LineParser:
         self.channel_changed(channel)
 
     def add_ack_sids(self, sids: Iterable[int]) -> None:
-        """Treat the messages of these NATS subscriptions as acks."""
         self._ack_sids.update(sids)
 
     def add_window(self, inbox: bytes, window: AckWindow) -> None:
-        """Record the acks that arrive on `inbox` in `window`."""
         self._windows[inbox] = window
         self._invalidate(("inbox", inbox))
 
     def remove_window(self, inbox: bytes) -> None:
-        """Stop recording the acks that arrive on `inbox`."""
         del self._windows[inbox]
         self._invalidate(("inbox", inbox))
 

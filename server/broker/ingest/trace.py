@@ -45,7 +45,6 @@ class Trace(Observer):
         self._waiting[message.guid] = message
 
     def acked(self, subscription_id: int, channel: str, seq: int) -> None:
-        """Log a subscriber's ack."""
         client_id = self._subscriptions[subscription_id].client_id
         logger.log(
             TRACE,
@@ -71,7 +70,6 @@ class Trace(Observer):
                 )  # fmt: skip
 
     def delivered(self, record: Subscription, channel: str, seqs: Iterable[int], *, is_redelivery: bool) -> None:
-        """Log the delivery or redelivery of the messages `seqs` to a subscription."""
         for seq in seqs:
             logger.log(
                 TRACE,

@@ -65,9 +65,7 @@ class ChannelList(Protocol):
         """Return the list entry that `channel` belongs to, or None if no entry matches."""
         ...
 
-    def has(self, channel: str) -> bool:
-        """Return whether this server is responsible for `channel`."""
-        ...
+    def has(self, channel: str) -> bool: ...
 
 
 @dataclass(slots=True)
@@ -177,7 +175,6 @@ class Partition:
             )
 
     def has(self, channel: str) -> bool:
-        """Return whether this server serves `channel`."""
         return self.channels.has(channel)
 
     def handles_locally(self, channel: str, channel_request: ChannelRequest) -> bool:

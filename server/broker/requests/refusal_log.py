@@ -58,7 +58,6 @@ class RefusedRequests(Observer):
             self._log(f"[Client:{client_id}] Error registering client: {text}", suppressed)
 
     def close(self, message: Message, text: str) -> None:
-        """Log a client's close request that was refused with the error `text`."""
         suppressed = self._admit("close", text)
         if suppressed is None:
             return
@@ -69,7 +68,6 @@ class RefusedRequests(Observer):
             self._log(f"Unknown client {quote(client_id)} in close request", suppressed)
 
     def subscribe(self, message: Message, text: str) -> None:
-        """Log a subscribe request that was refused with the error `text`."""
         suppressed = self._admit("subscribe", text)
         if suppressed is None:
             return
@@ -113,7 +111,6 @@ class RefusedRequests(Observer):
             self._log(f"[Client:{message.clientID}] {description}: {text}", suppressed)
 
     def channel(self, name: str, text: str) -> None:
-        """Log that the channel `name` could not be created, with the error `text`."""
         suppressed = self._admit("channel", text)
         if suppressed is not None:
             self._log(f'Creating channel "{name}" failed: {text}', suppressed)

@@ -44,7 +44,6 @@ class Unapplied:
     # ---- recording changes and their outcomes
 
     def begin_client_close(self, client_id: str) -> None:
-        """Record that the client is being closed."""
         assert client_id not in self._closing
         self._closing.add(client_id)
         self.on_client_closing(client_id, self.state.clients[client_id].conn_id)

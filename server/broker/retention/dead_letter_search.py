@@ -50,5 +50,4 @@ class DeadLetterSearch:
         return Finding.UNFINISHED if messages and seq <= channel.last_seq else Finding.NONE
 
     def forget(self, channel_id: int) -> None:
-        """Discard the search position of a deleted channel."""
         self._next_seqs.pop(channel_id, None)

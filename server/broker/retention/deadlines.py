@@ -26,7 +26,6 @@ class DueChannels:
         heapq.heappush(self._heap, (due_ns, channel_id))
 
     def forget(self, channel_id: int) -> None:
-        """Cancel the scheduled check of the channel."""
         if (
             self._due_ns.pop(channel_id, None) is not None
             and len(self._heap) > 2 * len(self._due_ns) + STALE_ENTRIES_SLACK
@@ -44,5 +43,4 @@ class DueChannels:
 
     @property
     def is_empty(self) -> bool:
-        """Whether no check is scheduled."""
         return not self._due_ns

@@ -28,7 +28,6 @@ class LimitWarnings:
         self._first_seqs[channel.channel_id] = channel.first_seq
 
     def forget(self, channel_id: int) -> None:
-        """Discard the state of a deleted channel."""
         self._first_seqs.pop(channel_id, None)
         self._warned.discard(channel_id)
 

@@ -36,7 +36,6 @@ PURGE_BUDGET_NS: Final = 1_000_000_000
 
 
 def handlers(port: BrokerPort) -> Handlers:
-    """Return the handlers of the requests for channels."""
     return {
         ReadChannels: partial(_read, port),
         DeleteChannel: partial(_delete, port),

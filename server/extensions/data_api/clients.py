@@ -5,7 +5,6 @@ from server.protocol.data_requests import ClientInfo, CloseClient, ReadClient
 
 
 def handlers(port: BrokerPort) -> Handlers:
-    """Return the handlers of the requests for clients."""
 
     def read(request: ReadClient, done: Respond[ClientInfo]) -> None:
         done(ClientInfo(subscriptions=len(port.admin.client(request.client).subscription_ids)))

@@ -31,7 +31,6 @@ START_POSITIONS: Final = {"first": stan_pb2.First, "last": stan_pb2.LastReceived
 
 
 def handlers(port: BrokerPort) -> Handlers:
-    """Return the handlers of the requests for durables."""
     return {
         ReadDurables: partial(_read, port),
         ReadAllDurables: partial(_read_all, port),

@@ -21,7 +21,6 @@ ENCODING_FACTOR: Final = 2
 
 
 def handlers(port: BrokerPort) -> Handlers:
-    """Return the handler of the request for stored messages."""
     return {ReadMessages: lambda request, done: done(_read(port, request))}
 
 

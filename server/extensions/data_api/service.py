@@ -69,7 +69,6 @@ class DataApi(Extension):
         self.verbs = {kind.verb: (kind, handler) for kind, handler in handlers.items()}
 
     def listen(self) -> None:
-        """Receive every data API request for this cluster."""
         self._port.listen(subject(self._port.options.cluster_id, ">"), self._handle)
 
     def _handle(self, message: Message) -> None:

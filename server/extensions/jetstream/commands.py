@@ -22,7 +22,6 @@ class _Mirrors(Protocol):
 
 
 def handlers(port: BrokerPort, mirrors: _Mirrors) -> Handlers:
-    """Return the handlers of the requests for JetStream."""
 
     def read(_request: ReadJetStream, done: Respond[list[CopyInfo]]) -> None:
         done([CopyInfo(**asdict(one.copy_status())) for one in mirrors.mirrors_and_sources()])

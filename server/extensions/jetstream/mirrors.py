@@ -97,7 +97,6 @@ class Mirrors(Extension):
             mirror.wake()
 
     def data_handlers(self) -> Handlers:
-        """Return the handlers of the operator's requests for JetStream."""
         from server.extensions.jetstream.commands import handlers  # noqa: PLC0415  its models would slow every start
 
         return handlers(self._port, self)

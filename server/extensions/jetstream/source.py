@@ -57,7 +57,6 @@ class Source:
     """The number of consecutive failures, which selects the retry delay."""
 
     def copy_status(self) -> CopyStatus:
-        """Return this source's progress and error, for the data API and the metrics."""
         return CopyStatus(self.name, self.stream, "from", self.position, None, self.error_text)
 
     def connected(self) -> None:

@@ -11,7 +11,6 @@ from store.machine.state import Refusal
 
 
 def handlers(port: BrokerPort, donor: Donor) -> Handlers:
-    """Return the handler of the request for a channel move."""
 
     def move(request: MoveChannel, done: Respond[MoveStatus]) -> None:
         name, to = request.channel, request.to

@@ -32,7 +32,6 @@ class Moves(Extension):
         self._prefix = self.donor.subject(self.donor.group, "")
 
     def data_handlers(self) -> Handlers:
-        """Return the handler of the operator's request to move a channel."""
         from server.extensions.moves.commands import handlers  # noqa: PLC0415  its models would slow every start
 
         return handlers(self.port, self.donor)

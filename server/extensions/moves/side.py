@@ -52,12 +52,10 @@ class Side:
 
     @property
     def group(self) -> str:
-        """The name of this node's cluster group."""
         return self.port.options.cluster_group
 
     @property
     def state(self) -> State:
-        """The replicated state of this node's cluster group."""
         return self.port.store.state
 
     def now(self) -> float:

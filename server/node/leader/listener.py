@@ -40,7 +40,6 @@ class Listener:
         self._handlers[sid] = handler
 
     def open_publishes(self, core: Core, components: Components) -> None:
-        """Subscribe to the subjects on which clients publish."""
         if components.partition is None:
             publishes = {f"{one.publish_prefix}.>" for one in components.served}
             core.add_publish_sids(map(self.subscribe, publishes))

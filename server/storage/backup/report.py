@@ -28,7 +28,6 @@ class Report:
 
 
 def report(path: str, checked: CheckedFile, *, created: str | None, journal_last_index: int | None = None) -> Report:
-    """Return the statistics of a verified store."""
     state = checked.state
     return Report(
         path=path,

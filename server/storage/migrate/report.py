@@ -72,7 +72,6 @@ class ImportReport:
 
 
 def channel_reports(state: State) -> list[ChannelReport]:
-    """Return a report for each channel of the imported state, sorted by name."""
     return [_report(state, state.channels[name]) for name in sorted(state.channels)]
 
 
