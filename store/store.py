@@ -83,6 +83,10 @@ class Callbacks:
     on_fatal: Callable[[BaseException], None]
     """Called with the error when a write has failed. The owner must stop the process."""
 
+    def post_fatal(self, error: BaseException) -> None:
+        """Call `on_fatal` on the owner's thread. Thread-safe."""
+        self.post(lambda: self.on_fatal(error))
+
 
 class Store:
     """The Raft state machine: the replicated state together with its backend. Create it with `open_store`.
@@ -453,13 +457,9 @@ def _free_gradually(state: State) -> None:
 
 def open_store(  # noqa: PLR0913 - independent keyword arguments
     directory: DataDirectory | None,
+    identity: StoreIdentity,
+    callbacks: Callbacks,
     *,
-    cluster_id: str,
-    node_id: str,
-    incarnation: str,
-    post: Callable[[Callable[[], None]], None],
-    on_durable: Callable[[int], None],
-    on_fatal: Callable[[BaseException], None],
     tail_max_bytes: int = TAIL_MAX_BYTES,
     pending_max_bytes: int = PENDING_MAX_BYTES,
     operator_key: OperatorKey | None = None,
@@ -482,7 +482,6 @@ def open_store(  # noqa: PLR0913 - independent keyword arguments
     Raises:
         IdentityError, FormatVersionError, CorruptionError, EncryptionKeyError, StoreError: see `open_environment`.
     """
-    callbacks = Callbacks(post, on_durable, on_fatal)
     if database is not None:
         try:
             return Store(
@@ -496,7 +495,6 @@ def open_store(  # noqa: PLR0913 - independent keyword arguments
         except BaseException:
             database.close()
             raise
-    identity = StoreIdentity(cluster_id, node_id, incarnation)
     if directory is None:
         with private_directory() as private:
             environment = open_environment(private, identity, is_synced=False, operator_key=operator_key)

@@ -24,7 +24,7 @@ from store.sql.database import Database
 from store.sql.keys import wrapped_keys
 from store.sql.lock_keeper import LockKeeper
 from store.sql.opening import StoredInfo, find
-from store.store import Store, open_store
+from store.store import Callbacks, Store, open_store
 
 logger = logging.getLogger(__name__)
 
@@ -57,13 +57,7 @@ def connect(options: SqlOptions) -> Database:
 
 
 def open_standalone(
-    options: Options,
-    *,
-    post: Callable[[Callable[[], None]], None],
-    on_durable: Callable[[int], None],
-    on_fatal: Callable[[BaseException], None],
-    operator_key: OperatorKey | None = None,
-    locked: LockedDatabase | None = None,
+    options: Options, callbacks: Callbacks, operator_key: OperatorKey | None, locked: LockedDatabase | None
 ) -> SqlData:
     """Open the database of a standalone node. Its tables must exist. Raises StoreError, DataError.
 
@@ -71,7 +65,7 @@ def open_standalone(
     already locked it. The store takes ownership of it, and it is closed if this function raises.
     """
     if locked is None:
-        database, keeper, found = open_locked(options.sql, lambda error: post(lambda: on_fatal(error)))
+        database, keeper, found = open_locked(options.sql, callbacks.post_fatal)
     else:
         database, keeper, found = locked.database, locked.keeper, find(locked.database)
     try:
@@ -84,12 +78,8 @@ def open_standalone(
         raise
     store = open_store(
         None,
-        cluster_id=identity.cluster_id,
-        node_id=identity.node_id,
-        incarnation=identity.incarnation,
-        post=post,
-        on_durable=on_durable,
-        on_fatal=on_fatal,
+        identity,
+        callbacks,
         database=SqlBackend(
             database, identity, keeper, is_caching=not options.sql.no_caching, operator_key=operator_key
         ),
@@ -112,9 +102,8 @@ class ClusteredDatabase:
     """The wrapped encryption keys stored in the database, or None if it is not encrypted."""
     directory: Path
 
-    def backend(self, node_id: str, incarnation: str, operator_key: OperatorKey | None) -> SqlBackend:
+    def backend(self, identity: StoreIdentity, operator_key: OperatorKey | None) -> SqlBackend:
         """Create the store's SQL backend, which takes ownership of the database."""
-        identity = StoreIdentity(self.options.cluster_id, node_id, incarnation)
         is_caching = not self.options.sql.no_caching
         return SqlBackend(
             self.database,

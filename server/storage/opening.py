@@ -33,8 +33,8 @@ from store.encryption.operator_key import OperatorKey
 from store.files.directory import DataDirectory, DirectoryLock
 from store.files.system import sync_directory
 from store.lmdb import layout
-from store.lmdb.environment import read_meta, read_store_identity
-from store.store import Store, open_store
+from store.lmdb.environment import StoreIdentity, read_meta, read_store_identity
+from store.store import Callbacks, Store, open_store
 
 logger = logging.getLogger(__name__)
 
@@ -102,7 +102,7 @@ def open_data(
 
     operator_key = options.encryption.operator_key()
     try:
-        data = _open(options, loop, post, operator_key, on_durable=on_durable, on_fatal=on_fatal, lock=lock)
+        data = _open(options, loop, Callbacks(post, on_durable, on_fatal), operator_key, lock)
         if operator_key is not None and operator_key.must_encrypt:
             logger.info("Messages are encrypted at rest, cipher %s", operator_key.cipher.name)
         return data
@@ -115,24 +115,14 @@ def open_data(
 def _open(
     options: Options,
     loop: asyncio.AbstractEventLoop,
-    post: Callable[[Callable[[], None]], None],
+    callbacks: Callbacks,
     operator_key: OperatorKey | None,
-    *,
-    on_durable: Callable[[int], None],
-    on_fatal: Callable[[BaseException], None],
     lock: StoreLock | None,
 ) -> Data:
     if options.store == "MEMORY":
         node_id, incarnation = random_node_id(), secrets.token_hex(16)
         store = open_store(
-            None,
-            cluster_id=options.cluster_id,
-            node_id=node_id,
-            incarnation=incarnation,
-            post=post,
-            on_durable=on_durable,
-            on_fatal=on_fatal,
-            operator_key=operator_key,
+            None, StoreIdentity(options.cluster_id, node_id, incarnation), callbacks, operator_key=operator_key
         )
         return Data(
             node_id=node_id,
@@ -150,9 +140,7 @@ def _open(
         from server.storage.database_lock import DatabaseLock  # noqa: PLC0415  as above
 
         locked = lock.held if isinstance(lock, DatabaseLock) else None
-        found = open_standalone(
-            options, post=post, on_durable=on_durable, on_fatal=on_fatal, operator_key=operator_key, locked=locked
-        )
+        found = open_standalone(options, callbacks, operator_key, locked)
         return Data(
             node_id=found.identity.node_id,
             incarnation=found.identity.incarnation,
@@ -166,17 +154,14 @@ def _open(
 
     with explain_access_errors():
         held = lock.held if isinstance(lock, FileLock) else None
-        return _open_files(options, loop, post, operator_key, on_durable=on_durable, on_fatal=on_fatal, lock=held)
+        return _open_files(options, loop, callbacks, operator_key, held)
 
 
 def _open_files(
     options: Options,
     loop: asyncio.AbstractEventLoop,
-    post: Callable[[Callable[[], None]], None],
+    callbacks: Callbacks,
     operator_key: OperatorKey | None,
-    *,
-    on_durable: Callable[[int], None],
-    on_fatal: Callable[[BaseException], None],
     lock: DirectoryLock | None,
 ) -> Data:
     """Open or create a node's on-disk journal together with its store, which is in LMDB or in an SQL database."""
@@ -185,7 +170,7 @@ def _open_files(
         if options.store == "SQL":
             from server.storage.database import open_clustered  # noqa: PLC0415  only the SQL store needs it
 
-            tables = open_clustered(options, lambda error: post(lambda: on_fatal(error)))
+            tables = open_clustered(options, callbacks.post_fatal)
             undo.callback(tables.close)
             options = tables.options
         data_path = Path(options.dir) if tables is None else tables.directory
@@ -221,7 +206,7 @@ def _open_files(
             journal.files,
             post=loop.call_soon_threadsafe,
             post_here=loop.call_soon,
-            on_failure=on_fatal,
+            on_failure=callbacks.on_fatal,
             rule=InlineRule(FAST_SYNC_S if options.cluster is None else FOLLOWER_FAST_SYNC_S),
             guard=directory.guard,
         )
@@ -230,17 +215,13 @@ def _open_files(
             write_record(directory.path, location.record)
         is_encrypted = keyring is not None and keyring.is_sealing
         archiving = Archiving.of(options, directory.path, is_encrypted=is_encrypted)
-        identity = journal.identity
+        identity = StoreIdentity(journal.identity.cluster_id, journal.identity.node_id, journal.identity.incarnation)
         store = open_store(
             directory,
-            cluster_id=identity.cluster_id,
-            node_id=identity.node_id,
-            incarnation=identity.incarnation,
-            post=post,
-            on_durable=on_durable,
-            on_fatal=on_fatal,
+            identity,
+            callbacks,
             operator_key=operator_key,
-            database=None if tables is None else tables.backend(identity.node_id, identity.incarnation, operator_key),
+            database=None if tables is None else tables.backend(identity, operator_key),
             archiver=None if archiving is None else archiving.archiver,
         )
         undo.pop_all()

@@ -14,8 +14,9 @@ from typing import Final
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.files.directory import DataDirectory
+from store.lmdb.environment import StoreIdentity
 from store.machine.state import Result, Subscription
-from store.store import EncodedEntry, open_store
+from store.store import Callbacks, EncodedEntry, open_store
 from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, LogEntry
 from tests.support.moved_loop import NS
 from tests.support.store_digest import digest
@@ -184,12 +185,8 @@ class World:
         for entries in (self.journal, []):
             store = open_store(
                 DataDirectory(directory / "store"),
-                cluster_id=CLUSTER_ID,
-                node_id="a",
-                incarnation="0011223344556677",
-                post=leader.posted.put,
-                on_durable=lambda _index: None,
-                on_fatal=leader.fatal.append,
+                StoreIdentity(CLUSTER_ID, "a", "0011223344556677"),
+                Callbacks(post=leader.posted.put, on_durable=lambda _index: None, on_fatal=leader.fatal.append),
             )
             store.apply(entries)
             assert digest(store) == content

@@ -18,8 +18,9 @@ from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import Append, CreateChannel, DeleteChannel, Expire, Operation
 from store.files.directory import DataDirectory
+from store.lmdb.environment import StoreIdentity
 from store.machine.state import Result, Subscription
-from store.store import EncodedEntry, Store, open_store
+from store.store import Callbacks, EncodedEntry, Store, open_store
 from tests.model.rules import Condition
 from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, LogEntry, parse_frames
 from tests.support.store_digest import digest
@@ -216,12 +217,12 @@ class Core:
         directory = None if self.directory is None else DataDirectory(self.directory / f"life{self.lives}")
         return open_store(
             directory,
-            cluster_id=CLUSTER_ID,
-            node_id="a",
-            incarnation="0011223344556677",
-            post=self.leader.posted.put,
-            on_durable=lambda _index: self.leader.leadership.on_durable(),
-            on_fatal=self.leader.fatal.append,
+            StoreIdentity(CLUSTER_ID, "a", "0011223344556677"),
+            Callbacks(
+                post=self.leader.posted.put,
+                on_durable=lambda _index: self.leader.leadership.on_durable(),
+                on_fatal=self.leader.fatal.append,
+            ),
         )
 
     def _use(self, store: Store) -> None:

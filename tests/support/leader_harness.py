@@ -28,8 +28,9 @@ from server.protocol import stan_pb2 as pb
 from store.entries import entry
 from store.entries.operations import Operation
 from store.errors import CorruptionError
+from store.lmdb.environment import StoreIdentity
 from store.machine.state import Channel, Refusal, Subscription
-from store.store import Store, open_store
+from store.store import Callbacks, Store, open_store
 from tests.support.moved_loop import NS, MovedLoop
 from tests.support.probe_answers import Frame, answer_probes
 
@@ -335,12 +336,10 @@ class Leader:
         self.posted: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self.store = open_store(
             None,
-            cluster_id=CLUSTER_ID,
-            node_id="a",
-            incarnation="0011223344556677",
-            post=self.posted.put,
-            on_durable=lambda index: self.leadership.on_durable(),
-            on_fatal=self.fatal.append,
+            StoreIdentity(CLUSTER_ID, "a", "0011223344556677"),
+            Callbacks(
+                post=self.posted.put, on_durable=lambda index: self.leadership.on_durable(), on_fatal=self.fatal.append
+            ),
         )
         self.core = _idle_core(MAX_PAYLOAD)
         self.log = FakeLog(self.loop, self.store, self.events, self._deliver)

@@ -35,7 +35,7 @@ from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
 from store.lmdb.repair import repair_store
 from store.machine.state import Block
-from store.store import open_store
+from store.store import Callbacks, open_store
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -146,16 +146,9 @@ def _apply(
     """Durably apply `entries` to the store in `directory`, and return the number of messages that they contained."""
     if not entries:
         return 0
-    store = open_store(
-        DataDirectory(directory),
-        cluster_id=identity.cluster_id,
-        node_id=identity.node_id,
-        incarnation=identity.incarnation,
-        post=lambda _: None,  # no callbacks are needed, because `close` waits for all writes
-        on_durable=lambda _: None,
-        on_fatal=lambda _: None,
-        operator_key=operator_key,
-    )
+    # No callbacks are needed, because `close` waits for all writes.
+    callbacks = Callbacks(post=lambda _: None, on_durable=lambda _: None, on_fatal=lambda _: None)
+    store = open_store(DataDirectory(directory), identity, callbacks, operator_key=operator_key)
     try:
         results = store.apply(
             [

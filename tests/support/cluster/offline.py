@@ -26,7 +26,7 @@ from store.encryption.keyring import stored_keyring
 from store.encryption.operator_key import OperatorKey
 from store.files.directory import STORE_DIRECTORY, DataDirectory
 from store.lmdb.environment import read_store_identity
-from store.store import Store, open_store
+from store.store import Callbacks, Store, open_store
 from tests.support.cluster.leadership import CLUSTER
 from tests.support.history import Violation
 from tests.support.store_digest import digest
@@ -131,12 +131,8 @@ def _open_copy(node: StoppedNode, copy: Path) -> Store:
     shutil.copytree(source, copy / STORE_DIRECTORY)
     return open_store(
         DataDirectory(copy),
-        cluster_id=identity.cluster_id,
-        node_id=identity.node_id,
-        incarnation=identity.incarnation,
-        post=lambda _: None,
-        on_durable=lambda _: None,
-        on_fatal=lambda _: None,
+        identity,
+        Callbacks(post=lambda _: None, on_durable=lambda _: None, on_fatal=lambda _: None),
         operator_key=node.operator_key(),
     )
 

@@ -10,9 +10,10 @@ from server.protocol.stan_pb2 import MsgProto
 from store.entries import block, entry
 from store.entries.operations import Append, ConnectClient, CreateChannel, InitCluster, Limits, Operation, Subscribe
 from store.files.directory import DataDirectory
+from store.lmdb.environment import StoreIdentity
 from store.machine.apply import apply_entry
 from store.machine.state import Result, State
-from store.store import Store, open_store
+from store.store import Callbacks, Store, open_store
 
 if TYPE_CHECKING:
     from tests.unit.store.places import Tables
@@ -164,14 +165,11 @@ class Host:
         if not isinstance(directory, Path | None):
             arguments["database"] = directory.backend(arguments)
             directory = None
+        identity = StoreIdentity(*map(arguments.pop, IDENTITY))
         locked = DataDirectory(directory) if directory else None
         try:
             return open_store(
-                locked,
-                post=self.posted.put,
-                on_durable=self.durable.append,
-                on_fatal=self.fatal.append,
-                **arguments,
+                locked, identity, Callbacks(self.posted.put, self.durable.append, self.fatal.append), **arguments
             )
         except BaseException:
             if locked is not None:

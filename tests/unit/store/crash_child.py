@@ -9,7 +9,8 @@ from pathlib import Path
 from random import Random
 
 from store.files.directory import DataDirectory
-from store.store import open_store
+from store.lmdb.environment import StoreIdentity
+from store.store import Callbacks, open_store
 from tests.unit.store.builders import IDENTITY, Host, LogEntry
 from tests.unit.store.random_log import RandomLog
 
@@ -33,10 +34,8 @@ def main(directory: Path, seed: int, count: int) -> None:
     host = Host()
     store = open_store(
         DataDirectory(directory),
-        post=host.posted.put,
-        on_durable=lambda index: print(f"durable {index}", flush=True),
-        on_fatal=stop,
-        **IDENTITY,
+        StoreIdentity(**IDENTITY),
+        Callbacks(host.posted.put, lambda index: print(f"durable {index}", flush=True), stop),
     )
     print(f"opened {store.last_applied()[0]}", flush=True)
     entries = log(seed, count)[store.last_applied()[0] :]

@@ -9,7 +9,8 @@ from pathlib import Path
 
 from store.errors import StoreError
 from store.files.directory import DataDirectory
-from store.store import open_store
+from store.lmdb.environment import StoreIdentity
+from store.store import Callbacks, open_store
 from tests.unit.store.builders import Host
 from tests.unit.store.crash_child import FATAL_STATUS, log
 
@@ -28,10 +29,8 @@ def main(directory: Path, copy: Path, seed: int, count: int) -> None:
     host = Host()
     store = open_store(
         DataDirectory(directory),
-        post=host.posted.put,
-        on_durable=lambda index: print(f"durable {index}", flush=True),
-        on_fatal=stop,
-        **FOLLOWER,
+        StoreIdentity(**FOLLOWER),
+        Callbacks(host.posted.put, lambda index: print(f"durable {index}", flush=True), stop),
     )
     entries = log(seed, count)
     store.apply(entries[:BEGINNING])

@@ -13,9 +13,10 @@ from store.encryption.ciphers import Cipher
 from store.encryption.operator_key import OperatorKey
 from store.entries.operations import CloseClient, DeleteChannel
 from store.errors import IdentityError, InvariantError, StoreError, WriteError
+from store.lmdb.environment import StoreIdentity
 from store.lmdb.snapshot import CLOSER_THREAD_NAME
 from store.sql import sizes
-from store.store import open_store
+from store.store import Callbacks, open_store
 from tests.support.databases import DRIVERS
 from tests.support.store_digest import digest
 from tests.unit.store.builders import (
@@ -374,7 +375,7 @@ def test_owner_whose_loop_is_closed_can_still_install(tmp_path):
         raise RuntimeError("Event loop is closed")
 
     store = open_store(
-        None, cluster_id="test-cluster", node_id="n", incarnation="i", post=post, on_durable=print, on_fatal=print
+        None, StoreIdentity("test-cluster", "n", "i"), Callbacks(post=post, on_durable=print, on_fatal=print)
     )
     store.install(store.prepare(target))
     assert store.last_applied() == applied

@@ -28,8 +28,9 @@ from store.errors import CorruptionError, DirectoryInUseError, IdentityError, In
 from store.files.directory import DataDirectory
 from store.lmdb import environment, layout
 from store.lmdb.batch import PART
+from store.lmdb.environment import StoreIdentity
 from store.machine.state import Block
-from store.store import open_store
+from store.store import Callbacks, open_store
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
 from tests.support.cluster.disks import ImageDisk, run_directory
@@ -424,12 +425,8 @@ def test_owner_whose_loop_is_closed_can_still_close(tmp_path):
     host = Host()
     store = open_store(
         DataDirectory(tmp_path),
-        cluster_id="c",
-        node_id="n",
-        incarnation="i",
-        post=post,
-        on_durable=host.durable.append,
-        on_fatal=host.fatal.append,
+        StoreIdentity("c", "n", "i"),
+        Callbacks(post=post, on_durable=host.durable.append, on_fatal=host.fatal.append),
     )
     setup(store)
     store.close()

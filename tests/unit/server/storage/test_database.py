@@ -9,6 +9,7 @@ from server.config.sql import SqlOptions
 from server.errors import DataError
 from server.storage.database import connect, open_clustered, open_standalone
 from server.storage.location import NOT_CLUSTERED_TEXT
+from store.store import Callbacks
 from tests.support.databases import DRIVERS, created
 from tests.support.original_tables import OriginalTables, original_at_work
 
@@ -33,7 +34,7 @@ def test_database_of_a_cluster_is_refused(options):
     leave(options, "old")
     for _ in range(2):  # the lock is released
         with pytest.raises(DataError, match=r'clustered node "old" of the original server, .* import stan-sql$'):
-            open_standalone(options, post=print, on_durable=print, on_fatal=print)
+            open_standalone(options, Callbacks(print, print, print), None, None)
         with pytest.raises(DataError, match=r'clustered node "old" of the original server, .* import stan-sql$'):
             open_clustered(options, print)
 
@@ -44,7 +45,7 @@ def test_what_cannot_be_seen_is_said(options, caplog):
     source = options.sql.source.get_secret_value()
     hidden = f"{source} options='-c track_activities=off'" if options.sql.driver == "postgres" else created("mysql")
     with original_at_work(options.sql.driver, hidden):
-        open_standalone(options, post=print, on_durable=print, on_fatal=print).store.close()
+        open_standalone(options, Callbacks(print, print, print), None, None).store.close()
     assert ("cannot check whether the original server is still using it" in caplog.text) == (
         options.sql.driver == "postgres"
     )
@@ -56,4 +57,4 @@ def test_database_of_one_server_begins_no_cluster(options):
     with pytest.raises(DataError) as refusal:
         open_clustered(options, print)
     assert str(refusal.value) == NOT_CLUSTERED_TEXT
-    open_standalone(options, post=print, on_durable=print, on_fatal=print).store.close()
+    open_standalone(options, Callbacks(print, print, print), None, None).store.close()

@@ -9,7 +9,8 @@ import sys
 from pathlib import Path
 
 from store.files.directory import DataDirectory
-from store.store import open_store
+from store.lmdb.environment import StoreIdentity
+from store.store import Callbacks, open_store
 from tests.unit.store.builders import IDENTITY, Host
 from tests.unit.store.crash_child import FATAL_STATUS, log
 
@@ -25,10 +26,8 @@ def main(directory: Path, seed: int, count: int) -> None:
     host = Host()
     store = open_store(
         DataDirectory(directory),
-        post=host.posted.put,
-        on_durable=lambda index: print(f"durable {index}", flush=True),
-        on_fatal=stop,
-        **IDENTITY,
+        StoreIdentity(**IDENTITY),
+        Callbacks(host.posted.put, lambda index: print(f"durable {index}", flush=True), stop),
     )
     store.compact(0, step_bytes=8192)
     for entry in log(seed, count)[store.last_applied()[0] :]:
