@@ -36,7 +36,8 @@ from store.lmdb.snapshot import CLOSER_THREAD_NAME
 from store.machine import cluster
 from store.machine.apply import apply_entry
 from store.machine.reading import ChannelReader
-from store.machine.state import Block, Channel, Result, State
+from store.machine.state import Channel, Result, State
+from store.machine.tail import Block
 from store.persistence.backend import Backend, Prepared
 from store.persistence.writer import Writer
 

@@ -40,7 +40,6 @@ class DataLocation:
 
     node_id: str
     journal_directory: Path
-    has_journal: bool
     has_store: bool
     record: ClusterRecord | None = None
     """New content for the file that records the data directory's cluster, node ID and Raft log path.
@@ -91,7 +90,6 @@ def _standalone(directory: DataDirectory, cluster_id: str, stored: StoreIdentity
     return DataLocation(
         node_id=random_node_id() if found is None else found.node_id,
         journal_directory=journal,
-        has_journal=found is not None,
         has_store=stored is not None,
     )
 
@@ -108,9 +106,7 @@ def _formerly_clustered(record: ClusterRecord, stored: StoreIdentity | None) -> 
     if found is None:
         raise DataError(missing_log_text(record.log_path))
     _check_same_identity(journal, found, stored)
-    return DataLocation(
-        node_id=stored.node_id, journal_directory=journal, has_journal=True, has_store=True, was_clustered=True
-    )
+    return DataLocation(node_id=stored.node_id, journal_directory=journal, has_store=True, was_clustered=True)
 
 
 def _clustered(
@@ -150,7 +146,6 @@ def _clustered(
     return DataLocation(
         node_id=node_id,
         journal_directory=journal,
-        has_journal=found is not None,
         has_store=stored is not None,
         record=None if record == wanted else wanted,
         has_joined=wanted.has_joined,

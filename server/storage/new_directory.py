@@ -100,6 +100,15 @@ class NewDirectory:
             self.staging.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         return DataDirectory(self.staging)
 
+    def clear(self) -> None:
+        """Remove what an interrupted attempt left in the staging directory. The caller must hold its lock."""
+        for entry in self.staging.iterdir():
+            if entry.is_dir():
+                shutil.rmtree(entry)
+            elif entry.name != LOCK_FILE:
+                entry.unlink()
+        (self.staging / STORE_DIRECTORY).mkdir(mode=0o700)
+
     def staged_journal(self, node: NewNode) -> Path:
         """Return the temporary directory in which the node's Raft log is built before `finish` moves it into place."""
         if node.journal.is_relative_to(self.directory):

@@ -1,7 +1,7 @@
 """The ciphers for encryption at rest, and the codes that identify them in encrypted data. Pure."""
 
 from enum import IntEnum
-from typing import Final, assert_never
+from typing import Final
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
@@ -21,10 +21,4 @@ class Cipher(IntEnum):
 
 def create_aead(cipher: Cipher, key: bytes) -> AESGCM | ChaCha20Poly1305:
     """Return the authenticated encryption (AEAD) object for `cipher` and a key of KEY_BYTES bytes (O573)."""
-    match cipher:
-        case Cipher.AES:
-            return AESGCM(key)
-        case Cipher.CHACHA:
-            return ChaCha20Poly1305(key)
-        case _:
-            assert_never(cipher)
+    return AESGCM(key) if cipher == Cipher.AES else ChaCha20Poly1305(key)

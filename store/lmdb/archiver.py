@@ -256,8 +256,7 @@ class Archiver:
         while complete := self._next_slice(messages, current, end):
             if not self._write(writer, complete, messages, is_deleted=end.is_deleted):
                 return
-            next_first_seq = complete.last_seq + 1
-            current = OpenSlice.at(next_first_seq)
+            current = OpenSlice.at(complete.last_seq + 1)
             self._unsynced[end.channel_id] = end.name, current
             if writer.is_full:
                 if not self._finish(writer):
@@ -289,9 +288,8 @@ class Archiver:
         if self._budget_bytes < 0:
             self._budget_bytes = 0 if self._awaits_script() else part_bytes(self._directory)
         if not self._budget_bytes:
-            self._failing.discard(
-                end.channel_id
-            )  # another part was written, so this channel need not wait for the next retry
+            # Another part was written, so this channel need not wait for the next retry.
+            self._failing.discard(end.channel_id)
             return None
         part_end = self._find_end(
             messages, OpenSlice.at(current.first_seq), end, replace(bounds, max_bytes=self._budget_bytes)

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
 
 from store.encryption.keyring import received_keyring
 from store.files.system import MOVES_OPEN_FILES, allocated_bytes
@@ -23,8 +22,6 @@ from store.machine.state import State
 from store.persistence.backend import Prepared, Transaction
 
 logger = logging.getLogger(__name__)
-
-VALUE_MAX_BYTES: Final = (1 << 32) - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +43,9 @@ class LmdbBackend:
     `store_directory` contains the data file. It is None for the MEMORY store, whose file is unlinked. If `archiver` is
     given, messages that limits remove are archived.
     """
+
+    message_max_bytes = (1 << 32) - 1  # LMDB's limit on the size of a value
+    write_error = ""  # writes are never retried, because a failed disk write stops the process
 
     def __init__(
         self, environment: Environment, store_directory: Path | None, archiver: Archiver | None = None
@@ -223,16 +223,6 @@ class LmdbBackend:
         if self._archiver is not None:
             self._archiver.begin()
         return LmdbBackend(environment, self._store_directory, self._archiver)
-
-    @property
-    def message_max_bytes(self) -> int:
-        """Maximum size of a message in bytes, which is LMDB's limit on the size of a value."""
-        return VALUE_MAX_BYTES
-
-    @property
-    def write_error(self) -> str:
-        """Reason why writes are being retried. Always empty, because a failed disk write stops the process."""
-        return ""
 
     def begin_shutdown(self) -> None:
         """Do nothing: this backend has no retries or waits to cut short at shutdown."""

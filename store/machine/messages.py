@@ -7,7 +7,8 @@ from store.entries.operations import Append
 from store.errors import InvariantError
 from store.machine import limits, refusals
 from store.machine.ports import BlockReader
-from store.machine.state import Block, Refusal, Result, State
+from store.machine.state import Refusal, Result, State
+from store.machine.tail import Block
 
 KEPT_SHARE: Final = 4
 """A message block is kept as a memoryview of its log entry if it makes up at least 1/KEPT_SHARE of the entry.

@@ -4,6 +4,7 @@ A slow subscriber reads a block in several steps. The last block read for each c
 messages. The cache is limited in bytes and evicts the least recently used block.
 """
 
+from bisect import bisect_left
 from collections import OrderedDict
 from itertools import accumulate
 from typing import Final
@@ -103,13 +104,7 @@ class ChannelReader:
             low += step
             step *= 2
         high = min(low + step, end)
-        while low < high:
-            middle = (low + high) // 2
-            if self.timestamp_ns(channel, middle) >= time_ns:
-                high = middle
-            else:
-                low = middle + 1
-        return low
+        return low + bisect_left(range(low, high), time_ns, key=lambda seq: self.timestamp_ns(channel, seq))
 
     def _split_at(self, channel: Channel, seq: int) -> tuple[int, list[bytes]]:
         """Return the first sequence and the messages of the block that contains `seq`."""

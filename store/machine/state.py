@@ -197,6 +197,11 @@ class Group:
     free_slot: int = field(default=1, compare=False)
     """Where the search for an unused member number (slot) starts: all lower ones are taken. Not persisted."""
 
+    @property
+    def full_name(self) -> str:
+        """The name as the original Go server stores and reports it: `durable:group` if the queue group is durable."""
+        return f"{self.durable_name}:{self.name}" if self.durable_name else self.name
+
 
 DurableKey = tuple[str, int, str]
 """The identity of a durable: client ID, channel ID and durable name (B280)."""
@@ -359,22 +364,3 @@ class State:
             self.durables[subscription.client_id, channel.channel_id, subscription.durable_name] = subscription
         if subscription.is_online:
             self.clients[subscription.client_id].subscription_ids[number] = None
-
-
-__all__ = [
-    "Block",
-    "Changes",
-    "Channel",
-    "Client",
-    "ClientSubjects",
-    "DurableKey",
-    "FormerMember",
-    "Group",
-    "GroupKey",
-    "HeadLengths",
-    "Refusal",
-    "Result",
-    "State",
-    "Subscription",
-    "group_key",
-]

@@ -1,6 +1,7 @@
 """The target of a dry-run import, which builds the state in memory and counts messages without storing them. Pure."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
+from typing import NoReturn
 
 from store.constants import ENTRY_FORMAT_VERSION
 from store.entries.entry import Entry
@@ -23,7 +24,7 @@ class Survey:
 
     def channel(self, name: str, first_seq: int) -> Channel:
         """Return the channel `name`. If it does not exist, create it empty, with `first_seq` as its next sequence."""
-        return find_or_create(self.state, name, first_seq, _NoBlocks())
+        return find_or_create(self.state, name, first_seq, NoBlocks())
 
     def append(self, channel: Channel, run: Run) -> None:
         """Count the consecutive messages in `run` as imported into `channel`, without storing them (a dry run)."""
@@ -32,7 +33,7 @@ class Survey:
 
     def apply(self, operations: Iterable[Operation]) -> None:
         """Apply `operations`, such as registering clients, to the dry-run import's in-memory state as one log entry."""
-        apply_all(self.state, list(operations), (), 1, _NoBlocks())
+        apply_all(self.state, list(operations), (), 1, NoBlocks())
 
 
 def find_or_create(state: State, name: str, first_seq: int, reader: BlockReader) -> Channel:
@@ -58,17 +59,13 @@ def apply_all(
             raise InvariantError(f"imported state is inconsistent: {operation}: {result.text}")
 
 
-class _NoBlocks:
-    """A stub reader of stored message blocks for a dry-run import, which stores none. Every call raises an error.
+class NoBlocks:
+    """A block reader that always raises, for a dry-run import or the takeover of the original server's database.
 
-    It is never called, because blocks are read only to enforce limits, and imported channels have none.
+    Blocks are read only to remove messages, which neither of them does.
     """
 
-    def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        raise InvariantError(f"cannot read message {seq} of channel {channel_id}: a dry-run import stores no messages")
+    def block_at(self, channel_id: int, seq: int) -> NoReturn:
+        raise InvariantError(f"unexpected read of message {seq} of channel {channel_id} during an import")
 
-    def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
-        raise InvariantError(f"cannot read message {seq} of channel {channel_id}: a dry-run import stores no messages")
-
-    def lengths_at(self, channel_id: int, seq: int) -> tuple[int, Sequence[int]]:
-        raise InvariantError(f"cannot read message {seq} of channel {channel_id}: a dry-run import stores no messages")
+    sizes_from = lengths_at = block_at

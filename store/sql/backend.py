@@ -38,6 +38,8 @@ class SqlBackend:
     The tables either belong to the node `identity` already or are claimed for it.
     """
 
+    has_background_work = False  # long-running work, such as purging deleted channels, has its own thread
+
     def __init__(
         self,
         database: Database,
@@ -54,6 +56,7 @@ class SqlBackend:
         that the node has a journal on disk. `load` uses `operator_key` for encryption at rest.
         """
         self._database = database
+        self.place = database.place
         self._identity = identity
         self._keeper = keeper
         self._is_caching = is_caching
@@ -76,11 +79,6 @@ class SqlBackend:
         self.message_max_bytes = 0
         self._takes_unicode = False
         """Whether the database can store any Unicode character in a channel name. It is set by `load`."""
-
-    @property
-    def place(self) -> str:
-        """The names of the database and its server, for use in messages."""
-        return self._database.place
 
     @property
     def write_error(self) -> str:
@@ -151,11 +149,6 @@ class SqlBackend:
             raise IdentityError("cluster ID", expected.cluster_id, found.info.cluster_id)
         if recovered is not None and recovered != expected:
             raise IdentityError("node ID", expected.node_id, recovered.node_id)
-
-    @property
-    def has_background_work(self) -> bool:
-        """Always False: long-running work, such as purging deleted channels, has its own thread."""
-        return False
 
     def collect_part(self, state: State) -> bool:
         """If `state` has many unsaved changes, prepare some for the next transaction, and return whether it did.

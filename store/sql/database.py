@@ -6,7 +6,7 @@ A transaction in which a statement failed is always rolled back, even if the cal
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
-from typing import TYPE_CHECKING, Self, assert_never
+from typing import TYPE_CHECKING, Self
 
 from store.errors import (
     DatabaseConflictError,
@@ -29,6 +29,7 @@ class Database:
 
     def __init__(self, source: Source, *, bulk_insert_limit: int = 0, max_open_conns: int = 0) -> None:
         self._source = source
+        self.driver, self.place = source.driver, source.place
         self._bulk_insert_limit = bulk_insert_limit
         self._connection_slots = threading.BoundedSemaphore(max_open_conns) if max_open_conns > 0 else nullcontext()
         self._idle: list[Session] = []
@@ -45,16 +46,6 @@ class Database:
         database = cls(source, bulk_insert_limit=bulk_insert_limit, max_open_conns=max_open_conns)
         with database.transaction():
             return database
-
-    @property
-    def place(self) -> str:
-        """The names of the database and its server, without credentials, for use in messages."""
-        return self._source.place
-
-    @property
-    def driver(self) -> Driver:
-        """The type of database: "mysql" or "postgres"."""
-        return self._source.driver
 
     @contextmanager
     def transaction(self, *, is_snapshot: bool = False) -> Iterator["Connection"]:
@@ -173,17 +164,13 @@ def _session_class(driver: Driver) -> "type[MysqlSession | PostgresSession]":
 
     The import is deferred because it takes about 0.1 s and a process needs at most one driver.
     """
-    match driver:
-        case "mysql":
-            from .mysql import MysqlSession  # noqa: PLC0415
+    if driver == "mysql":
+        from .mysql import MysqlSession  # noqa: PLC0415
 
-            return MysqlSession
-        case "postgres":
-            from .postgres import PostgresSession  # noqa: PLC0415
+        return MysqlSession
+    from .postgres import PostgresSession  # noqa: PLC0415
 
-            return PostgresSession
-        case _:
-            assert_never(driver)
+    return PostgresSession
 
 
 def _translate_error(session: Session, statement: str, error: Exception) -> DatabaseError:

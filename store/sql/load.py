@@ -8,17 +8,16 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import NoReturn
 
 from store.entries.holders import Holders
 from store.entries.ranges import Ranges
-from store.errors import CorruptionError, InvariantError
+from store.errors import CorruptionError
 from store.machine import extension_state
 from store.machine.state import Channel, FormerMember, Group, State, Subscription
 from store.migrate.original_pb2 import ClientInfo, ServerInfo, SubState
 from store.migrate.recovery import Recovery
 from store.migrate.stored import ChannelState, StoredSubscription, subjects
-from store.migrate.survey import apply_all
+from store.migrate.survey import NoBlocks, apply_all
 from store.migrate.texts import NOT_UTF8_REASON, readable
 from store.sql import rows_pb2 as pb
 from store.sql.collect import SubscriptionRow, Tables
@@ -307,7 +306,7 @@ def _take_over(state: State, rows: StoredRows, stored: list[_LoadedSubscription]
         channels[one.channel.name].subscriptions[record.id] = StoredSubscription(record, set(one.pending))
         state.changes.subscriptions.add(record.id)
     recovery = Recovery(state, original_clients(rows))
-    apply_all(state, list(recovery.operations(channels)), (), 1, _NoReader())
+    apply_all(state, list(recovery.operations(channels)), (), 1, NoBlocks())
     for change in recovery.changes:
         logger.info("%s: %s", change.where, change.what)
 
@@ -319,17 +318,3 @@ def original_clients(rows: StoredRows) -> dict[str, ClientInfo]:
         client = clients[client_id] = ClientInfo.FromString(bytes(proto or b""))
         client.client_id, client.heartbeat_inbox = client_id, heartbeat_inbox
     return clients
-
-
-class _NoReader:
-    """A block reader that always raises, for use while taking over the original server's database.
-
-    The takeover removes no messages, so it never needs to read any.
-    """
-
-    def block_at(self, channel_id: int, seq: int) -> NoReturn:
-        raise InvariantError(
-            f"unexpected read of message {seq} of channel {channel_id} while taking over the original server's database"
-        )
-
-    sizes_from = lengths_at = block_at

@@ -38,9 +38,6 @@ class LockRow:
     `owner` must be unique to the process and have at most 30 characters.
     """
 
-    expires: Final = True
-    """True, because this lock expires: another server may take it when it is not renewed."""
-
     def __init__(self, database: Database, owner: str, *, pause: Callable[[float], None] = time.sleep) -> None:
         self._database = database
         self._owner = owner

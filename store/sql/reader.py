@@ -3,6 +3,8 @@
 The sizes are read first, so that a range is bounded in bytes however large its messages are.
 """
 
+from bisect import bisect_right
+from itertools import accumulate
 from typing import Final, cast
 
 from store.entries import block
@@ -69,9 +71,4 @@ def _sizes(connection: Connection, channel_id: int, seq: int) -> list[int]:
 
 def fitting_count(sizes: list[int]) -> int:
     """Return how many of the leading messages fit in READ_MAX_BYTES. The first message always counts."""
-    total = 0
-    for number, size in enumerate(sizes):
-        total += size
-        if total > READ_MAX_BYTES and number:
-            return number
-    return len(sizes)
+    return bisect_right(list(accumulate(sizes)), READ_MAX_BYTES) or min(len(sizes), 1)

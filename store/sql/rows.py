@@ -153,7 +153,7 @@ def encode_subscription(subscription: Subscription, group: Group | None) -> byte
     return pb.SubState(
         subscription_id=subscription.subscription_id,
         client_id=subscription.client_id,
-        queue_group="" if group is None else _group_name(group),
+        queue_group="" if group is None else group.full_name,
         inbox=subscription.inbox,
         ack_inbox=subscription.ack_inbox,
         max_in_flight=subscription.max_in_flight,
@@ -177,7 +177,7 @@ def encode_offline_group(group: Group) -> bytes:
     slots, last = group.holders.counts(), group.last_member
     return pb.SubState(
         subscription_id=group.group_id,
-        queue_group=_group_name(group),
+        queue_group=group.full_name,
         inbox=last.inbox,
         ack_inbox=last.ack_inbox,
         max_in_flight=last.max_in_flight,
@@ -203,7 +203,3 @@ def group_names(record: pb.SubState) -> tuple[str, str]:
         return "", record.queue_group
     durable_name, _, name = record.queue_group.partition(":")
     return durable_name, name
-
-
-def _group_name(group: Group) -> str:
-    return f"{group.durable_name}:{group.name}" if group.durable_name else group.name

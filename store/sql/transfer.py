@@ -102,9 +102,7 @@ def _export(
 def _write_blocks(environment: Environment, blocks: dict[int, list[lmdb_batch.Stored]]) -> None:
     write_lmdb(
         environment,
-        lmdb_batch.Batch(
-            index=0, term=0, block_bytes=0, records={}, deleted_channels=[], first_seqs=[], ends=[], blocks=blocks
-        ),
+        lmdb_batch.Batch(index=0, term=0, block_bytes=0, records={}, deleted_channels=[], first_seqs=[], blocks=blocks),
     )
 
 

@@ -38,7 +38,6 @@ class OtherWriterError(StoreError):
 
     def __init__(self, place: str) -> None:
         super().__init__(f"another server has written to {place}: this server must stop")
-        self.place = place
 
 
 def write(connection: Connection, batch: RowBatch, place: str, cipher: RowCipher | None = None) -> None:

@@ -26,7 +26,7 @@ from raft.state_machine import CommittedEntry
 from server.protocol.stan_pb2 import MsgProto
 from store.entries import block
 from store.entries.operations import AdoptChannel, Append, DeleteChannel, ReceiveChannel, ReleaseChannel
-from store.machine.state import Block
+from store.machine.tail import Block
 from tests.support.store_digest import digest, digest_state
 
 from .disk import first_known_index

@@ -26,7 +26,8 @@ from store.entries import block as blocks
 from store.entries import entry
 from store.entries.operations import Append, GroupProgress, Operation, Progress
 from store.machine import refusals
-from store.machine.state import Block, Refusal, Result
+from store.machine.state import Refusal, Result
+from store.machine.tail import Block
 
 logger = logging.getLogger(__name__)
 

@@ -155,7 +155,7 @@ class Administration:
             group = state.groups[key]
             users = [one.client_id for one in group.members.values()]
             if users or not unapplied.is_offline((channel.channel_id, group.durable_name, group.name)):
-                raise _in_use_error(f"{group.durable_name}:{group.name}", users)
+                raise _in_use_error(group.full_name, users)
             return group
         record = state.subscriptions.get(key) if key in channel.subscription_ids else None
         if record is None or not record.durable_name or record.queue_group:

@@ -82,7 +82,7 @@ class SubscriptionWriter:
             pending, cost_us = self._pending_by_slot(entry)
             text = self._text(
                 entry.last_member,
-                queue_name=_group_name(entry),
+                queue_name=entry.full_name,
                 is_durable=True,
                 is_offline=True,
                 last_sent=entry.holders.last,
@@ -96,7 +96,7 @@ class SubscriptionWriter:
             pending, cost_us = self._pending_by_slot(group)
             text = self._text(
                 entry,
-                queue_name=_group_name(group),
+                queue_name=group.full_name,
                 is_durable=is_durable,
                 is_offline=is_offline,
                 last_sent=group.holders.last,
@@ -158,8 +158,3 @@ class SubscriptionWriter:
     def _optional_field(self, key: str, name: str) -> str:
         """Return a string field, or an empty string if its value is empty."""
         return f'{self._next}"{key}": {string(name)}' if name else ""
-
-
-def _group_name(group: Group) -> str:
-    """Return the queue group's name as `queue` or `durable:queue`, the form that KEDA searches for (O340)."""
-    return f"{group.durable_name}:{group.name}" if group.durable_name else group.name

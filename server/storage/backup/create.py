@@ -57,7 +57,8 @@ def make_backup(directory: Path, file: Path, *, wait_s: float, monitoring_urls: 
     """
     created = current_timestamp()
     paths = find_data_paths(directory)
-    _check_length(paths)
+    if not is_in_use(paths.path):  # a running server has checked this at startup
+        check_structure(paths.store / DATA_FILE)  # reading past the end of a truncated file would kill the process
     wanted = committed_index(monitoring_urls) if monitoring_urls else 0
     _await_entries(paths, wanted, wait_s)
     return write_backup(paths.store, file, created)
@@ -91,15 +92,6 @@ def write_backup(store: Path, file: Path, created: str) -> Report:
         copy.rename(file)
         sync_directory(file.parent)
     return report(str(file), checked, created=created)
-
-
-def _check_length(paths: DataPaths) -> None:
-    """Check that the LMDB file is not truncated, because reading past its end would kill the process.
-
-    The check is skipped if a server is running, because the server performed it at startup.
-    """
-    if not is_in_use(paths.path):
-        check_structure(paths.store / DATA_FILE)
 
 
 def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:

@@ -10,7 +10,7 @@ from server.storage.backup.file import read_backup
 from server.storage.new_directory import Clustered, NewDirectory, NewNode, create_journal
 from store.encryption.keyring import open_keyring
 from store.encryption.operator_key import OperatorKey
-from store.files.directory import LOCK_FILE, STORE_DIRECTORY
+from store.files.directory import STORE_DIRECTORY
 from store.lmdb.environment import DATA_FILE, StoreIdentity
 from store.lmdb.snapshot import prepare_copy
 
@@ -68,23 +68,13 @@ def restore(
         lock = target.lock()
         undo.callback(lock.unlock)
         remove(target.staging)
-        _clear(target.staging)
+        target.clear()
         remove(target.staged_journal(node))
         _populate(file, target, node, operator_key)
         target.finish(node, remove)
         undo.pop_all()
         lock.unlock()
     return restored
-
-
-def _clear(staging: Path) -> None:
-    """Remove the files that a killed restore left in `staging`. The caller must hold the directory's lock."""
-    for entry in staging.iterdir():
-        if entry.is_dir():
-            shutil.rmtree(entry)
-        elif entry.name != LOCK_FILE:
-            entry.unlink()
-    (staging / STORE_DIRECTORY).mkdir(mode=0o700)
 
 
 def _populate(file: Path, target: NewDirectory, node: NewNode, operator_key: OperatorKey | None) -> None:

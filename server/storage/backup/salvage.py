@@ -34,7 +34,7 @@ from store.files.temporary import TemporaryDirectory
 from store.lmdb import layout
 from store.lmdb.environment import DATA_FILE, StoreIdentity, read_meta, read_store_identity
 from store.lmdb.repair import repair_store
-from store.machine.state import Block
+from store.machine.tail import Block
 from store.store import Callbacks, open_store
 
 

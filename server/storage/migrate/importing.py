@@ -5,8 +5,8 @@ the next import of the same source resumes in it. The store itself shows how far
 """
 
 import json
-import shutil
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +20,7 @@ from server.storage.migrate.report import ImportReport, LogReport, channel_repor
 from server.storage.migrate.source import OriginalData
 from server.storage.new_directory import Clustered, NewDirectory, NewNode, create_journal
 from store.entries.operations import InitCluster, Operation
-from store.files.directory import LOCK_FILE, STORE_DIRECTORY
+from store.files.directory import STORE_DIRECTORY
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import State
 from store.migrate.recovery import Change, Recovery
@@ -88,13 +88,8 @@ def _resume_or_reset(destination: NewDirectory, node: NewNode, fingerprint: str)
     known = json.loads(file.read_bytes()) if file.exists() else {}
     if wanted.items() <= known.items():
         member = Member(known["node_id"], known["incarnation"])
-        return NewNode(cluster_id=node.cluster_id, member=member, journal=node.journal, log_path=node.log_path)
-    for entry in destination.staging.iterdir():
-        if entry.is_dir():
-            shutil.rmtree(entry)
-        elif entry.name != LOCK_FILE:
-            entry.unlink()
-    (destination.staging / STORE_DIRECTORY).mkdir(mode=0o700)
+        return replace(node, member=member)
+    destination.clear()
     known = wanted | {"node_id": node.member.node_id, "incarnation": node.member.incarnation}
     unfinished = file.with_suffix(".new")
     unfinished.write_text(json.dumps(known))

@@ -29,7 +29,7 @@ from store.files.directory import DataDirectory
 from store.lmdb import environment, layout
 from store.lmdb.batch import PART
 from store.lmdb.environment import StoreIdentity
-from store.machine.state import Block
+from store.machine.tail import Block
 from store.store import Callbacks, open_store
 from tests.support.cluster import capabilities
 from tests.support.cluster.capabilities import Capability
