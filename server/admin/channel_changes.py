@@ -138,7 +138,6 @@ async def _change_each(
 
 
 def deletion_table(channels: Iterable[ChannelInfo]) -> Columns:
-    """Return a table of the messages and subscriptions that deleting each channel would remove."""
     columns = (
         Column("CHANNEL"),
         Column("MSGS", is_number=True),
@@ -150,7 +149,6 @@ def deletion_table(channels: Iterable[ChannelInfo]) -> Columns:
 
 
 def purge_table(channels: Iterable[ChannelInfo]) -> Columns:
-    """Return a table of the number of messages that a purge would remove from and keep in each channel."""
     columns = (
         Column("CHANNEL"),
         Column("REMOVE", is_number=True),

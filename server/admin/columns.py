@@ -53,7 +53,6 @@ class Columns:
     truncate: bool = False
 
     def __rich_console__(self, _console: Console, options: ConsoleOptions) -> RenderResult:
-        """Yield the lines of the table, fitted to the width in `options`."""
         headings = [column.heading for column in self.columns]
         cells = [headings, *([clean(text) for text in row] for row in self.rows)]
         widest = [max(map(cell_len, texts)) for texts in zip(*cells, strict=True)]

@@ -236,7 +236,6 @@ def _peers_warning(peers: Sequence[Sample]) -> str:
 
 
 def _level_warning(awaited: Sequence[Sample], peers: Sequence[Sample]) -> str:
-    """Return a warning about the reachable nodes that hold back the feature level."""
     down = {peer.labels["peer"] for peer in peers if not peer.value}
     old = ", ".join(f'"{one.labels["peer"]}"' for one in awaited if one.labels["peer"] not in down)
     return f"the next feature level is waiting for {old} to be upgraded: docs/operate/upgrade.md" if old else ""

@@ -95,7 +95,6 @@ class RateSampler:
     """The last sequence and the delivery positions of each channel in the previous sample."""
 
     def sample(self) -> View:
-        """Query the nodes and return the current view."""
         nodes = start_in_thread(lambda: read_nodes(self.monitors))
         try:
             now_s = time.monotonic()

@@ -126,7 +126,6 @@ def _channel_lines(rules: LimitRules) -> list[str]:
 
 
 def _formatted(limits: EffectiveLimits) -> list[tuple[str, str]]:
-    """Return the label and the formatted value of each limit, in display order."""
     return [
         ("Subscriptions", _count(limits.max_subs)),
         ("Messages", _count(limits.max_msgs)),

@@ -121,7 +121,6 @@ def jetstream_security(options: Options) -> Security:
 
 
 def log_options(options: Options) -> LogOptions:
-    """Return the options that select the format, level and destination of log lines."""
     return LogOptions(
         stan_debug=options.stan_debug,
         stan_trace=options.stan_trace,

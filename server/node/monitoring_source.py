@@ -75,7 +75,6 @@ class NodeMonitoringSource:
             self._timer.cancel()
 
     def server(self) -> ServerSummary:
-        """Return the server's IDs, state, Raft role and start time."""
         is_clustered = self.options().cluster is not None
         role = ""
         if is_clustered and self.raft is not None:
@@ -105,7 +104,6 @@ class NodeMonitoringSource:
         return Traffic() if self.router is None else self.router.traffic()
 
     def internals(self) -> Internals:
-        """Return the statistics of Raft, delivery, storage, NATS, JetStream and the event loop."""
         leadership = self._leadership
         child = None if self.nats is None else self.nats.child
         return Internals(
@@ -125,7 +123,6 @@ class NodeMonitoringSource:
         )
 
     def health(self) -> Health:
-        """Return the conditions from which the health check endpoints compute their responses."""
         raft = None if self.raft is None else self.raft.statistics()
         is_leading = self._leadership is not None and self._leadership.is_serving
         return Health(

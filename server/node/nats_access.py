@@ -14,7 +14,6 @@ class NatsAccess:
     """Supplies the settings for new NATS connections, and applies changes to all existing ones."""
 
     def __init__(self, options: Callable[[], Options], shutdown: Shutdown) -> None:
-        """Start without connections. `options` is a function that returns the options currently in effect."""
         self._options = options
         self._shutdown = shutdown
         self.connections: list[NatsConnection] = []

@@ -62,7 +62,6 @@ class RaftRole:
         extensions: BuildExtensions,
         exchange: Exchange | None = None,
     ) -> None:
-        """Set up the Raft node and its leadership callbacks. `options` returns the current server options."""
         self._exchange = exchange
         self._extensions = extensions
         self._options = options
@@ -156,7 +155,6 @@ class RaftRole:
             self._router.leadership.on_durable()
 
     def apply_reload(self, plan: ReloadPlan) -> None:
-        """Apply the limits and log levels that a reload has changed."""
         leadership = self._router.leadership
         if plan.changes_limits:
             self._apply_limits()

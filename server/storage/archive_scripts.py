@@ -110,7 +110,6 @@ class ArchiveScripts:
         return not any(thread.is_alive() for thread in self._threads)
 
     def _run_worker(self) -> None:
-        """Run the script for one queued archive slice after another, until shutdown."""
         while (archived := self._queue.get()) is not None and not self._is_aborted:
             try:
                 self._run(archived)

@@ -162,7 +162,6 @@ def open_locked(
 
 
 def close_locked(database: Database, keeper: LockKeeper) -> None:
-    """Release the store lock and close the database."""
     keeper.release()
     database.close()
 

@@ -183,7 +183,6 @@ class StorageSpace:
 
     @property
     def level(self) -> SpaceLevel:
-        """The worst free space level (OK, LOW or FULL) among the store and the monitored volumes."""
         return max(watch.level for watch in self._watches.values())
 
     @property

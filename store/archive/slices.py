@@ -59,7 +59,6 @@ class OpenSlice:
 
     @classmethod
     def at(cls, seq: int) -> "OpenSlice":
-        """Return a new archive slice that begins at message `seq` and whose end has yet to be searched for."""
         return cls(seq, seq)
 
     def find_end(self, bounds: SliceBounds, block_first_seq: int, data: bytes, last: int, overhead: int) -> int:

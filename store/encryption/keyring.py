@@ -77,7 +77,6 @@ class Keyring:
 
     @classmethod
     def new(cls, cipher: Cipher, wrapping: WrappingKey | None = None) -> "Keyring":
-        """Create a keyring with one new random data key."""
         return cls(_new_key(), cipher=cipher, wrapping=wrapping)
 
     # ---- values

@@ -31,7 +31,6 @@ class WrappingKey:
 
     @classmethod
     def derive(cls, text: bytes | bytearray, salt: bytes) -> "WrappingKey":
-        """Derive the key from the passphrase `text` with scrypt, which is deliberately slow."""
         return cls(salt, scrypt(text, salt=salt, n=SCRYPT_COST, r=SCRYPT_BLOCK, p=1, dklen=KEY_BYTES))
 
     def wrap(self, content: bytes) -> bytes:

@@ -58,7 +58,6 @@ class Ranges:
             position += 1
 
     def ranges(self) -> Iterator[tuple[int, int]]:
-        """Return the ranges as (first, last) pairs in ascending order."""
         return zip(self._first, self._last, strict=True)
 
     def count(self) -> int:

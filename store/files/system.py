@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-if sys.platform == "win32":
+if sys.platform == "win32":  # the functions are documented in the other branch, and here only where they differ
     import _winapi
     import ctypes
     import msvcrt
@@ -40,10 +40,6 @@ if sys.platform == "win32":
     _CREATE_NEW, _CREATE_ALWAYS, _OPEN_EXISTING, _OPEN_ALWAYS = 1, 2, 3, 4
 
     def open_file(path: Path, flags: int, *, is_synced: bool = False) -> int:
-        """Open `path` and return a non-inheritable descriptor. A new file is accessible only to its owner.
-
-        With `is_synced`, each write returns only when the data is on stable storage.
-        """
         if flags & os.O_EXCL:
             creation = _CREATE_NEW
         elif flags & os.O_CREAT:
@@ -56,15 +52,10 @@ if sys.platform == "win32":
         return msvcrt.open_osfhandle(handle, os.O_BINARY | os.O_NOINHERIT | (os.O_RDWR if is_written else os.O_RDONLY))
 
     def read_at(descriptor: int, length: int, offset: int) -> bytes:
-        """Read up to `length` bytes at `offset`. Only one thread at a time may use the descriptor."""
         os.lseek(descriptor, offset, os.SEEK_SET)
         return os.read(descriptor, length)
 
     def write_at(descriptor: int, buffers: Sequence[bytes | memoryview], offset: int) -> int:
-        """Write `buffers` at `offset`, and return the number of bytes written, which may be less than their size.
-
-        Only one thread at a time may use the descriptor.
-        """
         os.lseek(descriptor, offset, os.SEEK_SET)
         return os.write(descriptor, buffers[0] if len(buffers) == 1 else b"".join(buffers))
 
@@ -83,15 +74,12 @@ if sys.platform == "win32":
         return False
 
     def allocated_bytes(path: Path) -> int:
-        """Return the disk space that a file occupies, in bytes. Raises OSError."""
         return path.stat().st_size
 
     def address_limit() -> int:
-        """Return the process's address space limit in bytes, or `sys.maxsize` if there is none."""
         return sys.maxsize
 
     def uptime_ns() -> int:
-        """Read a monotonic clock that keeps running while the machine is suspended, in nanoseconds."""
         return time.monotonic_ns()
 
     def sync_directory(directory: Path) -> None:

@@ -402,6 +402,5 @@ class Archiver:
 
 
 def _holds_message(cursor: "lmdb.Cursor[memoryview]", channel_id: int, seq: int) -> bool:
-    """Return whether the block at the cursor contains message `seq` of the channel."""
     found_id, first_seq = layout.MESSAGE_KEY.unpack(cursor.key())
     return bool(found_id == channel_id and first_seq + stored.count(cursor.value()) > seq)

@@ -1,4 +1,4 @@
-"""Implements the `Backend` interface on an LMDB data file."""
+"""Implements the `Backend` protocol, which documents the methods, on an LMDB data file."""
 
 import logging
 import threading
@@ -66,11 +66,9 @@ class LmdbBackend:
 
     @property
     def place(self) -> str:
-        """Path of the data file, for log and error messages."""
         return self._environment.data_path
 
     def load(self) -> tuple[State, int, int]:
-        """Load the state, and return it with the index and term of its last entry. Raises CorruptionError."""
         return load(self._environment)
 
     @property
@@ -79,11 +77,9 @@ class LmdbBackend:
         return self._compaction is not None or (self._archiver is not None and self._archiver.is_behind)
 
     def collect_part(self, state: State) -> bool:
-        """Encode part of a large backlog of changed records for the next transaction. Return False if there is none."""
         return self._collector.collect_part(state)
 
     def collect(self, state: State, index: int, term: int) -> Transaction:
-        """Return a transaction that writes the unsaved changes of `state` up to entry `index`, and clear them."""
         archiver = self._archiver
         batch = self._collector.collect(state, index, term, None if archiver is None else archiver.wanted(state))
 
@@ -185,17 +181,12 @@ class LmdbBackend:
         return max(0, occupied - usage.live_bytes)
 
     def copy(self, directory: Path) -> tuple[int, int]:
-        """Write a consistent copy of the store into `directory`, and return the index and term of its last entry.
-
-        May be called from any thread. Raises StoreError.
-        """
         with ExitStack() as stack:
             with self._switching:
                 environment = stack.enter_context(self._shared.in_use())
             return copy_environment(environment, directory)
 
     def copy_key(self) -> bytes:
-        """Return the exported data keys that decrypt a copy of the store, or empty bytes without encryption."""
         keyring = self._environment.keyring
         return b"" if keyring is None else keyring.exported()
 
@@ -228,7 +219,6 @@ class LmdbBackend:
         """Do nothing: this backend has no retries or waits to cut short at shutdown."""
 
     def close(self) -> None:
-        """Close the data file, waiting for any copy in progress to finish."""
         self._cancel_compaction()
         self._shared.close(must_wait=True)
 

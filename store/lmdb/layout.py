@@ -46,5 +46,4 @@ MESSAGE_KEY: Final = struct.Struct(">QQ")
 
 
 def archived_key(channel_id: int) -> bytes:
-    """Return the key of the record that holds the channel's first sequence that is not yet archived."""
     return ARCHIVED_KEY + ID_KEY.pack(channel_id)

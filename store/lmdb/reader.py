@@ -18,7 +18,7 @@ Data = TypeVar("Data", bytes, memoryview)
 
 
 class LmdbReader:
-    """Implements the `BlockReader` interface on LMDB."""
+    """Implements the `BlockReader` protocol, which documents the methods, on LMDB."""
 
     def __init__(self, environment: Environment) -> None:
         self.switch_to(environment)
@@ -28,10 +28,6 @@ class LmdbReader:
         self._messages = environment.databases[layout.MESSAGES]
 
     def block_at(self, channel_id: int, seq: int) -> tuple[int, bytes]:
-        """Return the first sequence and verified data of the block that contains message `seq`.
-
-        Raises CorruptionError that names the channel and sequence.
-        """
         with (
             translate_errors(self._environment.data_path),
             self._environment.handle.begin(db=self._messages) as transaction,
@@ -62,7 +58,6 @@ class LmdbReader:
         return first_seq if found_channel_id == channel_id else 0
 
     def sizes_from(self, channel_id: int, seq: int) -> Iterator[tuple[int, int]]:
-        """Yield the message count and message bytes of each consecutive block, from the one that starts at `seq`."""
         with self._environment.handle.begin(db=self._messages, buffers=True) as transaction:
             cursor = transaction.cursor()
             if not cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, seq)):

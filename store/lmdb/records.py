@@ -58,7 +58,6 @@ def decode_version(content: bytes) -> tuple[int, int]:
 
 
 def encode_identity(cluster_id: str, node_id: str, incarnation: str) -> bytes:
-    """Encode the identity record, which names the cluster and node that the store belongs to."""
     return pb.Identity(cluster_id=cluster_id, node_id=node_id, incarnation=incarnation).SerializeToString()
 
 
@@ -128,7 +127,6 @@ def encode_leader_limits(channel: Channel) -> bytes:
 
 
 def decode_leader_limits(content: bytes) -> LeaderLimits:
-    """Decode a channel's limits on subscriptions, message age and inactivity, which the Raft leader enforces."""
     return LeaderLimits(*LEADER_LIMITS.unpack_from(content))
 
 

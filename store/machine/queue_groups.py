@@ -34,7 +34,6 @@ def find_or_create(state: State, channel: Channel, member: Subscription, last_se
 
 
 def is_full(group: Group) -> bool:
-    """Return whether the queue group has the maximum number of members, so that no member number (slot) is free."""
     return len(group.members) >= SLOT_MAX
 
 

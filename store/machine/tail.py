@@ -65,7 +65,6 @@ class ChannelTail:
         self._first_seqs.append(block.first_seq)
 
     def oldest(self) -> Block | None:
-        """Return the channel's oldest cached block of messages, or None if there is none."""
         return self._blocks[self._start] if self._start < len(self._blocks) else None
 
     def remove_oldest(self, number: int = 1) -> list[Block]:

@@ -1,4 +1,4 @@
-"""Implements the `Backend` protocol on the tables of an SQL database."""
+"""Implements the `Backend` protocol, which documents the methods, on the tables of an SQL database."""
 
 import sys
 import threading
@@ -151,15 +151,10 @@ class SqlBackend:
             raise IdentityError("node ID", expected.node_id, recovered.node_id)
 
     def collect_part(self, state: State) -> bool:
-        """If `state` has many unsaved changes, prepare some for the next transaction, and return whether it did.
-
-        This spreads the preparation of a large transaction over several event loop iterations.
-        """
         assert self._tables is not None
         return self._tables.collect_part(state)
 
     def collect(self, state: State, index: int, term: int) -> Transaction:
-        """Return a transaction that writes the changes of `state`, which reflects the log up to entry `index`."""
         assert self._tables is not None
         assert self._sizes is not None
         batch = self._tables.collect(state, index, term)
@@ -230,14 +225,9 @@ class SqlBackend:
         return 0
 
     def copy(self, directory: Path) -> tuple[int, int]:
-        """Export the committed data to an LMDB file in `directory`, and return its last entry's index and term.
-
-        May be called from any thread. Raises StoreError.
-        """
         return export(self._database, directory, self._identity, self._encryption)
 
     def copy_key(self) -> bytes:
-        """Return the encryption keys that another node needs to read this node's snapshots, or b"" if unencrypted."""
         keyring = self._copies_keyring
         return b"" if keyring is None else keyring.exported()
 
@@ -280,11 +270,9 @@ class SqlBackend:
         return self
 
     def begin_shutdown(self) -> None:
-        """Prepare for shutdown: wait only a few more seconds for an unreachable database."""
         self._stopping.set()
 
     def close(self) -> None:
-        """Stop the background threads, release the lock and close the database."""
         self._stopping.set()
         self._purge.close()
         if self._sizes is not None:

@@ -46,7 +46,6 @@ def remove(connection: Connection, channel_id: int, first_seq: int, end_seq: int
 
 
 def remove_all(connection: Connection) -> None:
-    """Delete the messages of all channels, one chunk per statement."""
     for condition, values in conditions(ranges(connection)):
         connection.execute(f"DELETE FROM Messages WHERE {condition}", values)  # noqa: S608  not from input
 

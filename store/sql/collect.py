@@ -102,7 +102,6 @@ class Tables:
         self.counts = CountRows()
 
     def add_client(self, number: int, key: str) -> None:
-        """Record that the row of client `number` is stored under `key`."""
         self.client_keys[number] = key
         self._folded_keys.add(key.lower())
 

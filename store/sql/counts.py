@@ -15,8 +15,7 @@ from store.sql.pending import PendingChanges, PendingRow
 SUBID_OFFSET: Final = 1 << 62
 """Offset added to a subscription or queue group ID to form the `subid` of the SubsPending rows for its counters.
 
-These rows store how often each message was delivered, and how many messages were removed by channel limits before they
-were acknowledged. The offset keeps them apart from the rows of real subscriptions.
+The offset keeps them apart from the rows of real subscriptions.
 """
 
 LOST_ROW: Final = 1
@@ -34,31 +33,19 @@ The counts are split into pages. Each page is stored in the `pending` column of 
 Rows = dict[int, tuple[int, bytes | None]]
 """The SubsPending rows that store the counters of one subscription or queue group.
 
-The counters are the delivery count of each unacknowledged message, and the number of messages lost to channel limits.
-
 Each row number maps to the `lastsent` and `pending` columns. The `seq` column repeats the row number, because rows are
 deleted by `seq`.
 """
 
 
 class CountRows:
-    """Tracks the SubsPending rows that store each subscription's and queue group's counters, to write only changes.
-
-    The counters are the delivery count of each unacknowledged message, and the number of messages lost to channel
-    limits.
-    """
+    """Tracks the SubsPending rows that store each subscription's and queue group's counters, to write only changes."""
 
     def __init__(self) -> None:
         self._written: dict[int, Rows] = {}
 
     def recover(self, state: State, rows_by_subid: Mapping[int, Sequence[PendingRow]]) -> None:
-        """Load each subscription's and queue group's counters from their SubsPending rows into `state`.
-
-        The counters are how often each unacknowledged message was delivered, and how many messages were removed by
-        channel limits before they were acknowledged.
-
-        Raises ValueError if stored delivery counts are damaged.
-        """
+        """Load the counters from their SubsPending rows into `state`. Raises ValueError if they are damaged."""
         for subid, rows in rows_by_subid.items():
             if subid < SUBID_OFFSET:
                 continue
@@ -75,11 +62,7 @@ class CountRows:
                     owner.tallies.decode_page(row - FIRST_PAGE_ROW, page or b"")
 
     def collect(self, state: State, numbers: Iterable[int], changes: PendingChanges) -> None:
-        """Add to `changes` the SQL row changes that persist the counters of the given subscriptions and queue groups.
-
-        `numbers` are their IDs. The counters are how often each unacknowledged message was delivered, and how many
-        messages were removed by channel limits before they were acknowledged.
-        """
+        """Add to `changes` the row changes for the subscriptions and queue groups with the IDs `numbers`."""
         for number in numbers:
             owner, written = _owner(state, number), self._written.pop(number, {})
             wanted = _rows(owner) if owner is not None and (owner.lost or owner.tallies) else {}

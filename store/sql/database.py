@@ -188,7 +188,6 @@ def _translate_error(session: Session, statement: str, error: Exception) -> Data
 
 
 def _rollback(session: Session) -> None:
-    """Roll back the transaction, and close the session if the rollback fails."""
     if session.is_lost:
         return
     try:

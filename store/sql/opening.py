@@ -232,5 +232,4 @@ def _check_engines(connection: Connection, place: str) -> None:
 
 
 def _bytes(value: object) -> bytes:
-    """Return the value of a nullable binary column, with NULL as empty bytes."""
     return bytes(cast("bytes", value)) if value else b""

@@ -143,7 +143,6 @@ def message_rows(batch: RowBatch, cipher: RowCipher | None = None) -> Iterator[t
 def _delete(  # the table and column names never come from input
     connection: Connection, table: str, column: str, keys: Sequence[object], condition: str = "", *values: object
 ) -> None:
-    """Delete the rows with these keys, KEYS_MAX at a time."""
     for start in range(0, len(keys), KEYS_MAX):
         chunk = keys[start : start + KEYS_MAX]
         placeholders = ",".join(["%s"] * len(chunk))

@@ -123,7 +123,6 @@ class AckWindow:
             self.base = self.floor
 
     def is_any_pending(self, first: int, last: int) -> bool:
-        """Return whether any sequence in `first..last` is sent and not acked."""
         start = max(first, self.floor) - self.base
         return self.is_acked.find(0, start, max(min(last + 1, self.next_seq) - self.base, 0)) >= 0
 

@@ -242,7 +242,6 @@ class Batches:
 
     @property
     def is_due(self) -> bool:
-        """Whether there is anything to propose."""
         return bool(
             self._full or self.core.batch.channels or self._operations or self._creations or self._progress_wanted
         )

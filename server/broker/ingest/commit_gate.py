@@ -42,7 +42,6 @@ class CommitGate:
         return index
 
     def report_durable(self) -> None:
-        """Report the results of all entries that have become durable."""
         try:
             while self._held and self._held[0][0] <= self._durable_index():
                 _, outcome, done = self._held.popleft()

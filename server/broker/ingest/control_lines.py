@@ -100,7 +100,6 @@ class LineParser:
         self._forwarded_acks.update(dict.fromkeys(inboxes, channel))
 
     def stop_forwarding_acks(self, inboxes: Iterable[bytes]) -> None:
-        """Undo `forward_acks`."""
         for inbox in inboxes:
             self._forwarded_acks.pop(inbox, None)
 

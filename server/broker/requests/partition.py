@@ -100,7 +100,6 @@ class Partition:
 
     @property
     def diversions(self) -> Mapping[str, Diversion]:
-        """The handlers that `divert` has installed, by channel name."""
         return self._diversions
 
     def divert(self, channel: str, diversion: Diversion | None) -> None:

@@ -87,7 +87,6 @@ class ChannelTransfer:
 
     @property
     def diversions(self) -> Mapping[str, Diversion]:
-        """The handlers that `divert` has installed, by channel name."""
         return self._partition.diversions
 
     def divert(self, name: str, diversion: Diversion | None) -> None:

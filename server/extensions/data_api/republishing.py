@@ -43,7 +43,6 @@ CHANNEL_ALLOWED: Final = "1 to 255 bytes without whitespace, control characters,
 
 
 def handlers(port: BrokerPort) -> Handlers:
-    """Return the handlers of the requests that copy messages and replay dead letters."""
     running: set[Republisher] = set()
 
     def copy(request: CopyMessages, done: Respond[Republished]) -> None:

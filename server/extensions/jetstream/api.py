@@ -56,5 +56,4 @@ class JetStream:
 
 
 def error_from_reply(error: dict[str, Any]) -> JetStreamError:
-    """Convert the `error` object of a JetStream reply into a JetStreamError."""
     return JetStreamError(str(error.get("description", error)), int(error.get("err_code", 0)))

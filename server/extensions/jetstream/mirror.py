@@ -114,7 +114,6 @@ class Mirror:
         return 0 if channel is None else max(channel.last_seq - max(self.acked, channel.first_seq - 1), 0)
 
     def copy_status(self) -> CopyStatus:
-        """Return this mirror's last copied sequence, lag and current error, for status requests and metrics."""
         return CopyStatus(self.name, self.destination.stream, "to", self.acked, self.lag, self.error_text)
 
     def wake(self) -> None:

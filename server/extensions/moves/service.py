@@ -41,7 +41,6 @@ class Moves(Extension):
         return self.donor.recover()
 
     def listen(self) -> None:
-        """Receive the requests of other cluster groups."""
         self.port.listen(f"{self._prefix}>", self.handle)
 
     def start(self) -> Iterator[None]:

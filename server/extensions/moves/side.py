@@ -83,6 +83,5 @@ class Side:
 
 
 def raise_if_refused(result: Result) -> None:
-    """Raise RequestError if `result` is a Refusal."""
     if isinstance(result, Refusal):
         raise RequestError(result.text, field="channel", value="")

@@ -180,7 +180,6 @@ class Leadership:
         self.shell.suspend()
 
     def resume(self) -> None:
-        """Resume sending and reading, because the lease was renewed."""
         self.shell.resume()
 
     def _on_lease_changed(self) -> None:

@@ -36,7 +36,6 @@ class Listener:
         return sid
 
     def assign(self, sid: int, handler: Callable[[Message], None]) -> None:
-        """Pass the messages of the NATS subscription `sid` to `handler` from now on."""
         self._handlers[sid] = handler
 
     def open_publishes(self, core: Core, components: Components) -> None:
