@@ -17,6 +17,13 @@ app = typer.Typer(
 )
 
 
+def command_group(name: str, text: str) -> typer.Typer:
+    """Add the command `name`, whose help is `text`, and return it so that subcommands can be registered."""
+    group = typer.Typer(help=text, no_args_is_help=True, rich_markup_mode=None)
+    app.add_typer(group, name=name)
+    return group
+
+
 def _show_version(is_requested: bool) -> None:
     if is_requested:
         print(f"{app.info.name} version {VERSION}")

@@ -6,14 +6,12 @@ repeated option, converts `1_000` and `1.000` to integers, and treats an empty e
 
 import os
 import re
-import sys
 from collections.abc import Iterator
-from typing import Any, Final, NoReturn, get_args, get_type_hints
+from typing import Any, Final, get_args, get_type_hints
 
-import typer
 from typer.core import TyperArgument, TyperGroup, TyperOption
 
-from server.admin.output import clean, fail
+from server.admin.output import fail
 from server.errors import RequestError
 
 CHANGE_OPTIONS: Final = frozenset(("--yes", "--dry-run"))
@@ -143,7 +141,7 @@ def _check_value(parameter: Parameter, annotation: Any, label: str, value: str) 
     """Exit with an error if `value` is a malformed number, or is blank where a value is required."""
     for kind, (pattern, allowed) in _NUMBERS.items():
         if kind in (annotation, *get_args(annotation)) and not pattern.fullmatch(value):
-            _fail_usage(f"{label} cannot be {value!r}, allowed: {allowed}")
+            fail(f"{label} cannot be {value!r}, allowed: {allowed}", USAGE_STATUS)
     if not value.strip() and not CREDENTIALS.intersection(parameter.opts):
         fail(f"{label} cannot be {value!r}, allowed: {_allowed(parameter)}")
 
@@ -157,8 +155,3 @@ def _allowed(parameter: Parameter) -> str:
         form if form.islower() else forms.get(form, "a value that is not blank (see --help)")
         for form in (parameter.metavar or "").split("|")
     )
-
-
-def _fail_usage(text: str) -> NoReturn:
-    print(f"stan-admin: {clean(text)}", file=sys.stderr)
-    raise typer.Exit(USAGE_STATUS)

@@ -116,9 +116,8 @@ def move_channels(
 
     if dry_run:
         effect, planned = run_requests(address, lambda data: plan(data, names, to))
-        run_cluster_request(
-            replace(address, cluster_group=to), lambda cluster: cluster.members()
-        )  # checks that the cluster group exists
+        # This checks that the cluster group exists.
+        run_cluster_request(replace(address, cluster_group=to), lambda cluster: cluster.members())
         finish_dry_run(effect, planned, as_json=as_json)
     with Console(stderr=True).status("") as status:
         for name in names:

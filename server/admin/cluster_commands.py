@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import typer
 
-from server.admin.application import app
+from server.admin.application import command_group
 from server.admin.confirmation import DryRun, IgnoredYes, Yes, confirm, counted, finish_dry_run
 from server.admin.connection_options import ClusterAddress, with_connection_options
 from server.admin.output import AsJson, fail, show, show_result
@@ -20,8 +20,7 @@ UNREACHABLE_STATUS: Final = 3
 
 NodeId = Annotated[str, typer.Argument(metavar="ID", help="ID of the node.")]
 
-cluster_app = typer.Typer(help="List and change the members of a cluster.", no_args_is_help=True, rich_markup_mode=None)
-app.add_typer(cluster_app, name="cluster")
+cluster_app = command_group("cluster", "List and change the members of a cluster.")
 
 
 @cluster_app.command()
@@ -144,16 +143,6 @@ def _quorum(states: Mapping[str, str]) -> str:
 
 def run_cluster_request(address: ClusterAddress, request: Callable[["Cluster"], Awaitable[Result]]) -> Result:
     """Connect to the cluster and return the result of `request`. Any ServerError exits the command."""
-    import asyncio  # noqa: PLC0415  only when a command runs
+    from server.admin.cluster_requests import Cluster, run_connected  # noqa: PLC0415  only when a command runs
 
-    from server.admin.cluster_requests import Cluster, connected  # noqa: PLC0415
-    from server.errors import ServerError  # noqa: PLC0415
-
-    async def run() -> Result:
-        async with connected(address.urls, address.security()) as link:
-            return await request(Cluster(link, address.cluster_id, address.cluster_group))
-
-    try:
-        return asyncio.run(run())
-    except ServerError as error:
-        fail(str(error))
+    return run_connected(address, lambda link: request(Cluster(link, address.cluster_id, address.cluster_group)))

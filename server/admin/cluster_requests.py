@@ -1,18 +1,21 @@
 """Sends membership queries, membership changes and leadership transfers to a cluster's leader (O430-O434)."""
 
+import asyncio
 import json
 import logging
 import os
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from rich.style import Style
 
 from raft.consensus.admission import LEADERSHIP_LOST, NOT_LEADER
 from server.admin.columns import Column, Columns
+from server.admin.connection_options import ClusterAddress
 from server.admin.numbers import short
+from server.admin.output import fail
 from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, NoLeaderError, Retries
 from server.cluster.subjects import RaftSubjects
 from server.config.units import quote
@@ -22,6 +25,8 @@ from server.nats.address import parse
 from server.nats.dial import Security
 from server.nats.link import Link, NoRespondersError
 from server.protocol.names import is_inbox
+
+Result = TypeVar("Result")
 
 COLUMNS: Final = (Column("NODE"), Column("STATE"), Column("LAG", is_number=True))
 UNREACHABLE: Final = Style(color="red")
@@ -203,6 +208,19 @@ async def connected(urls: Sequence[str], security: Security) -> AsyncIterator[Li
         yield link
     finally:
         await link.close()
+
+
+def run_connected(address: ClusterAddress, work: Callable[[Link], Awaitable[Result]]) -> Result:
+    """Connect to the cluster's NATS servers and return the result of `work`. Any ServerError exits the command."""
+
+    async def run() -> Result:
+        async with connected(address.urls, address.security()) as link:
+            return await work(link)
+
+    try:
+        return asyncio.run(run())
+    except ServerError as error:
+        fail(str(error))
 
 
 def members_table(found: Members) -> Columns:

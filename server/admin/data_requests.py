@@ -1,15 +1,13 @@
 """Sends data API requests, which read or change stored data, to a cluster's leader or a standalone server."""
 
-import asyncio
 import getpass
 import json
 import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from server.admin.cluster_requests import connected, request_once
+from server.admin.cluster_requests import request_once, run_connected
 from server.admin.connection_options import ClusterAddress
-from server.admin.output import fail
 from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, Retries
 from server.errors import NatsUnavailableError, ServerError
 from server.nats.link import Link
@@ -94,15 +92,7 @@ def send_request(address: ClusterAddress, request: Request[Result]) -> Result:
 
 def run_requests(address: ClusterAddress, requests: Callable[[DataLink], Awaitable[Result]]) -> Result:
     """Run the coroutine function `requests` on one connection and return its result. A ServerError exits."""
-
-    async def run() -> Result:
-        async with connected(address.urls, address.security()) as link:
-            return await requests(DataLink(link, address.cluster_id))
-
-    try:
-        return asyncio.run(run())
-    except ServerError as error:
-        fail(str(error))
+    return run_connected(address, lambda link: requests(DataLink(link, address.cluster_id)))
 
 
 def _result_of(request: Request[Result], reply: dict[str, Any]) -> Result:

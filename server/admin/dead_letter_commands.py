@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from server.admin.application import app
+from server.admin.application import command_group
 from server.admin.confirmation import DryRun, IgnoredYes, counted_range, finish_dry_run
 from server.admin.connection_options import ClusterAddress, with_connection_options
 from server.admin.message_commands import AsHex, Begin, Count, Last, MessageRange, print_list
@@ -18,10 +18,7 @@ Channel = Annotated[
     typer.Argument(metavar="CHANNEL", help="Dead-letter channel, as configured in dead_letters, such as dead.orders."),
 ]
 
-dead_letters_app = typer.Typer(
-    help="List and replay messages that reached max_deliveries.", no_args_is_help=True, rich_markup_mode=None
-)
-app.add_typer(dead_letters_app, name="dead-letters")
+dead_letters_app = command_group("dead-letters", "List and replay messages that reached max_deliveries.")
 
 
 @dead_letters_app.command("ls")

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from server.admin.application import app
+from server.admin.application import command_group
 from server.admin.confirmation import DryRun, Yes, confirm, finish_dry_run
 from server.admin.connection_options import ClusterAddress, with_connection_options
 from server.admin.output import AsJson, fail, show_result
@@ -26,8 +26,7 @@ Group = Annotated[
     str, typer.Option("--group", metavar="NAME", help="Name of the queue group, for a durable queue group.")
 ]
 
-durables_app = typer.Typer(help="Remove or reposition offline durables.", no_args_is_help=True, rich_markup_mode=None)
-app.add_typer(durables_app, name="durables")
+durables_app = command_group("durables", "Remove or reposition offline durables.")
 
 
 @durables_app.command("rm")

@@ -4,21 +4,16 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from server.admin.application import app
+from server.admin.application import command_group
 from server.admin.confirmation import DryRun, Yes, confirm, finish_dry_run
 from server.admin.connection_options import ClusterAddress, with_connection_options
-from server.admin.durable_commands import Client, Durable, Group, describe_durable, find_durable
+from server.admin.durable_commands import Channel, Client, Durable, Group, describe_durable, find_durable
 from server.admin.output import AsJson, clean, fail, show, show_result
 
 if TYPE_CHECKING:
     from server.admin.columns import Columns
 
-jetstream_app = typer.Typer(
-    help="Monitor and complete a migration to JetStream.", no_args_is_help=True, rich_markup_mode=None
-)
-app.add_typer(jetstream_app, name="jetstream")
-
-Channel = Annotated[str, typer.Argument(metavar="CHANNEL", help="Name of the channel.")]
+jetstream_app = command_group("jetstream", "Monitor and complete a migration to JetStream.")
 
 
 @jetstream_app.command()

@@ -109,7 +109,7 @@ def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = Fals
     rows = [
         (
             one["channel"],
-            subscription_name(one),
+            one.get("queue_name") or one.get("durable_name") or "-",
             _client(one),
             str(one["last_sent"]),
             short(one["pending_count"]),
@@ -123,11 +123,6 @@ def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = Fals
     row_styles = {number: styles[row[-1]] for number, row in enumerate(rows) if row[-1] in styles}
     row_styles |= {number: LOST for number, one in enumerate(subscriptions) if one.get("lost_count")}
     return Columns(SUBSCRIPTION_COLUMNS, rows, row_styles=row_styles, truncate=truncate)
-
-
-def subscription_name(subscription: Entry) -> str:
-    """Return the name of the queue group or durable, or a dash if the subscription has neither."""
-    return str(subscription.get("queue_name") or subscription.get("durable_name") or "-")
 
 
 def state(subscription: Entry) -> str:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from server.admin.application import app
+from server.admin.application import command_group
 from server.admin.confirmation import DryRun, IgnoredYes, counted_range, finish_dry_run
 from server.admin.connection_options import ClusterAddress, with_connection_options
 from server.admin.output import AsJson, clean, fail, show, show_each, show_result
@@ -35,8 +35,7 @@ Last = Annotated[
 ]
 AsHex = Annotated[bool, typer.Option("--hex", help="Show payloads in hexadecimal, even if they are text.")]
 
-messages_app = typer.Typer(help="Show and copy stored messages.", no_args_is_help=True, rich_markup_mode=None)
-app.add_typer(messages_app, name="messages")
+messages_app = command_group("messages", "Show and copy stored messages.")
 
 
 @dataclass(frozen=True, slots=True)

@@ -197,7 +197,8 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None]:
         peers = monitor.series(PEER_UP) if _role_name(serverz) == "leader" else []
         awaited = monitor.series(LEVEL_AWAITED) if peers else []
     except MonitorError as failure:
-        return NodeStatus(url=monitor.url, health="unreachable", error=_reason(failure, monitor)), 0, None
+        reason = str(failure).removeprefix(f"{monitor.url}: ")
+        return NodeStatus(url=monitor.url, health="unreachable", error=reason), 0, None
     values = {name: sample.value for name, sample in samples.items()}
     commit = samples[BUILD].labels.get("commit") if BUILD in samples else None
     if health == "ready" and values.get(HAS_LEADER) == 0:
@@ -253,10 +254,6 @@ def _load_warning(serverz: Entry, load: float) -> str:
 
 def _role_name(serverz: Entry) -> str:
     return str(serverz.get("role") or serverz["state"]).lower()
-
-
-def _reason(failure: MonitorError, monitor: Monitor) -> str:
-    return str(failure).removeprefix(f"{monitor.url}: ")
 
 
 def _row(node: NodeStatus) -> tuple[str, ...]:

@@ -1,5 +1,6 @@
 """Formats numbers compactly for tables. Pure."""
 
+import re
 from typing import Final
 
 _UNITS: Final = ("", "K", "M", "G", "T", "P", "E")
@@ -27,10 +28,4 @@ def rate(number: float | None) -> str:
 
 def uptime(text: str) -> str:
     """Shorten an uptime in the server's format to its two largest units, such as `1y3d`, `2h5m` or `7s`."""
-    kept, units = "", 0
-    for character in text:
-        if units == 2:
-            break
-        kept += character
-        units += character.isalpha()
-    return kept
+    return "".join(re.findall(r"[0-9]+[a-z]", text)[:2]) or text

@@ -58,10 +58,10 @@ def show_result(value: object, text: str, *, as_json: bool) -> None:
     show(value, as_json=as_json, render=lambda: Text(clean(text)))
 
 
-def fail(text: str) -> NoReturn:
-    """Print a one-line error on stderr and exit with status 1."""
+def fail(text: str, status: int = 1) -> NoReturn:
+    """Print a one-line error on stderr and exit with `status`."""
     print(f"stan-admin: {clean(text)}", file=sys.stderr)
-    raise typer.Exit(1)
+    raise typer.Exit(status)
 
 
 def clean(text: str) -> str:

@@ -1,16 +1,15 @@
 """Verifies that a channel has been copied correctly to its JetStream stream, by comparing their messages."""
 
-import asyncio
 from typing import Any, Final
 
-from server.admin.cluster_requests import connected
+from server.admin.cluster_requests import run_connected
 from server.admin.connection_options import ClusterAddress
 from server.admin.data_requests import send_request
 from server.admin.output import fail
 from server.admin.stored_messages import Gap, fetch
-from server.errors import ServerError
 from server.extensions.jetstream.api import JetStream
 from server.extensions.jetstream.reading import read_stream
+from server.nats.link import Link
 from server.protocol.data_requests import ReadJetStream
 
 SHOWN_MAX: Final = 20
@@ -25,10 +24,7 @@ def compare(address: ClusterAddress, channel: str) -> dict[str, Any]:
     mirrors = {one.channel: one for one in send_request(address, ReadJetStream()) if one.direction == "to"}
     if channel not in mirrors:
         fail(f'channel "{channel}" is not mirrored to a JetStream stream, so there is nothing to compare')
-    try:
-        stored = asyncio.run(_stored(address, mirrors[channel].stream))
-    except ServerError as error:
-        fail(str(error))
+    stored = run_connected(address, lambda link: _stored(link, mirrors[channel].stream))
     equal = 0
     differences: list[str] = []
     end = max(stored, default=0)
@@ -51,7 +47,6 @@ def compare(address: ClusterAddress, channel: str) -> dict[str, Any]:
     return {"channel": channel, "equal": equal, "differences": differences[:SHOWN_MAX]}
 
 
-async def _stored(address: ClusterAddress, stream: str) -> dict[int, bytes]:
+async def _stored(link: Link, stream: str) -> dict[int, bytes]:
     """Return the payloads in a stream, by sequence."""
-    async with connected(address.urls, address.security()) as link:
-        return {seq: payload async for seq, payload in read_stream(JetStream(link), stream)}
+    return {seq: payload async for seq, payload in read_stream(JetStream(link), stream)}

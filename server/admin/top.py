@@ -58,7 +58,7 @@ class View:
         available_rows = (
             (options.height or console.height) - len(self.nodes) - 5 if console.is_terminal else 2 * ROWS_MAX
         )
-        lagging = self.subscriptions[: min(len(self.subscriptions), max(available_rows // 2, 1), ROWS_MAX)]
+        lagging = self.subscriptions[: min(max(available_rows // 2, 1), ROWS_MAX)]
         busy = self.channels[: min(max(available_rows - len(lagging), 1), ROWS_MAX)]
         yield nodes_table(self.nodes, truncate=True)
         yield Text()

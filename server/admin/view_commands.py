@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from server.admin.application import app
+from server.admin.application import app, command_group
 from server.admin.connection_options import addresses
 from server.admin.output import AsJson, fail, show
 
@@ -35,14 +35,9 @@ Limit = Annotated[int, typer.Option(min=0, help="Maximum number of rows to show,
 
 DEFAULT_URLS = ["http://127.0.0.1:8222"]
 
-channels_app = typer.Typer(
-    help="Inspect, purge, delete and move channels.", no_args_is_help=True, rich_markup_mode=None
-)
-subs_app = typer.Typer(help="List subscriptions.", no_args_is_help=True, rich_markup_mode=None)
-clients_app = typer.Typer(help="List and close clients.", no_args_is_help=True, rich_markup_mode=None)
-app.add_typer(channels_app, name="channels")
-app.add_typer(subs_app, name="subs")
-app.add_typer(clients_app, name="clients")
+channels_app = command_group("channels", "Inspect, purge, delete and move channels.")
+subs_app = command_group("subs", "List subscriptions.")
+clients_app = command_group("clients", "List and close clients.")
 
 
 @app.command()

@@ -25,7 +25,7 @@ def server(monkeypatch):
         return json.dumps({"result": server.results[verb]} if verb in server.results else {"error": "unknown request "})
 
     link = SimpleNamespace(connection=SimpleNamespace(client=""))
-    monkeypatch.setattr(data_requests, "connected", lambda *_: nullcontext(link))
+    monkeypatch.setattr("server.admin.cluster_requests.connected", lambda *_: nullcontext(link))
     monkeypatch.setattr(data_requests, "request_once", request_once)
     return server
 
