@@ -23,7 +23,8 @@ from server.errors import NatsUnavailableError
 from server.extensions.port import BuildExtensions
 from server.nats.lobby import Lobby
 from server.node import banner
-from server.node.leader.leadership import Leadership, NodeServices
+from server.node.leader.components import NodeServices
+from server.node.leader.leadership import Leadership
 from server.node.reload_plan import ReloadPlan
 from server.node.routing import ClientRouter
 from server.node.shutdown import Shutdown
@@ -152,7 +153,7 @@ class RaftRole:
         self.raft.trim(index)
         self._gate.report_durable()
         if self._router.leadership is not None:
-            self._router.leadership.on_durable()
+            self._router.leadership.finish_iteration()  # proposing pauses while too much data is unwritten
 
     def apply_reload(self, plan: ReloadPlan) -> None:
         leadership = self._router.leadership

@@ -107,7 +107,7 @@ class ClientRouter:
             except Exception as error:
                 logger.exception("failed to process client traffic")
                 self._on_fatal(error)
-        return core.work_left <= 0 or (self.leadership is not None and self.leadership.is_catching_up)
+        return core.work_left <= 0 or (self.leadership is not None and self.leadership.shell.is_catching_up)
 
     def _connected(self) -> None:
         self.connects += 1

@@ -220,7 +220,7 @@ class Core:
             StoreIdentity(CLUSTER_ID, "a", "0011223344556677"),
             Callbacks(
                 post=self.leader.posted.put,
-                on_durable=lambda _index: self.leader.leadership.on_durable(),
+                on_durable=lambda _index: self.leader.leadership.finish_iteration(),
                 on_fatal=self.leader.fatal.append,
             ),
         )

@@ -23,7 +23,8 @@ from server.broker.ingest.core import Core
 from server.config.model import Options, StoreLimits
 from server.errors import InvariantError, NatsUnavailableError
 from server.node.extensions import build_extensions
-from server.node.leader.leadership import Leadership, NodeServices
+from server.node.leader.components import NodeServices
+from server.node.leader.leadership import Leadership
 from server.protocol import stan_pb2 as pb
 from store.entries import entry
 from store.entries.operations import Operation
@@ -338,7 +339,9 @@ class Leader:
             None,
             StoreIdentity(CLUSTER_ID, "a", "0011223344556677"),
             Callbacks(
-                post=self.posted.put, on_durable=lambda index: self.leadership.on_durable(), on_fatal=self.fatal.append
+                post=self.posted.put,
+                on_durable=lambda index: self.leadership.finish_iteration(),
+                on_fatal=self.fatal.append,
             ),
         )
         self.core = _idle_core(MAX_PAYLOAD)

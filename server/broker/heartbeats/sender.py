@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from server.broker.heartbeats.schedule import ClientHeartbeats, Heartbeats
@@ -54,13 +55,10 @@ class HeartbeatSender:
         pause_ns = now_ns + TIME_SLICE_NS
         for session in self.heartbeats.take_due(now_ns):
             client = self.state.clients[session.client_id]
-            self.requests.send(client.heartbeat_inbox, b"", self.timeout_s, self._reply_callback(session))
+            self.requests.send(client.heartbeat_inbox, b"", self.timeout_s, partial(self._finished, session))
             if self.shell.monotonic_ns() >= pause_ns:
                 break
         self._arm()
-
-    def _reply_callback(self, session: ClientHeartbeats) -> Callable[[bytes | None], None]:
-        return lambda answer: self._finished(session, answer)
 
     def _finished(self, session: ClientHeartbeats, answer: bytes | None) -> None:
         if self.heartbeats.sessions.get(session.client_id) is not session:

@@ -55,10 +55,6 @@ class AckWindow:
     def pending_count(self) -> int:
         return self.next_seq - self.floor - self.ahead
 
-    def is_pending(self, seq: int) -> bool:
-        """Return whether `seq` was sent and is not acked."""
-        return self.floor <= seq < self.next_seq and not self.is_acked[seq - self.base]
-
     def sent_to(self, next_seq: int) -> None:
         """Record that all sequences below `next_seq` have been sent."""
         self.is_acked.extend(bytes(next_seq - self.next_seq))

@@ -6,27 +6,21 @@ a slow database receives larger entries.
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 
 from raft.node.proposals import Applied, Done, Outcome, Unknown
 
 
+@dataclass(slots=True)
 class CommitGate:
     """Wraps Raft's `propose` so that results are reported only once they are durable. Runs on the event loop."""
 
-    def __init__(
-        self,
-        propose: Callable[[Sequence[bytes], Done, object], int],
-        durable_index: Callable[[], int],
-        on_fatal: Callable[[BaseException], None],
-    ) -> None:
-        """Wrap the Raft node's `propose`. `durable_index` returns the last log index that the store has committed.
-
-        `on_fatal` is called to stop the node if a result callback raises an exception.
-        """
-        self._propose = propose
-        self._durable_index = durable_index
-        self._on_fatal = on_fatal
-        self._held: deque[tuple[int, Outcome, Done]] = deque()
+    _propose: Callable[[Sequence[bytes], Done, object], int]
+    _durable_index: Callable[[], int]
+    """Returns the last log index that the store has committed."""
+    _on_fatal: Callable[[BaseException], None]
+    """Stops the node if a result callback raises an exception."""
+    _held: deque[tuple[int, Outcome, Done]] = field(default_factory=deque)
 
     def propose(self, parts: Sequence[bytes], done: Done, encoded_from: object = None) -> int:
         """Propose an entry like `RaftNode.propose`, but call `done` only once the entry is durable."""

@@ -247,8 +247,7 @@ class Proposer:
             self.shell.finish_soon()
         self.on_created(sealed.batch.creations, results[: len(sealed.batch.creations)])
         for index, done in sealed.waiters:
-            result = results[index]
-            done(result)
+            done(results[index])
         self.on_applied(sealed.batch)
 
     def _fail(self, error: InvariantError) -> None:

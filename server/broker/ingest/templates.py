@@ -6,6 +6,7 @@ the lengths agree; its guid and data are then two slices. Any other publish take
 compares both paths with protobuf (tests/unit/server/broker/ingest/test_core.py).
 """
 
+from dataclasses import dataclass
 from typing import Final
 
 from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
@@ -13,6 +14,7 @@ from server.protocol.stan_pb2 import PubMsg
 from store.entries.message import varint
 
 
+@dataclass(slots=True, eq=False)
 class Template:
     """The bytes that all publishes from one publisher to one channel share, used to decode them without protobuf.
 
@@ -21,27 +23,17 @@ class Template:
     the guid.
     """
 
-    def __init__(
-        self,
-        prefix: bytes,
-        guid_bytes: int,
-        middle: bytes,
-        suffix: bytes,
-        channel: LiveChannel,
-        head: bytes,
-        ack_head: bytes,
-    ) -> None:
-        self.prefix: bytes = prefix
-        self.guid_start: int = len(prefix)
-        self.guid_end: int = len(prefix) + guid_bytes
-        self.middle: bytes = middle
-        self.suffix: bytes = suffix
-        self.channel: LiveChannel = channel
-        self.head: bytes = head
-        self.ack_head: bytes = ack_head
+    prefix: bytes
+    guid_start: int
+    guid_end: int
+    middle: bytes
+    suffix: bytes
+    channel: LiveChannel
+    head: bytes
+    ack_head: bytes
 
 
-NO_TEMPLATE: Final = Template(b"", 0, b"", b"", NO_CHANNEL, b"", b"")
+NO_TEMPLATE: Final = Template(b"", 0, 0, b"", b"", NO_CHANNEL, b"", b"")
 
 
 def learn_template(
@@ -70,4 +62,4 @@ def learn_template(
         suffix = b"2" + varint(len(message.connID)) + message.connID
     if payload != b"".join((prefix, guid, middle, varint(len(message.data)), message.data, suffix)):
         return NO_TEMPLATE
-    return Template(prefix, len(guid), middle, suffix, channel, head, ack_head)
+    return Template(prefix, len(prefix), len(prefix) + len(guid), middle, suffix, channel, head, ack_head)

@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError
@@ -172,13 +173,10 @@ class Clients:
             self._refuse_close(message, responses.INVALID_CLOSE)
             return
         if self.unapplied.client(client_id) is None:
+            refuse = partial(self._refuse_close, message, responses.UNKNOWN_CLIENT_ID)
             if self.early is None:
-                self._refuse_close(message, responses.UNKNOWN_CLIENT_ID)
+                refuse()
                 return
-
-            def refuse() -> None:
-                self._refuse_close(message, responses.UNKNOWN_CLIENT_ID)
-
             # This close applies only to a connect that was read before it. A later connect starts a new connection.
             is_connecting = client_id in self.connecting
             self.early.hold(

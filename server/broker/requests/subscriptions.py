@@ -80,9 +80,9 @@ class Subscriptions:
     def _subscribe(self, message: Message) -> None:
         request = _validated(message.payload, self.store.state)
         channel_request = ChannelRequest(SUBSCRIBE, message.reply, message.payload)
-        if self.partition is not None and not self.partition.handles_locally(request.subject, channel_request):
-            return
         if self.partition is not None:
+            if not self.partition.handles_locally(request.subject, channel_request):
+                return
             self.partition.connect_if_missed(request.clientID)
         is_contested = self.partition is not None and request.clientID in self.unapplied.contested
         if is_contested or self.unapplied.client(request.clientID) is None:

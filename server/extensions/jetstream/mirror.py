@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Final
 
+from server.cluster.partitioning.sublist import Sublist
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream import frames
 from server.extensions.jetstream.api import (
@@ -169,7 +170,7 @@ class Mirror:
                 raise
             found = await self._create(channel)
         last: int = found["state"]["last_seq"]
-        if not any(_matches(one, subject) for one in found["config"].get("subjects", ())):
+        if Sublist(found["config"].get("subjects", ())).entry_of(subject) is None:
             raise JetStreamError(
                 f'the subjects of the stream do not include "{subject}", on which mirrored messages are published'
             )
@@ -321,14 +322,3 @@ async def is_mirrored_message(jetstream: JetStream, stream: str, store: Store, c
         if first == seq:  # otherwise the channel's copy was lost to corruption
             expected += b"%b%d\r\n" % (frames.TIMESTAMP_HEADER, MsgProto.FromString(messages[0]).timestamp)
     return expected in b64decode(found["message"].get("hdrs", ""))
-
-
-def _matches(pattern: str, subject: str) -> bool:
-    """Return whether `subject` matches `pattern`, a NATS subject that may contain wildcards."""
-    pattern_tokens, subject_tokens = pattern.split("."), subject.split(".")
-    for index, wanted in enumerate(pattern_tokens):
-        if wanted == ">":
-            return len(subject_tokens) > index
-        if index >= len(subject_tokens) or wanted not in ("*", subject_tokens[index]):
-            return False
-    return len(pattern_tokens) == len(subject_tokens)

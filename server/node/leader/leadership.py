@@ -28,8 +28,6 @@ from server.node.leader.listener import Listener
 from server.node.leader.shell import LeaderShell
 from store.entries.operations import CleanStop
 
-__all__ = ["SECOND_SERVER_PROBE_S", "Leadership", "NodeServices"]
-
 SECOND_SERVER_PROBE_S: Final = 0.25
 """The time to wait for an answer from another server with the same cluster ID, in seconds (B146)."""
 
@@ -190,15 +188,10 @@ class Leadership:
         else:
             self.shell.call_soon(self.on_writable)  # after the work that was held
 
-    @property
-    def is_catching_up(self) -> bool:
-        """Whether requests that were held during a suspension are still being handled, so reads should wait."""
-        return self.shell.is_catching_up
-
     # ---- notifications from the node
 
     def finish_iteration(self) -> None:
-        """Do the work that is batched until all data from one read of the NATS socket has been processed."""
+        """Do the work that is batched until one read of the NATS socket, or one write of the store, is processed."""
         self.shell.finish_iteration()
 
     def _on_finish(self) -> None:
@@ -242,10 +235,6 @@ class Leadership:
         """Resume delivering messages to subscribers, because the NATS connection's write buffer has drained."""
         if self._is_delivering and not self.shell.is_suspended:
             self.components.engine.resume_all()
-
-    def on_durable(self) -> None:
-        """Resume proposing Raft entries, which pauses while too much applied data is not yet written to the store."""
-        self.shell.finish_iteration()
 
     def refuse_publishes(self, refusal: str) -> None:
         """Refuse publishes with the error `refusal` while storage is nearly full, or accept them again if it is "".

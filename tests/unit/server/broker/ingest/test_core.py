@@ -414,7 +414,7 @@ def test_window_equals_a_plain_set(first, sent, runs, sizes):
     touched = core.take_touched()
     assert touched in ([], [sub])
     assert touched or len(pending) == sent  # whatever moved is reported
-    assert all(sub.is_pending(seq) == (seq in pending) for seq in range(first, first + sent + 3))
+    assert all(sub.is_any_pending(seq, seq) == (seq in pending) for seq in range(first, first + sent + 3))
 
 
 def test_ack_of_another_channel_or_inbox_is_ignored():

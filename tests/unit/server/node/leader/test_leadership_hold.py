@@ -183,7 +183,7 @@ def test_nothing_is_proposed_while_held(leader):
     leader.feed(me.publish_bytes("foo", guid="open") + me.close_bytes())
     hold(leader)
     leader.loop.move(1)
-    leader.leadership.on_durable()
+    leader.leadership.finish_iteration()
     assert len(leader.log.proposed) == 1
     leader.lose()
     assert sorted(errors(leader)) == [("open", responses.NOT_LEADER), ("sent", responses.OUTCOME_UNKNOWN)]
@@ -257,11 +257,11 @@ def test_many_requests_in_doubt_take_several_turns(leader):
     leader.is_confirmed = True
     leader.leadership.resume()
     assert len(handled) == 2
-    assert leader.leadership.is_catching_up
+    assert leader.leadership.shell.is_catching_up
     leader.feed(pings[6], runs=False)
     leader.loop.run()
     assert handled == [b"r.%d" % number for number in range(7)]
-    assert not leader.leadership.is_catching_up
+    assert not leader.leadership.shell.is_catching_up
 
 
 @pytest.mark.parametrize("is_told_first", [True, False])
