@@ -3,7 +3,7 @@
 The client and subscription files are append-only logs, so the state is obtained by applying their records in order.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
@@ -97,14 +97,17 @@ def replay_subscriptions(records: Iterable[Record], subscriptions: Subscriptions
 
     Raises CorruptionError, in which case the records before the damage remain applied.
     """
-    changes: dict[int, Callable[[StoredSubscription, int], None]] = {SUB_ACKED: _acked, SUB_SENT: _sent}
     for record in records:
-        change = changes.get(record.kind)
-        if change is not None:
+        if record.kind in (SUB_ACKED, SUB_SENT):
             update = _decoded(SubUpdate, record, name)
             subscription = subscriptions.get(update.id)
-            if subscription is not None:
-                change(subscription, update.seq)
+            if subscription is None:
+                continue
+            if record.kind == SUB_ACKED:
+                subscription.pending.discard(update.seq)
+            else:
+                subscription.pending.add(update.seq)
+                subscription.state.last_sent = max(subscription.state.last_sent, update.seq)
         elif record.kind in (SUB_NEW, SUB_UPDATED):
             state = _decoded(SubState, record, name)
             known = subscriptions.get(state.id) if record.kind == SUB_UPDATED else None
@@ -134,15 +137,6 @@ def read_snapshot(data: bytes, name: str) -> tuple[dict[str, ClientInfo], dict[s
         for one in snapshot.channels
     }
     return {info.client_id: info for info in snapshot.clients}, channels
-
-
-def _acked(subscription: StoredSubscription, seq: int) -> None:
-    subscription.pending.discard(seq)
-
-
-def _sent(subscription: StoredSubscription, seq: int) -> None:
-    subscription.pending.add(seq)
-    subscription.state.last_sent = max(subscription.state.last_sent, seq)
 
 
 def _decoded(kind: type[_M], record: Record, name: str) -> _M:

@@ -537,7 +537,16 @@ class Leader:
 
     def delivery(self) -> DeliveryStatistics:
         """The statistics of the delivery engine."""
-        return self.leadership.components.engine.statistics()
+        engine = self.leadership.components.engine
+        counts = [dispatcher.statistics() for dispatcher in engine.dispatchers.values()]
+        return DeliveryStatistics(
+            subscriptions=engine.subscription_count,
+            pending=sum(pending for pending, _ in counts),
+            delivered=engine.context.delivered,
+            redelivered=engine.context.redelivered,
+            stalled=sum(stalled for _, stalled in counts),
+            waiting=sum(dispatcher.is_stuck() for dispatcher in engine.dispatchers.values()),
+        )
 
 
 def parse_frames(data: bytes) -> list[Frame]:

@@ -361,23 +361,6 @@ class Engine:
         """The number of online subscriptions, including queue members."""
         return len(self._by_subscription)
 
-    def statistics(self) -> DeliveryStatistics:
-        """Return exact delivery statistics. This visits every dispatcher, so only tests use it."""
-        pending = stalled = waiting = 0
-        for dispatcher in self.dispatchers.values():
-            held, full = dispatcher.statistics()
-            pending += held
-            stalled += full
-            waiting += dispatcher.is_stuck()
-        return DeliveryStatistics(
-            subscriptions=len(self._by_subscription),
-            pending=pending,
-            delivered=self.context.delivered,
-            redelivered=self.context.redelivered,
-            stalled=stalled,
-            waiting=waiting,
-        )
-
     # ---- dispatchers
 
     def _add(self, record: Subscription, channel: LiveChannel) -> tuple[PlainDispatcher | QueueGroupDispatcher, bool]:

@@ -147,7 +147,7 @@ class Schedule:
         end = entry.first + RANGE_MAX
         if entry.last < end:
             return entry
-        self.requeue_remainder(entry, end)
+        self.add(entry.due_ns, end, entry.last)
         return Due(entry.due_ns, entry.first, end - 1)
 
     def _earliest(self) -> list[Due]:
@@ -157,10 +157,6 @@ class Schedule:
         """
         entries, others = self._entries, self._others
         return others if others and not (entries and entries[0] < others[0]) else entries
-
-    def requeue_remainder(self, entry: Due, first: int) -> None:
-        """Reschedule the unsent rest of a message range due for redelivery, from `first` on, with the same deadline."""
-        self.add(entry.due_ns, first, entry.last)
 
     def forget_below(self, floor: int) -> None:
         """Drop the earliest deadlines while all their messages are acknowledged, to avoid needless wakeups.
