@@ -260,15 +260,12 @@ class Engine:
             yield
 
     def is_holding(self, subscriber: Subscriber) -> bool:
-        """Return whether an online subscriber has been sent messages that it has not acknowledged."""
         return self._by_subscription[subscriber.record.subscription_id][1].held(subscriber.record.slot) > 0
 
     def in_flight(self, subscriber: Subscriber, now_ns: int) -> int:
-        """Return the number of messages that an online subscriber may still be processing."""
         return self._by_subscription[subscriber.record.subscription_id][1].in_flight(subscriber, now_ns)
 
     def reconsider(self, subscriber: Subscriber) -> None:
-        """Re-evaluate delivery to a subscriber whose client has answered a liveness probe or become unreachable."""
         self._by_subscription[subscriber.record.subscription_id][1].reconsider(subscriber)
 
     def discard_state(self) -> Iterator[None]:
@@ -385,7 +382,6 @@ class Engine:
         return dispatcher, is_new
 
     def _add_plain(self, subscriber: Subscriber, channel: LiveChannel) -> PlainDispatcher:
-        """Create the object that delivers to a subscription outside any queue group, from its replicated record."""
         record = subscriber.record
         window = AckWindow(channel, record.subscription_id, record.max_in_flight, record.floor + 1)
         dispatcher = PlainDispatcher(
@@ -396,7 +392,6 @@ class Engine:
         return dispatcher
 
     def _add_group(self, member: Subscription, channel: LiveChannel) -> QueueGroupDispatcher:
-        """Create the dispatcher of a queue group from its replicated record."""
         state = self.context.store.state
         dispatcher = QueueGroupDispatcher(
             state.groups[member.group_id], state.channels_by_id[member.channel_id], channel, self.context

@@ -66,7 +66,6 @@ class PlainDispatcher(Dispatcher):
         """Do nothing, because a plain dispatcher does not cache its subscriber's availability."""
 
     def capacity(self) -> int:
-        """Return the number of new messages that may be sent before MaxInflight is reached (B232)."""
         if not self.is_available(self.subscriber) or (self.triage is not None and self.triage.blocks_new):
             return 0
         return self.window.max_in_flight - self.window.pending_count()
@@ -119,7 +118,6 @@ class PlainDispatcher(Dispatcher):
             yield
 
     def send_new(self, first: int, messages: list[bytes]) -> None:
-        """Queue messages for their first delivery to the subscriber's inbox, and schedule their ack deadline."""
         context, window = self.context, self.window
         last = first + len(messages) - 1
         delivery_frames(self.subscriber.frame_head, messages, context.outbox.parts)
@@ -152,7 +150,6 @@ class PlainDispatcher(Dispatcher):
         return is_paused or self.subscriber.must_yield
 
     def redeliver(self, now_ns: int) -> int | None:
-        """Redeliver a bounded number of due messages, and return the next redelivery deadline."""
         context, schedule = self.context, self.schedule
         schedule.forget_below(self.window.floor)
         left = RANGE_MAX
@@ -217,7 +214,6 @@ class PlainDispatcher(Dispatcher):
         return self.schedule.cap(self.context.monotonic_ns() + max(longest_backoff_ns, self.schedule.ack_wait_ns))
 
     def progress(self) -> Progress | None:
-        """Return a Raft log operation that records the deliveries and acks since the previous call, or None."""
         window = self.window
         floor = window.floor - 1
         last_sent = window.next_seq - 1
@@ -236,16 +232,13 @@ class PlainDispatcher(Dispatcher):
         )
 
     def acknowledgement(self, seqs: list[int]) -> Progress:
-        """Return a Raft log operation that marks the messages `seqs` as acknowledged and changes nothing else."""
         return Progress(subscription_id=self.key, last_sent=0, floor=0, acked=_ranges(seqs, [], 0))
 
     @property
     def names(self) -> tuple[str, str]:
-        """The durable name, and an empty queue group name."""
         return self.record.durable_name, ""
 
     def statistics(self) -> tuple[int, int]:
-        """Return the number of pending messages, and 1 if the subscription is stalled or 0 if it is not."""
         return self.window.pending_count(), self.window.pending_count() >= self.window.max_in_flight
 
 

@@ -487,7 +487,6 @@ class QueueGroupDispatcher(Dispatcher):
             self.postpone(seqs, self.context.monotonic_ns())
 
     def cap_deadlines(self, longest_backoff_ns: int) -> Iterator[None]:
-        """Bring forward any redelivery that is further away than the longest ack wait or backoff, in small steps."""
         return self._schedule.cap(self.context.monotonic_ns() + max([longest_backoff_ns, *self._ack_waits]))
 
     def _send_again(self, seqs: list[int], frames: list[bytes], now_ns: int, subscriber: Subscriber | None) -> None:
@@ -545,7 +544,6 @@ class QueueGroupDispatcher(Dispatcher):
     # ---- reports
 
     def progress(self) -> GroupProgress | None:
-        """Return an operation that replicates the deliveries, acks and reassignments since the last call, if any."""
         group, holders = self.window, self.window.holders
         holders.advance()
         last, floor = holders.last, holders.floor
@@ -575,12 +573,10 @@ class QueueGroupDispatcher(Dispatcher):
         return operation
 
     def acknowledgement(self, seqs: list[int]) -> GroupProgress:
-        """Return an operation for the Raft log that only records `seqs` as acknowledged by this queue group."""
         return GroupProgress(group_id=self.key, last_sent=0, floor=0, acked=tuple(seqs), moved=(), first=0, sent=b"")
 
     @property
     def names(self) -> tuple[str, str]:
-        """The durable name, which is empty unless the queue group is durable, and the queue group name."""
         return self.record.durable_name, self.record.name
 
     def statistics(self) -> tuple[int, int]:

@@ -36,7 +36,7 @@ subscribers may be in flight at once."""
 
 
 class TriageTarget(Protocol):
-    """The part of the dispatcher interface that `Triage` needs to enforce `max_deliveries`."""
+    """The part of `Dispatcher` that `Triage` needs to enforce `max_deliveries`. The methods are documented there."""
 
     limits: EffectiveLimits
     subscribers: dict[int, Subscriber]
@@ -44,29 +44,17 @@ class TriageTarget(Protocol):
     last_inherited_seq: int
     inherited_interruptions: int
 
-    def in_flight(self, subscriber: Subscriber, now_ns: int) -> int:
-        """Return the number of messages that the subscriber may still be processing."""
-        ...
+    def in_flight(self, subscriber: Subscriber, now_ns: int) -> int: ...
 
-    def is_available(self, subscriber: Subscriber) -> bool:
-        """Return whether messages may be sent to the subscriber."""
-        ...
+    def is_available(self, subscriber: Subscriber) -> bool: ...
 
-    def has_available(self) -> bool:
-        """Return whether messages may be sent to at least one subscriber."""
-        ...
+    def has_available(self) -> bool: ...
 
-    def refresh(self, subscriber: Subscriber) -> None:
-        """Update the dispatcher's record of which subscribers can receive messages, after this one may have changed."""
-        ...
+    def refresh(self, subscriber: Subscriber) -> None: ...
 
-    def postpone(self, seqs: list[int], due_ns: int) -> None:
-        """Schedule pending messages for redelivery at `due_ns`. `seqs` must ascend and have no deadline yet."""
-        ...
+    def postpone(self, seqs: list[int], due_ns: int) -> None: ...
 
-    def send_to(self, subscriber: Subscriber, seqs: list[int], now_ns: int) -> None:
-        """Redeliver `seqs` to one subscriber and schedule them. They must ascend and have no deadline yet."""
-        ...
+    def send_to(self, subscriber: Subscriber, seqs: list[int], now_ns: int) -> None: ...
 
 
 class Triage:
