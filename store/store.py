@@ -17,7 +17,7 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Protocol, cast
@@ -287,11 +287,7 @@ class Store:
     # ---- snapshots
 
     def copy(self, directory: Path) -> tuple[int, int]:
-        """Write a snapshot of the durable state into `directory`. Return the index and term of its last entry.
-
-        Blocks the calling thread, which may be any thread, while the store continues to work. Raises StoreError, in
-        which case no file is left.
-        """
+        """See `Backend.copy`. The store continues to work meanwhile."""
         return self._backend.copy(directory)
 
     def copy_bytes(self) -> int:
@@ -300,10 +296,7 @@ class Store:
         return sum(one.total_bytes for one in self.state.channels.values()) if space is None else space.live_bytes
 
     def copy_key(self) -> bytes:
-        """Return the data keys that another node needs to read the snapshots written so far. Thread-safe.
-
-        The result is empty if the snapshots are not encrypted.
-        """
+        """See `Backend.copy_key`."""
         return self._backend.copy_key()
 
     def prepare(self, directory: Path, key: bytes = b"") -> Prepared:
@@ -483,32 +476,26 @@ def open_store(  # noqa: PLR0913 - independent keyword arguments
     Raises:
         IdentityError, FormatVersionError, CorruptionError, EncryptionKeyError, StoreError: see `open_environment`.
     """
-    if database is not None:
-        try:
-            return Store(
-                database,
-                directory,
-                callbacks,
-                tail_max_bytes=tail_max_bytes,
-                pending_max_bytes=pending_max_bytes,
-                is_commit_point=is_commit_point,
-            )
-        except BaseException:
-            database.close()
-            raise
-    if directory is None:
-        with private_directory() as private:
-            environment = open_environment(private, identity, is_synced=False, operator_key=operator_key)
-    else:
-        environment = open_environment(directory.store_path, identity, is_synced=True, operator_key=operator_key)
-    try:
-        return Store(
-            LmdbBackend(environment, None if directory is None else directory.store_path, archiver),
+    with ExitStack() as on_failure:
+        if database is not None:
+            on_failure.callback(database.close)
+            backend = database
+        else:
+            path = None if directory is None else directory.store_path
+            if path is None:
+                with private_directory() as private:
+                    environment = open_environment(private, identity, is_synced=False, operator_key=operator_key)
+            else:
+                environment = open_environment(path, identity, is_synced=True, operator_key=operator_key)
+            on_failure.callback(environment.close)
+            backend = LmdbBackend(environment, path, archiver)
+        store = Store(
+            backend,
             directory,
             callbacks,
             tail_max_bytes=tail_max_bytes,
             pending_max_bytes=pending_max_bytes,
+            is_commit_point=is_commit_point,
         )
-    except BaseException:
-        environment.close()
-        raise
+        on_failure.pop_all()
+    return store

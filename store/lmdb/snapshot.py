@@ -62,7 +62,6 @@ class PreparedCopy:
 
     @property
     def configuration(self) -> bytes:
-        """The encoded Raft configuration as of entry `index`, or empty bytes if there is none."""
         return self.state.configuration
 
     def begin_cluster(self, configuration: bytes) -> None:

@@ -80,7 +80,6 @@ def read_record(data: Buffer, offset: int, name: str, checksum: Checksum, *, is_
 
 
 def damage(name: str, offset: int, expected: str, found: str) -> CorruptionError:
-    """Return a CorruptionError for byte `offset` of the file `name`."""
     return CorruptionError(f"{name}, byte {offset}", expected, found)
 
 

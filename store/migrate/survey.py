@@ -23,7 +23,6 @@ class Survey:
         self.state = State()
 
     def channel(self, name: str, first_seq: int) -> Channel:
-        """Return the channel `name`. If it does not exist, create it empty, with `first_seq` as its next sequence."""
         return find_or_create(self.state, name, first_seq, NoBlocks())
 
     def append(self, channel: Channel, run: Run) -> None:

@@ -42,11 +42,9 @@ class TargetStore:
         self._writing: Future[None] | None = None
 
     def channel(self, name: str, first_seq: int) -> Channel:
-        """Return the channel `name`. If it does not exist, create it empty, with `first_seq` as its next sequence."""
         return find_or_create(self.state, name, first_seq, self._backend)
 
     def append(self, channel: Channel, run: Run) -> None:
-        """Append the batch of consecutive messages `run`, which must directly follow the channel's last message."""
         data = block.encode(run.messages)
         append = Append(channel.channel_id, run.first_seq, len(run.messages), len(data), timestamp_ns(run.messages[-1]))
         apply_all(self.state, (append,), (data,), self.index + 1, self._backend)

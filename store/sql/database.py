@@ -118,7 +118,6 @@ class Connection:
         self.packed_sizes = session.packed_sizes
 
     def execute(self, statement: str, parameters: Sequence[object] = ()) -> int:
-        """Execute the statement and return the number of affected rows."""
         with self._translating_errors(statement):
             return self._session.execute(statement, parameters)
 

@@ -30,7 +30,6 @@ class Listener:
         self.shell.at_end(self.stop)
 
     def listen(self, subject: str, handler: Callable[[Message], None]) -> int:
-        """Subscribe to `subject`, pass its messages to `handler`, and return the NATS subscription ID."""
         sid = self.subscribe(subject)
         self._handlers[sid] = handler
         return sid

@@ -33,31 +33,28 @@ def read_backup(path: Path, copy: BinaryIO | None = None) -> Manifest:
 
     Raises BackupError, OSError. The caller must then discard `copy`.
     """
+    name = str(path)
     with path.open("rb") as file:
-        return _read(file, str(path), copy)
-
-
-def _read(file: BinaryIO, path: str, copy: BinaryIO | None) -> Manifest:
-    size = file.seek(0, os.SEEK_END)
-    file.seek(max(0, size - TRAILER_BYTES))
-    length, expected = read_trailer(file.read(TRAILER_BYTES), path=path, file_bytes=size)
-    checked_bytes = size - CHECKSUM.size - len(MAGIC)
-    data_bytes = size - TRAILER_BYTES - length
-    file.seek(0)
-    found = 0
-    offset = 0
-    while offset < checked_bytes:
-        chunk = file.read(min(CHUNK_BYTES, checked_bytes - offset))
-        if not chunk:
-            raise BackupError(path, f"{size} bytes", f"{offset}: the file was truncated while it was being read")
-        found = google_crc32c.extend(found, chunk)
-        if copy is not None and offset < data_bytes:
-            copy.write(chunk[: data_bytes - offset])
-        offset += len(chunk)
-    if found != expected:
-        raise BackupError(path, f"checksum {expected:08x}", f"{found:08x}")
-    file.seek(data_bytes)
-    manifest = decode(file.read(length), path=path)
-    if manifest.data_bytes != data_bytes:
-        raise BackupError(path, f"{manifest.data_bytes} bytes of data", str(data_bytes))
-    return manifest
+        size = file.seek(0, os.SEEK_END)
+        file.seek(max(0, size - TRAILER_BYTES))
+        length, expected = read_trailer(file.read(TRAILER_BYTES), path=name, file_bytes=size)
+        checked_bytes = size - CHECKSUM.size - len(MAGIC)
+        data_bytes = size - TRAILER_BYTES - length
+        file.seek(0)
+        found = 0
+        offset = 0
+        while offset < checked_bytes:
+            chunk = file.read(min(CHUNK_BYTES, checked_bytes - offset))
+            if not chunk:
+                raise BackupError(name, f"{size} bytes", f"{offset}: the file was truncated while it was being read")
+            found = google_crc32c.extend(found, chunk)
+            if copy is not None and offset < data_bytes:
+                copy.write(chunk[: data_bytes - offset])
+            offset += len(chunk)
+        if found != expected:
+            raise BackupError(name, f"checksum {expected:08x}", f"{found:08x}")
+        file.seek(data_bytes)
+        manifest = decode(file.read(length), path=name)
+        if manifest.data_bytes != data_bytes:
+            raise BackupError(name, f"{manifest.data_bytes} bytes of data", str(data_bytes))
+        return manifest
