@@ -32,6 +32,7 @@ from store.errors import CorruptionError
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Channel, Refusal, Subscription
 from store.store import Callbacks, Store, open_store
+from tests.support.exact_delivery import exact_statistics
 from tests.support.moved_loop import NS, MovedLoop
 from tests.support.probe_answers import Frame, answer_probes
 
@@ -536,17 +537,7 @@ class Leader:
         return self.store.state.channels[name]
 
     def delivery(self) -> DeliveryStatistics:
-        """The statistics of the delivery engine."""
-        engine = self.leadership.components.engine
-        counts = [dispatcher.statistics() for dispatcher in engine.dispatchers.values()]
-        return DeliveryStatistics(
-            subscriptions=engine.subscription_count,
-            pending=sum(pending for pending, _ in counts),
-            delivered=engine.context.delivered,
-            redelivered=engine.context.redelivered,
-            stalled=sum(stalled for _, stalled in counts),
-            waiting=sum(dispatcher.is_stuck() for dispatcher in engine.dispatchers.values()),
-        )
+        return exact_statistics(self.leadership.components.engine)
 
 
 def parse_frames(data: bytes) -> list[Frame]:
