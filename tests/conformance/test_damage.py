@@ -244,7 +244,7 @@ async def test_failed_write_ends_the_process(tmp_path: Path, call: str, when: in
 
     Messages that were already acked survive.
     """
-    trace = ["strace", "-f", "-qq", "-o", "/dev/null", "-e", f"trace={call}"]
+    trace = ["strace", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null", "-e", f"trace={call}"]
     inject = ["-e", f"inject={call}:error={error}:when={when}+"]
     server = ServerProcess(directory=tmp_path, command=[*trace, *inject, sys.executable, "-m", "server"])
     server.start()
