@@ -92,7 +92,7 @@ def test_every_task(language: str, server: ServerProcess, names: str) -> None:
         # The last one before comes again if the end came between its line and its acknowledgement.
         assert messages(durable) in (["#4 four"], ["#3 three", "#4 four"])
         with examples.running("replay", channel, "sequence", "3") as late:
-            late.wait_for_log("#4 four", timeout_s=TIMEOUT_S)
+            late.wait_for("#4 four", timeout_s=TIMEOUT_S)
         assert messages(late) == ["#3 three", "#4 four"]
         with examples.running("replay", channel, "seconds", "3600") as all_of_them:
             all_of_them.wait_for("#4 four", timeout_s=TIMEOUT_S)
