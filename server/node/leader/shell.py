@@ -190,18 +190,18 @@ class LeaderShell:
 
     def set_timeout(self, delay_s: float, callback: Callable[[], object]) -> _Timer:
         timer = _Timer(self._timers)
-
-        def fire(resumed_ns: int) -> None:
-            if self._timers.pop(timer, None) is None:
-                return
-            if resumed_ns == self.resumed_ns:
-                callback()
-            else:
-                left_s = delay_s - (self.monotonic_ns() - self.resumed_ns) / 1e9
-                self._arm(timer, left_s, partial(fire, self.resumed_ns))
-
-        self._arm(timer, delay_s, partial(fire, self.resumed_ns))
+        self._arm(timer, delay_s, partial(self._expire, timer, delay_s, callback, self.resumed_ns))
         return timer
+
+    def _expire(self, timer: _Timer, delay_s: float, callback: Callable[[], object], resumed_ns: int) -> None:
+        # Not a closure: one that refers to itself is a reference cycle, which the server may never collect.
+        if self._timers.pop(timer, None) is None:
+            return
+        if resumed_ns == self.resumed_ns:
+            callback()
+        else:
+            left_s = delay_s - (self.monotonic_ns() - self.resumed_ns) / 1e9
+            self._arm(timer, left_s, partial(self._expire, timer, delay_s, callback, self.resumed_ns))
 
     def _arm(self, timer: _Timer, delay_s: float, fire: Callable[[], None]) -> None:
         if not self.is_stopping:
