@@ -325,7 +325,7 @@ class Probes:
                 contact.heartbeat_inbox, b"", self._reply(PROBE, contact.number) + b"-%d" % contact.probes
             )
         else:
-            contact.probed_ns = now_ns  # the client cannot answer meanwhile
+            contact.probed_ns = now_ns + QUIET_NS  # the client cannot answer before the next attempt
         self._unanswered[contact.number] = (contact, now_ns + QUIET_NS)
         self._unanswered.move_to_end(contact.number)
         self._alarm.set(now_ns + QUIET_NS)

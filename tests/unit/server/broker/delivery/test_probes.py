@@ -138,6 +138,24 @@ def test_suspension_does_not_count_towards_the_heartbeat_timeout(leader):
     assert not contact.is_reachable
 
 
+def test_timeout_starts_with_the_first_probe_that_is_sent():
+    """B450: a probe that was due while NATS was disconnected gave the client no chance to answer."""
+    with leading(hb_interval_ns=NEVER_NS, hb_timeout_ns=400_000_000) as leader:
+        client = leader.client("slow")
+        sub = client.subscribe("foo", "a", group="g")
+        leader.silent.add("hb.slow")
+        client.publish("foo", 1)
+        leader.nats.is_connected = False
+        leader.loop.move(2)
+        leader.nats.is_connected = True
+        leader.leadership.on_connected()
+        contact = leader.leadership.components.delivery.probes.subscribers[sub.subscription_id].contact
+        leader.loop.move(0.5)
+        assert (contact.probes, contact.is_reachable) == (1, True)
+        leader.loop.move(0.5)
+        assert not contact.is_reachable
+
+
 def test_repeated_probes_are_rationed(leader):
     """B450: however many clients are dead."""
     for number in range(1500):
