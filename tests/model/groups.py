@@ -31,6 +31,8 @@ class Group:
     suspect_to: int = 0
     began_ns: int = -SLACK_NS
     """When the server started or the queue group resumed. Messages due within the slack are in the first pass."""
+    is_resuming: bool = False
+    """Whether the queue group has resumed but could not be sent anything yet, which delays its first pass."""
     is_blurred: bool = False
     """The holders of the pending messages are uncertain: messages were distributed among the queue members, and the
     server may choose whether to include removed messages (B267).
@@ -81,6 +83,7 @@ class Group:
         """Add a queue member. The first one receives all pending messages at once, in order (B316)."""
         if not self.members:
             member.pending, self.resting = self.resting, {}
+            self.is_resuming = bool(member.pending)
             member.first_pass = [] if self.max_deliveries else sorted(member.pending)
             for pending in member.pending.values():
                 pending.resume(now_ns, member.ack_wait_ns)
@@ -139,6 +142,9 @@ class Group:
         holder = self.holder(seq)
         assert holder is not None
         pending = holder.pending[seq]
+        if self.is_resuming and now_ns == opened_ns:
+            self.began_ns = now_ns
+        self.is_resuming = False
         waiting = holder.waiting_first()
         if waiting:
             if (member is not holder and not clients[holder.client_id].absent_ns) or seq != waiting[0]:
