@@ -341,6 +341,9 @@ class CopyInfo(Reply):
     last_sequence: int
     lag: int | None
     trouble: str
+    offset: int = 0
+    lost: int = 0
+    lost_sequences: tuple[tuple[int, int], ...] = ()
 
 
 class ReadJetStream(Request[list[CopyInfo]]):

@@ -1,7 +1,26 @@
 """Data types for the status of copying between channels and JetStream streams, for the data API and the metrics."""
 
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Final, Protocol
+
+SHOWN_RANGES_MAX: Final = 16
+"""Number of ranges of lost sequences that a status lists. The log has all of them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Losses:
+    """The messages that a mirror or source could not copy, by their sequences in the stream."""
+
+    count: int = 0
+    ranges: tuple[tuple[int, int], ...] = ()
+    """The first and last sequence of the most recent ranges, oldest first."""
+
+    def plus(self, first: int, last: int) -> "Losses":
+        """Return these losses with the messages `first` to `last` added."""
+        count, ranges = self.count + last - first + 1, self.ranges
+        if ranges and ranges[-1][1] == first - 1:
+            first, ranges = ranges[-1][0], ranges[:-1]
+        return Losses(count, (*ranges, (first, last))[-SHOWN_RANGES_MAX:])
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,10 +34,15 @@ class CopyStatus:
     last_sequence: int
     """The stream sequence of the last message that has been copied."""
     lag: int | None
-    """The number of channel messages not yet copied to the JetStream stream. None when copying from a stream, because
-    only JetStream knows that lag."""
+    """The number of messages that have not been copied yet. None until a source has learnt its stream's state."""
     trouble: str
     """The error that currently prevents copying, or "" if copying works."""
+    offset: int = 0
+    """A mirrored message's sequence in the stream minus its sequence in the channel. It is 0 for a source."""
+    lost: int = 0
+    """See `Losses.count`."""
+    lost_sequences: tuple[tuple[int, int], ...] = ()
+    """See `Losses.ranges`."""
 
 
 class MirrorOrSource(Protocol):

@@ -1,0 +1,24 @@
+"""Every STAN name has a legal JetStream name of its own."""
+
+import pytest
+
+from server.extensions.jetstream.names import candidates, is_legal
+
+NAMES = ("a.b", "a-b", "a b", "a/b", "a\\b", "<a>", "a*", "", " ", "é" * 200, "é" * 201, "a\r\nPUB x 0")
+
+
+@pytest.mark.parametrize(("name", "released"), [("orders.eu", "orders-eu"), ("a<b", "a<b"), ("büro:1", "büro:1")])
+def test_released_names_come_first(name, released):
+    assert candidates(name)[0] == released
+
+
+def test_last_candidates_are_legal_and_distinct():
+    qualifiers = [(), ("x",), ("x", "y"), ("xy",)]
+    found = [candidates(name, *more) for name in NAMES for more in qualifiers]
+    assert all(is_legal(one) for names in found for one in names)
+    assert len({names[-1] for names in found}) == len(found)
+
+
+def test_digest_does_not_change():
+    """Streams and consumers are found again by these names."""
+    assert candidates("a b.c", "client") == ("a-b-c-d0601d6f40",)
