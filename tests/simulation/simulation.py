@@ -224,14 +224,16 @@ class Simulation:
             return f"both cluster groups have {twice}"
         if any(link.open for link in self.links if isinstance(link, Client)):
             return "publishes are open"
-        letters = defaultdict(list)
+        letters, only_attempts = defaultdict(list), defaultdict(dict)
         for message in self._read("dead.jobs"):
             letter = DeadLetter.decode(message.reply)
             letters[letter.durable].append((letter.sequence, unique_id(message.data)))
+            if letter.deliveries == 1:
+                only_attempts[letter.durable][letter.sequence] = message.timestamp - EPOCH_NS
         for recording in self.history.recordings:
             for _, channel in self._stored(recording.channel):
                 recording.first_kept = self.removed_below if channel.name == "limited" else 1
-                recording.dead_letters = letters[recording.name]
+                recording.dead_letters, recording.only_attempts = letters[recording.name], only_attempts[recording.name]
                 done = {one.sequence for one in recording.events if isinstance(one, Acked)} | {
                     *dict(recording.dead_letters)
                 }

@@ -128,6 +128,8 @@ class Recording:
     """Sequences received so far."""
     dead_letters: list[tuple[int, str]] = field(default_factory=list)
     """The original sequence and the unique ID of each dead letter that names this subscriber."""
+    only_attempts: dict[int, int] = field(default_factory=dict)
+    """The time of each dead letter that followed a single attempt, by its original sequence."""
     first_kept: int = 1
     """Limits or an operator have removed the messages below this sequence, possibly before they were delivered."""
     is_abandoned: bool = False
@@ -349,7 +351,7 @@ class _Reference:
 
     def replay(self, stored: Mapping[int, str]) -> Iterator[tuple[str, str]]:
         """Yield the invariant and text of each violation. `stored` has the channel's unique IDs by sequence."""
-        if missing := self._recording.missing(max(stored, default=0)):
+        if missing := [seq for seq in self._recording.missing(max(stored, default=0)) if not self._was_cut_off(seq)]:
             yield "R10", f"{len(missing)} messages never came, first {missing[:SHOWN_EXAMPLES]}"
         for (seq, unique_id), count in Counter(self._recording.dead_letters).items():
             if count > 1 or stored.get(seq) != unique_id:
@@ -373,6 +375,11 @@ class _Reference:
                     self._ended_ns[event.member] = event.at_ns
                 case _:
                     assert_never(event)
+
+    def _was_cut_off(self, seq: int) -> bool:
+        """Whether a fault can have destroyed the message's only attempt, which left it in the dead-letter channel."""
+        end_ns = self._recording.only_attempts.get(seq)
+        return end_ns is not None and not self._calm.covers(end_ns - self._recording.ack_wait_ns, end_ns)
 
     def _note(self, event: Received) -> None:
         self._last[event.sequence] = event

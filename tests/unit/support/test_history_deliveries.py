@@ -192,3 +192,11 @@ def test_calm_joins_and_widens_what_disturbs() -> None:
     assert calm.covers(351, 989)
     assert not calm.covers(300, 400)
     assert not calm.covers(0, 2000)
+
+
+def test_a_dead_letter_must_have_arrived_unless_a_fault_destroyed_its_only_attempt() -> None:
+    """R10: the server cannot tell a message that was lost in transit from one that was not acknowledged."""
+    letter = {"last": 1, "dead_letters": [(1, "id-1")]}
+    assert broken(**letter, calm=NEVER_CALM, only_attempts={1: 3000 * MS}) == []
+    assert broken(**letter, calm=NEVER_CALM) == ["R10"]
+    assert broken(**letter, calm=Calm([(0, 500 * MS)]), only_attempts={1: 3000 * MS}) == ["R10"]
