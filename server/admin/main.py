@@ -9,6 +9,7 @@ import server.admin.database_commands
 import server.admin.dead_letter_commands
 import server.admin.durable_commands
 import server.admin.jetstream_commands
+import server.admin.jetstream_move_commands
 import server.admin.message_commands
 import server.admin.view_commands  # noqa: F401  these imports register the commands
 from server.admin.application import app

@@ -8,8 +8,7 @@ from typing import Final, Unpack
 
 from server.config.channel_limits import ChannelLimits, EffectiveLimits, LimitRules
 from server.errors import NatsUnavailableError, RequestError
-from server.extensions.jetstream.api import JetStream, JetStreamError
-from server.extensions.jetstream.consumers import Progress, create_consumer
+from server.extensions.jetstream.api import JetStream
 from server.extensions.jetstream.mirror import RETRY_DELAYS_S, Destination, Mirror
 from server.extensions.jetstream.source import POSITION_CHANNEL_PREFIX, Source
 from server.extensions.jetstream.status import MirrorOrSource
@@ -97,36 +96,13 @@ class Mirrors(Extension):
             mirror.wake()
 
     def data_handlers(self) -> Handlers:
-        from server.extensions.jetstream.commands import handlers  # noqa: PLC0415  its models would slow every start
+        from server.extensions.jetstream import commands, durable_moves  # noqa: PLC0415  their models slow the start
 
-        return handlers(self._port, self)
+        return commands.handlers(self) | durable_moves.handlers(self._port, self._jetstream, self._mirror)
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
         """Return the running mirrors of existing channels, and all sources."""
         return [*(one for one in self._by_channel.values() if one is not None and one.channel), *self._sources]
-
-    def stream_of(self, channel: Channel) -> str:
-        """Return the name of the stream to which `channel` is mirrored. Raises RequestError if it is not mirrored."""
-        return self._mirror(channel).destination.stream
-
-    def move(self, channel: Channel, consumer: str, progress: Progress, done: Callable[[str], None]) -> None:
-        """Migrate a durable subscription to JetStream, by creating a consumer on the stream that mirrors `channel`.
-
-        The consumer resumes at `progress`, the durable's delivery position. `done` is called with an error message, or
-        with "" on success.
-        """
-        mirror = self._mirror(channel)
-
-        async def run() -> None:
-            try:
-                await mirror.wait_for_sequence(progress.last)
-                await create_consumer(self._jetstream, mirror.destination.stream, consumer, progress)
-            except (JetStreamError, NatsUnavailableError, LookupError, ValueError) as error:  # or a malformed reply
-                done(str(error))
-            else:
-                done("")
-
-        self._port.shell.start(run, f'Creating consumer "{consumer}"', retry_s=None)  # a repetition is not safe
 
     def _mirror(self, channel: Channel) -> Mirror:
         mirror = self._by_channel.get(channel.channel_id)
