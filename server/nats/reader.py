@@ -35,6 +35,22 @@ class Received:
     """The subject of each message that has a reply subject."""
     no_responders: int = 0
     """Number of "no responders" statuses (503) that were received. They are not included in `payloads`."""
+    headers: dict[int, bytes] = field(default_factory=dict)
+    """The header block of each message that has one, by its index in `payloads`.
+
+    Any status other than 503 is a message with an empty payload, so it keeps its place among the others.
+    """
+
+
+def status_of(headers: bytes) -> str:
+    """Return the status in a header block, such as `409 Consumer Deleted`, or "" if it has none."""
+    return headers.partition(b"\r\n")[0].partition(b" ")[2].strip().decode(errors="replace")
+
+
+def header_value(headers: bytes, name: bytes) -> bytes | None:
+    """Return the first value of the header `name` in a header block, or None. Names are case-sensitive."""
+    _, found, rest = headers.partition(b"\r\n%b:" % name)
+    return rest.partition(b"\r\n")[0].strip() if found else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,10 +102,15 @@ class Reader:
             received = found.get(line.sid)
             if received is None:
                 received = found[line.sid] = Received()
-            if line.header_bytes and start + line.header_bytes == stop and data.startswith(_NO_RESPONDERS, start):
-                received.no_responders += 1
-                continue
-            received.payloads.append(data[start + line.header_bytes : stop])
+            if line.header_bytes:
+                body = start + line.header_bytes
+                # A stream can store a message that looks like a status, but delivers it with a reply subject.
+                if body == stop and not line.reply and data.startswith(_NO_RESPONDERS, start):
+                    received.no_responders += 1
+                    continue
+                received.headers[len(received.payloads)] = data[start:body]
+                start = body
+            received.payloads.append(data[start:stop])
             if line.reply:
                 received.replies += [b""] * (len(received.payloads) - len(received.replies) - 1) + [line.reply]
                 received.subjects.append(line.subject)

@@ -3,7 +3,7 @@
 import pytest
 
 from server.errors import ProtocolError
-from server.nats.reader import LINE_MAX_BYTES, Reader, Received
+from server.nats.reader import LINE_MAX_BYTES, Reader, Received, header_value, status_of
 
 STATUS = b"NATS/1.0 503\r\n\r\n"
 HEADER = b"NATS/1.0\r\nA: b\r\n\r\n"
@@ -31,12 +31,22 @@ CASES = {
     ),
     "payload behind a status": (
         b"HMSG in 3 %d %d\r\n%bhi\r\n" % (len(STATUS), len(STATUS) + 2, STATUS),
-        {3: Received([b"hi"])},
+        {3: Received([b"hi"], headers={0: STATUS})},
         [],
     ),
     "headers": (
         b"HMSG in 3 re %d %d\r\n%bhi\r\n" % (len(HEADER), len(HEADER) + 2, HEADER),
-        {3: Received([b"hi"], [b"re"])},
+        {3: Received([b"hi"], [b"re"], headers={0: HEADER})},
+        [],
+    ),
+    "status between messages": (
+        b"MSG in 3 1\r\na\r\nHMSG in 3 16 16\r\nNATS/1.0 408\r\n\r\n\r\nMSG in 3 1\r\nb\r\n",
+        {3: Received([b"a", b"", b"b"], headers={1: b"NATS/1.0 408\r\n\r\n"})},
+        [],
+    ),
+    "stored message that looks like a status": (
+        b"HMSG in 3 re %d %d\r\n%b\r\n" % (len(STATUS), len(STATUS), STATUS),
+        {3: Received([b""], [b"re"], headers={0: STATUS})},
         [],
     ),
     "control lines": (b"PING\r\n+OK\r\n-ERR 'a b'\r\n", {}, [b"PING", b"+OK", b"-ERR 'a b'"]),
@@ -51,6 +61,7 @@ def merged(parts: list[dict[int, Received]]) -> dict[int, Received]:
             whole = found.setdefault(sid, Received())
             if received.replies:
                 whole.replies += [b""] * (len(whole.payloads) - len(whole.replies))
+            whole.headers |= {len(whole.payloads) + index: block for index, block in received.headers.items()}
             whole.payloads += received.payloads
             whole.replies += received.replies
             whole.no_responders += received.no_responders
@@ -92,3 +103,9 @@ def test_what_is_no_nats_protocol(data: bytes) -> None:
     """Such a connection is given up."""
     with pytest.raises(ProtocolError):
         Reader().feed(data)
+
+
+def test_header_block() -> None:
+    block = b"NATS/1.0 100 Idle Heartbeat\r\nX-Last: A: 1\r\nLast:2\r\nEmpty: \r\n\r\n"
+    assert (status_of(block), status_of(HEADER), status_of(b"")) == ("100 Idle Heartbeat", "", "")
+    assert [header_value(block, name) for name in (b"Last", b"Empty", b"A")] == [b"2", b"", None]
