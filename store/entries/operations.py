@@ -8,7 +8,7 @@ This module contains only data. The handlers in `store.machine` validate and app
 Each class has a protobuf message of the same name in entry.proto, and `store.codec` matches their fields by name.
 
 An operation's `level` is the cluster feature level that it requires. A node stops at an operation that it does not
-know, so the leader may propose one only when every member has that level: 1 is release 0.1.0, 2 is 0.2.0, 3 is 0.3.0.
+know, so the leader may propose one only when every member has that level. Level N is that of release 0.N.0.
 
 Times are Unix nanoseconds. Each channel numbers its messages from 1.
 """
@@ -166,9 +166,12 @@ class SetExtensionState:
     """Set or remove one of the small values that extensions keep with a channel, such as a position (O700).
 
     Operations follow the messages of their entry, so a value is committed together with the messages it describes.
+
+    Release 0.3.0 (level 3) can apply this operation, but never proposes it and ignores the values. As a leader it would
+    copy a JetStream stream again, so the operation requires level 4.
     """
 
-    level: ClassVar[int] = 3
+    level: ClassVar[int] = 4
     channel_id: int
     key: str
     """The name of the value. It starts with the name of the extension, as in `jetstream.source`."""

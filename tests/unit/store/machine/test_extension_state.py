@@ -51,10 +51,10 @@ def test_store_names_the_level_once_it_is_used(tmp_path, monkeypatch):
     assert read_meta(tmp_path / "store", layout.FORMAT_KEY) == struct.pack("<I", 1)
     with opened(tmp_path) as (store, _):
         store.apply([log_entry(2, [SetExtensionState(1, "k", b"v"), SetExtensionState(1, "k", b"")])])
-    assert read_meta(tmp_path / "store", layout.FORMAT_KEY) == struct.pack("<II", 1, 3)
+    assert read_meta(tmp_path / "store", layout.FORMAT_KEY) == struct.pack("<II", 1, 4)
     assert read_meta(tmp_path / "store", layout.EXTENSION_KEY + layout.ID_KEY.pack(1)) is None
     with opened(tmp_path) as (store, _):
-        assert store.state.used_level == 3
+        assert store.state.used_level == 4
         monkeypatch.setattr(SetExtensionState, "level", FEATURE_LEVEL + 1)
         store.apply([log_entry(3, [SetExtensionState(1, "k", b"v")])])
     with pytest.raises(FormatVersionError, match=f"version {FEATURE_LEVEL + 1}"), opened(tmp_path):

@@ -74,15 +74,15 @@ def test_extension_state_is_not_given_to_an_earlier_release(leader: Leader) -> N
     offer(leader, "eu")
     for verb in ("read", "release", "subscriptions"):
         answer = ask(leader, verb, channel="foo", to="eu", copy=8, first=1, offset=0)
-        assert answer == {"error": 'channel "foo" needs feature level 3: upgrade group "eu"', "is_gone": False}
+        assert answer == {"error": 'channel "foo" needs feature level 4: upgrade group "eu"', "is_gone": False}
     assert leader.store.state.homes == {}
-    assert ask(leader, "release", channel="foo", to="eu", copy=8, level=3) == {}
+    assert ask(leader, "release", channel="foo", to="eu", copy=8, level=4) == {}
 
 
 def test_offer_is_refused_until_its_level_is_in_effect(leader: Leader) -> None:
     """O702: otherwise the donor would release a channel that this cluster group cannot adopt."""
     leader.leadership.components.batches.claim_level = lambda level: "waiting" if level > 2 else ""
-    answer = ask(leader, "offer", channel="bar", origin="eu", first=1, required_level=3)
+    answer = ask(leader, "offer", channel="bar", origin="eu", first=1, required_level=4)
     assert answer["error"] == 'group "us" cannot receive "bar": waiting'
     assert not leader.store.state.arriving
 
