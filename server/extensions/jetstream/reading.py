@@ -1,50 +1,288 @@
-"""Reads a whole JetStream stream from its first message, so that it can be compared with a channel."""
+"""Reads a JetStream stream in order, without gaps or repetitions, and in bounded memory.
 
-import asyncio
-from collections.abc import AsyncIterator
-from typing import Final
+The reader uses an ephemeral pull consumer without acks. Pull requests are the flow control, and unlike a push consumer
+they need only the `$JS.API` subjects, so they work across domains and account imports. NATS can drop messages when a
+route or a leaf connection breaks, so every message and heartbeat must continue the consumer's own sequence.
 
-from server.extensions.jetstream.api import REQUEST_TIMEOUT_S, JetStream, JetStreamError
-from server.nats.link import new_inbox
-from server.nats.reader import Received
-
-SEQUENCE_TOKEN_INDEX: Final = 5
-"""Index of the stream sequence among the tokens of a JetStream ack subject in its short form.
-
-The long form has two more tokens before it, the domain and the account.
+JetStream refuses such a consumer on a work-queue stream. On an interest stream, a delivery counts as an ack, so a
+message that no other consumer needs cannot be read a second time.
 """
 
+import asyncio
+import json
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from itertools import zip_longest
+from typing import Final, NamedTuple
+
+from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.nats.link import new_inbox
+from server.nats.reader import Received, header_value, status_of
+
+PULL_MAX: Final = 1024
+"""Maximum number of messages that one pull request asks for."""
+
+PULL_MAX_BYTES: Final = 2 * 1024 * 1024
+"""Maximum size of the messages that one pull request asks for, in bytes. A larger message is requested alone."""
+
+PULL_EXPIRY_NS: Final = 30_000_000_000
+HEARTBEAT_NS: Final = 1_000_000_000
+
+SILENCE_MAX_S: Final = 3.0
+"""Time without a message or a heartbeat after which a consumer counts as lost, in seconds."""
+
+ATTEMPTS_MAX: Final = 4
+"""Number of consecutive consumers that `read_batches` may lose without reading a message."""
+
+WORK_QUEUE_NEEDS_ACKS: Final = (10084, 10098)
+"""JetStream's error codes for a consumer without acks on a work-queue stream."""
+
 SHORT_FORM_TOKENS: Final = 9
-"""Number of tokens in the short form of a JetStream ack subject."""
+"""Number of tokens in the short form of an ack subject. The long form adds a domain and an account at the front."""
+
+
+class ConsumerLostError(JetStreamError):
+    """The consumer, or some of its messages, were lost. A new consumer can continue after the last message read."""
+
+
+class StreamMessage(NamedTuple):
+    """A message as a consumer delivered it."""
+
+    sequence: int
+    timestamp_ns: int
+    """The time at which JetStream stored the message, in Unix nanoseconds."""
+    subject: bytes
+    headers: bytes
+    """The header block, or b"" if the message has none."""
+    payload: bytes
+
+
+def _numbers_of(reply: bytes) -> list[bytes]:
+    """Return the stream sequence, consumer sequence, timestamp and pending count in a message's ack subject."""
+    tokens = reply.split(b".")
+    return tokens[5:] if len(tokens) == SHORT_FORM_TOKENS else tokens[7:11]
 
 
 def sequence_of(reply: bytes) -> int:
     """Return the stream sequence encoded in the reply subject of a message that a consumer delivered."""
-    tokens = reply.split(b".")
-    return int(tokens[SEQUENCE_TOKEN_INDEX if len(tokens) == SHORT_FORM_TOKENS else SEQUENCE_TOKEN_INDEX + 2])
+    return int(_numbers_of(reply)[0])
+
+
+@dataclass(slots=True)
+class Deliveries:
+    """Checks what one consumer delivers, and decides when to send it the next pull request. Pure."""
+
+    pending: int
+    """The number of messages in the stream after those received, as last reported by JetStream."""
+    batch_max: int = PULL_MAX
+    messages: list[StreamMessage] = field(default_factory=list)
+    """The messages that were received and checked. The caller removes them."""
+    is_idle: bool = False
+    """Whether a heartbeat has confirmed that the consumer has nothing more to deliver. The caller resets it."""
+    error: JetStreamError | None = None
+    """The reason why the consumer is unusable. Everything in `messages` precedes it."""
+    _delivered: int = 0
+    _left: int = 0
+    """The number of messages that the open pull request may still deliver, or 0 if no request is open."""
+    _left_bytes: int = 0
+    _is_next_large: bool = False
+
+    def next_request(self) -> bytes | None:
+        """Return the pull request to send now, or None if one is still open."""
+        if self._left or self.error is not None:
+            return None
+        self._left, self._left_bytes = (1, 0) if self._is_next_large else (self.batch_max, PULL_MAX_BYTES)
+        self._is_next_large = False
+        limits = {"batch": self._left, "max_bytes": self._left_bytes}
+        return json.dumps(limits | {"expires": PULL_EXPIRY_NS, "idle_heartbeat": HEARTBEAT_NS}).encode()
+
+    def add(self, received: Received) -> None:
+        """Process the messages and statuses of one socket read."""
+        subjects = iter(received.subjects)
+        for index, (payload, reply) in enumerate(zip_longest(received.payloads, received.replies, fillvalue=b"")):
+            if self.error is not None:
+                return
+            headers = received.headers.get(index, b"")
+            if reply:
+                self._add_message(next(subjects), reply, headers, payload)
+            else:
+                self._add_status(headers)
+        if received.no_responders:
+            self.lose("the consumer no longer exists, or JetStream is unreachable")
+
+    def lose(self, reason: str) -> None:
+        self.error = self.error or ConsumerLostError(reason)
+
+    def _add_message(self, subject: bytes, reply: bytes, headers: bytes, payload: bytes) -> None:
+        try:
+            sequence, delivered, timestamp_ns, pending = map(int, _numbers_of(reply))
+        except ValueError:
+            self.error = JetStreamError(f"a message has the reply subject {reply!r}, which is not an ack subject")
+            return
+        if delivered != self._delivered + 1:
+            self.lose("messages were lost in transit from JetStream")
+            return
+        self._delivered, self.pending = delivered, pending
+        self.messages.append(StreamMessage(sequence, timestamp_ns, subject, headers, payload))
+        # JetStream ends a request without a status if the messages use up its bytes exactly.
+        self._left_bytes -= len(subject) + len(reply) + len(headers) + len(payload)
+        self._left = self._left - 1 if self._left_bytes > 0 else 0
+
+    def _add_status(self, headers: bytes) -> None:
+        status = status_of(headers)
+        if status.startswith("100"):
+            if header_value(headers, b"Nats-Last-Consumer") == b"%d" % self._delivered:
+                self.is_idle, self.pending = True, 0
+            else:
+                self.lose("messages were lost in transit from JetStream")
+        elif status.startswith("408 Request Timeout"):
+            self._left = 0
+        elif status.startswith("409 Message Size Exceeds MaxBytes"):
+            self._left, self._is_next_large = 0, self._left_bytes == PULL_MAX_BYTES
+        elif status.startswith(("408", "409 Consumer Deleted", "409 Leadership Change", "409 Server Shutdown")):
+            self.lose(f"JetStream ended a pull request: {status}")
+        elif not status.startswith("409 Batch Completed"):  # which follows a request that is already counted as ended
+            self.error = JetStreamError(f"JetStream refused a pull request: {status}")
+
+
+class Consumer:
+    """One ephemeral consumer, which `open_consumer` creates."""
+
+    def __init__(self, jetstream: JetStream, subject: str, deliveries: Deliveries, silence_max_s: float) -> None:
+        self.inbox = new_inbox()
+        self._link, self._subject, self._silence_max_s = jetstream.link, subject, silence_max_s
+        self._deliveries = deliveries
+        self._arrived = asyncio.Event()
+
+    @property
+    def pending(self) -> int:
+        """The number of messages in the stream that `read` has not returned yet, as last reported by JetStream."""
+        return self._deliveries.pending + len(self._deliveries.messages)
+
+    def on_read(self, received: Received) -> None:
+        self._deliveries.add(received)
+        self._arrived.set()
+
+    def abandon(self, reason: str) -> None:
+        """Make `read` raise ConsumerLostError, once it has returned the messages that have already arrived."""
+        self._deliveries.lose(reason)
+        self._arrived.set()
+
+    async def read(self, *, prefetch: bool = True) -> list[StreamMessage]:
+        """Return the next messages, or an empty list about once a second while there are none.
+
+        With `prefetch`, one more pull request is served while the caller processes them. Raises ConsumerLostError, or
+        JetStreamError if a new consumer is unlikely to help.
+        """
+        deliveries = self._deliveries
+        while not deliveries.messages:
+            if deliveries.error is not None:
+                raise deliveries.error
+            if deliveries.is_idle:
+                break
+            self._pull()
+            self._arrived.clear()
+            try:
+                async with asyncio.timeout(self._silence_max_s):
+                    await self._arrived.wait()
+            except TimeoutError:
+                if not self._arrived.is_set():  # after a stall of this process, the data and the timeout come together
+                    deliveries.lose(f"JetStream sent no heartbeat for {self._silence_max_s:.0f} s")
+        messages, deliveries.messages, deliveries.is_idle = deliveries.messages, [], False
+        if prefetch:
+            self._pull()
+        return messages
+
+    def _pull(self) -> None:
+        if (request := self._deliveries.next_request()) is not None:
+            self._link.publish(self._subject, request, self.inbox)
+
+
+@asynccontextmanager
+async def open_consumer(
+    jetstream: JetStream, stream: str, first: int, *, attempt: int = 0, is_probe: bool = False
+) -> AsyncIterator[Consumer]:
+    """Create a consumer that starts at sequence `first`, and delete it afterwards. Raises JetStreamError.
+
+    `attempt` counts the consumers that were just lost. Each doubles the time that this one may be silent, so that a
+    large message can cross a slow link. A probe delivers one message at a time, without its payload.
+    """
+    config = {
+        "deliver_policy": "by_start_sequence",
+        "opt_start_seq": max(first, 1),
+        "ack_policy": "none",
+        "mem_storage": True,
+        "num_replicas": 1,
+        "headers_only": is_probe,
+    }
+    try:
+        created = await jetstream.request(f"CONSUMER.CREATE.{stream}", stream_name=stream, config=config)
+    except JetStreamError as error:
+        if error.code not in WORK_QUEUE_NEEDS_ACKS:
+            raise
+        text = 'the stream has the retention policy "workqueue", so reading would remove its messages: use "limits"'
+        raise JetStreamError(text, error.code) from error
+    name, link = f"{stream}.{created['name']}", jetstream.link
+    batch_max = 1 if is_probe else min(created["config"].get("max_batch") or PULL_MAX, PULL_MAX)
+    consumer = Consumer(
+        jetstream,
+        jetstream.subject(f"CONSUMER.MSG.NEXT.{name}"),
+        Deliveries(created["num_pending"], batch_max),
+        SILENCE_MAX_S * 2 ** min(attempt, ATTEMPTS_MAX),
+    )
+    sid, can_wait = link.listen_to_reads(consumer.inbox, consumer.on_read), True
+    try:
+        yield consumer
+    except (JetStreamError, asyncio.CancelledError):
+        can_wait = False
+        raise
+    finally:
+        link.unsubscribe(sid)
+        # If the request is lost, JetStream deletes the consumer after a few seconds without a pull request.
+        if can_wait:
+            with suppress(JetStreamError):
+                await jetstream.request(f"CONSUMER.DELETE.{name}")
+        else:
+            link.publish(jetstream.subject(f"CONSUMER.DELETE.{name}"), b"", consumer.inbox)
+
+
+async def probe(jetstream: JetStream, stream: str, first: int) -> StreamMessage | None:
+    """Return the first message at or after sequence `first`, without its payload, or None. Raises JetStreamError.
+
+    The API's request for one message would return the payload in base64, which can exceed `max_payload`.
+    """
+    async with open_consumer(jetstream, stream, first, is_probe=True) as consumer:
+        while consumer.pending:
+            for message in await consumer.read(prefetch=False):
+                if message.sequence >= first:  # NATS 2.10 starts earlier on a replica that has not reached `first`
+                    return message
+    return None
+
+
+async def read_batches(jetstream: JetStream, stream: str, first: int = 1) -> AsyncGenerator[list[StreamMessage]]:
+    """Yield the messages from sequence `first` on, in batches, until none is pending. Raises JetStreamError.
+
+    A lost consumer is replaced. A caller that may stop early uses `contextlib.aclosing`, which deletes the consumer.
+    """
+    attempt = 0
+    while True:
+        try:
+            async with open_consumer(jetstream, stream, first, attempt=attempt) as consumer:
+                while consumer.pending:
+                    if messages := [one for one in await consumer.read() if one.sequence >= first]:
+                        first, attempt = messages[-1].sequence + 1, 0
+                        yield messages
+                return
+        except ConsumerLostError:
+            attempt += 1
+            if attempt == ATTEMPTS_MAX:
+                raise
 
 
 async def read_stream(jetstream: JetStream, stream: str) -> AsyncIterator[tuple[int, bytes]]:
-    """Yield the sequence and payload of every message currently in `stream`. Raises JetStreamError."""
-    state = (await jetstream.request(f"STREAM.INFO.{stream}"))["state"]
-    left: int = state["messages"]
-    if not left:
-        return
-    arrived: asyncio.Queue[Received] = asyncio.Queue()
-    inbox = new_inbox()
-    sid = jetstream.link.listen_to_reads(inbox, arrived.put_nowait)
-    config = {"deliver_subject": inbox, "deliver_policy": "all", "ack_policy": "none", "flow_control": False}
-    consumer = await jetstream.request(f"CONSUMER.CREATE.{stream}", stream_name=stream, config=config)
-    try:
-        while left > 0:
-            try:
-                async with asyncio.timeout(REQUEST_TIMEOUT_S):
-                    received = await arrived.get()
-            except TimeoutError as error:
-                raise JetStreamError(f"timed out waiting for {left} messages from the stream") from error
-            for payload, reply in zip(received.payloads, received.replies, strict=True):
-                yield sequence_of(reply), payload
-                left -= 1
-    finally:
-        jetstream.link.unsubscribe(sid)
-        await jetstream.request(f"CONSUMER.DELETE.{stream}.{consumer['name']}")
+    """Yield the sequence and payload of every message in `stream`. Raises JetStreamError."""
+    async with aclosing(read_batches(jetstream, stream)) as batches:
+        async for messages in batches:
+            for message in messages:
+                yield message.sequence, message.payload

@@ -1,0 +1,70 @@
+"""How the reader of a stream checks deliveries and paces its pull requests."""
+
+import json
+
+import pytest
+
+from server.extensions.jetstream.api import JetStreamError
+from server.extensions.jetstream.reading import PULL_MAX_BYTES, ConsumerLostError, Deliveries, StreamMessage
+from server.nats.reader import Received
+
+
+def message(delivered: int, payload: bytes = b"m", prefix: bytes = b"$JS.ACK") -> Received:
+    return Received([payload], [b"%b.S.C.1.%d.%d.77.5" % (prefix, delivered + 10, delivered)], [b"s"])
+
+
+def status(text: str) -> Received:
+    return Received([b""], headers={0: f"NATS/1.0 {text}\r\n\r\n".encode()})
+
+
+def after(*reads: Received, batch_max: int = 3) -> Deliveries:
+    deliveries = Deliveries(0, batch_max)
+    assert deliveries.next_request()
+    for received in reads:
+        deliveries.add(received)
+    return deliveries
+
+
+def test_both_forms_of_the_ack_subject() -> None:
+    deliveries = after(message(1), message(2, prefix=b"$JS.ACK.domain.account"))
+    assert deliveries.messages == [StreamMessage(seq, 77, b"s", b"", b"m") for seq in (11, 12)]
+    assert (deliveries.pending, deliveries.error, deliveries.next_request()) == (5, None, None)
+
+
+@pytest.mark.parametrize(
+    ("received", "kind"),
+    [
+        (message(3), ConsumerLostError),
+        (message(1), ConsumerLostError),
+        (status("100 Idle Heartbeat\r\nNats-Last-Consumer: 2"), ConsumerLostError),
+        (Received(no_responders=1), ConsumerLostError),
+        (status("408 Interest Expired"), ConsumerLostError),
+        (status("409 Consumer Deleted"), ConsumerLostError),
+        (status("409 Leadership Change"), ConsumerLostError),
+        (status("409 Server Shutdown"), ConsumerLostError),
+        (status("409 Exceeded MaxRequestBatch of 1"), JetStreamError),
+        (status("409 Exceeded MaxRequestExpires of 1s"), JetStreamError),
+        (status("404 No Messages"), JetStreamError),
+        (Received([b"m"], [b"inbox"], [b"s"]), JetStreamError),
+    ],
+)
+def test_nothing_is_accepted_or_requested_after_an_error(received: Received, kind: type) -> None:
+    deliveries = after(message(1), received, message(2), batch_max=1)
+    assert (len(deliveries.messages), type(deliveries.error), deliveries.next_request()) == (1, kind, None)
+
+
+@pytest.mark.parametrize(
+    ("reads", "wanted"),
+    [
+        ([message(1), status("100 Idle Heartbeat\r\nNats-Last-Consumer: 1")], None),
+        ([status("409 Batch Completed")], None),
+        ([message(1), message(2), message(3)], (3, PULL_MAX_BYTES)),
+        ([status("408 Request Timeout")], (3, PULL_MAX_BYTES)),
+        ([message(1, bytes(PULL_MAX_BYTES - 1 - len(message(1).replies[0])))], (3, PULL_MAX_BYTES)),
+        ([message(1), status("409 Message Size Exceeds MaxBytes")], (3, PULL_MAX_BYTES)),
+        ([status("409 Message Size Exceeds MaxBytes")], (1, 0)),
+    ],
+)
+def test_next_request(reads: list[Received], wanted: tuple[int, int] | None) -> None:
+    request = json.loads(after(*reads).next_request() or "null")
+    assert (request and (request["batch"], request["max_bytes"])) == wanted
