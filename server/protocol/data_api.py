@@ -38,8 +38,12 @@ def subject(cluster_id: str, verb: str) -> str:
 
 
 def format_value(value: object) -> str:
-    """Return `value` as JSON for an error message or log line, truncated to VALUE_MAX_CHARS characters."""
-    line = json.dumps(value)
+    """Return `value` as JSON for an error message or log line, truncated to VALUE_MAX_CHARS characters.
+
+    Only unprintable characters are escaped.
+    """
+    start = json.dumps(value, ensure_ascii=False)[: VALUE_MAX_CHARS + 1]
+    line = "".join(one if one.isprintable() else json.dumps(one)[1:-1] for one in start)
     return line if len(line) <= VALUE_MAX_CHARS else f"{line[:VALUE_MAX_CHARS]}..."
 
 

@@ -343,7 +343,7 @@ class CopyInfo(Reply):
     trouble: str
     offset: int = 0
     lost: int = 0
-    lost_sequences: tuple[tuple[int, int], ...] = ()
+    lost_sequences: Annotated[tuple[Annotated[tuple[int, int], Strict(False)], ...], Strict(False)] = ()
 
 
 class ReadJetStream(Request[list[CopyInfo]]):
