@@ -405,6 +405,15 @@ tests:
         values: "0x60"
       - series: stan_jetstream_up{job="stan", instance="a", channel="bar", stream="bar", direction="to"}
         values: "1x10 0x3 1x50"
+      # The leader changes. The new one has lost more messages of foo before its first scrape, and none of bar.
+      - series: stan_jetstream_lost_messages_total{job="stan", instance="a", channel="foo", stream="foo", direction="from"}
+        values: "5x100 stale"
+      - series: stan_jetstream_lost_messages_total{job="stan", instance="b", channel="foo", stream="foo", direction="from"}
+        values: "_x101 12x100"
+      - series: stan_jetstream_lost_messages_total{job="stan", instance="a", channel="bar", stream="bar", direction="to"}
+        values: "5x100 stale"
+      - series: stan_jetstream_lost_messages_total{job="stan", instance="b", channel="bar", stream="bar", direction="to"}
+        values: "_x101 5x100"
       - series: stan_delivery_silent_subscriptions{job="stan", instance="a"}
         values: "2x60"
       - series: stan_watchdog_silent_subscriptions_total{job="stan", instance="a"}
@@ -436,6 +445,19 @@ tests:
             exp_annotations:
               summary: "Channel foo and its JetStream stream are out of sync"
               description: "For 5 minutes no messages could be copied to stream foo. Run `stan-admin jetstream status` to see the error."
+      - alertname: StanJetStreamMessagesLost
+        eval_time: 20m
+        exp_alerts: []
+      - alertname: StanJetStreamMessagesLost
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stan, channel: foo, stream: foo, direction: from}
+            exp_annotations:
+              summary: "Messages were lost between channel foo and its JetStream stream"
+              description: "Within 15 minutes, 7 messages could not be copied from stream foo. Run `stan-admin jetstream status` to see their sequences."
+      - alertname: StanJetStreamMessagesLost
+        eval_time: 45m
+        exp_alerts: []
       - alertname: StanMessagesLost
         eval_time: 4m45s
         exp_alerts: []

@@ -143,6 +143,22 @@ groups:
           summary: "Channel {{ $labels.channel }} and its JetStream stream are out of sync"
           description: "For 5 minutes no messages could be copied {{ $labels.direction }} stream {{ $labels.stream }}. Run `stan-admin jetstream status` to see the error."
 
+      - alert: StanJetStreamMessagesLost
+        # Only the leader has the series, and it may record a loss before its first scrape. The first term therefore
+        # compares with the count of any earlier leader. The second covers a count that has restarted from 0.
+        expr: >-
+          max by (job, namespace, channel, stream, direction) (stan_jetstream_lost_messages_total)
+            - (
+              max by (job, namespace, channel, stream, direction) (max_over_time(stan_jetstream_lost_messages_total[1d] offset 15m))
+              or 0 * max by (job, namespace, channel, stream, direction) (stan_jetstream_lost_messages_total)
+            ) > 0
+          or max by (job, namespace, channel, stream, direction) (increase(stan_jetstream_lost_messages_total[15m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Messages were lost between channel {{ $labels.channel }} and its JetStream stream"
+          description: "Within 15 minutes, {{ $value | humanize }} messages could not be copied {{ $labels.direction }} stream {{ $labels.stream }}. Run `stan-admin jetstream status` to see their sequences."
+
       - alert: StanSubscriptionSilent
         expr: stan_delivery_silent_subscriptions > 0
         for: 2m

@@ -1,9 +1,9 @@
 """Prometheus metrics of JetStream mirrors and sources. Pure."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
-from server.extensions.jetstream.status import MirrorOrSource
+from server.extensions.jetstream.status import CopyStatus, MirrorOrSource
 from server.monitoring.chunks import Fragment, Fragments
 
 from .exposition import Metric, MetricType, sample
@@ -13,7 +13,7 @@ _LABELS: Final = ("channel", "stream", "direction")
 LAG: Final = Metric(
     MetricType.GAUGE,
     "stan_jetstream_lag_messages",
-    "Messages of the channel not yet mirrored to its JetStream stream.",
+    "Messages that the mirror has not yet copied to its JetStream stream, or the source to its channel.",
     _LABELS,
     "messages",
 )
@@ -23,18 +23,29 @@ UP: Final = Metric(
     "1 if the mirror or source is working, or 0 if it is not. The server log gives the reason.",
     _LABELS,
 )
-METRICS: Final = (LAG, UP)
+LOST: Final = Metric(
+    MetricType.COUNTER,
+    "stan_jetstream_lost_messages_total",
+    "Messages that the mirror or source could not copy. The server log gives their sequences.",
+    _LABELS,
+    "messages",
+)
+_VALUES: Final[Sequence[tuple[Metric, Callable[[CopyStatus], int | None]]]] = (
+    (LAG, lambda status: status.lag),
+    (UP, lambda status: not status.trouble),
+    (LOST, lambda status: status.lost),
+)
+METRICS: Final = tuple(metric for metric, _ in _VALUES)
 
 _SAMPLE_US: Final = 3
 """Measured time to format one metric sample, in microseconds. It is used to decide when to yield to other work."""
 
 
 def jetstream_fragments(members: Sequence[MirrorOrSource]) -> Fragments:
-    """Generate the lag and status metrics of the given mirrors and sources, or nothing if there are none."""
-    for metric in METRICS if members else ():
+    """Generate the metrics of the given mirrors and sources, or nothing if there are none."""
+    for metric, value_of in _VALUES if members else ():
         yield Fragment(metric.head(), 0)
         for link in members:
             status = link.copy_status()
-            value = status.lag if metric is LAG else not status.trouble
-            if value is not None:
+            if (value := value_of(status)) is not None:
                 yield Fragment(sample(metric, (status.channel, status.stream, status.direction), value), _SAMPLE_US)

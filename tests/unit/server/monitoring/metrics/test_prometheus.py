@@ -78,6 +78,7 @@ INTERNALS = Internals(
     jetstream=(
         SimpleNamespace(copy_status=lambda: CopyStatus("a", "A", "to", 7, 2, "")),
         SimpleNamespace(copy_status=lambda: CopyStatus("b", "B", "from", 7, None, "it is away")),
+        SimpleNamespace(copy_status=lambda: CopyStatus("c", "C", "from", 7, 5, "", lost=3)),
     ),
 )
 
@@ -546,3 +547,12 @@ def test_member_that_has_never_answered_is_down(source):
     """The leader does not replicate to a member that was only added by its ID, but the quorum counts it."""
     source.rest = replace(INTERNALS, raft=replace(RAFT, members=("a", "b", "c", "zz")))
     assert shown(source)["stan_raft_peer_up"].values("peer") == {("a",): 1, ("c",): 0, ("zz",): 0}
+
+
+def test_mirrors_and_sources(source):
+    """A source has no lag until it has learnt the state of its stream."""
+    source.rest = INTERNALS
+    found = shown(source)
+    assert found["stan_jetstream_lag_messages"].values("channel", "direction") == {("a", "to"): 2, ("c", "from"): 5}
+    assert found["stan_jetstream_up"].values("channel") == {("a",): 1, ("b",): 0, ("c",): 1}
+    assert found["stan_jetstream_lost_messages_total"].values("stream") == {("A",): 0, ("B",): 0, ("C",): 3}
