@@ -56,7 +56,7 @@ def document(options: Options) -> Document:
         },
         "ft_group": options.ft_group or None,
         "partitioning": options.partitioning,
-        "jetstream": {"mirror": options.jetstream.mirror, "source": options.jetstream.source},
+        "jetstream": options.jetstream.model_dump(include={"mirror", "streams", "source", "refuse_publishes"}),
         "nats_servers": [address.parse(url).url for url in options.nats_urls],
         "listens": dict(_listen_addresses(options)),
         "store_limits": {
@@ -81,7 +81,9 @@ def text(found: Document) -> str:
         "cluster log": cluster.get("log_path"),
         "fault tolerance group": found["ft_group"],
         "channels mirrored in JetStream": ", ".join(found["jetstream"]["mirror"]),
+        "names of their streams": ", ".join(found["jetstream"]["streams"]),
         "channels with a stream as source": ", ".join(found["jetstream"]["source"]),
+        "publishes to channels with a source": "refused" if found["jetstream"]["refuse_publishes"] else "",
         "NATS server": ", ".join(found["nats_servers"]) or "embedded",
         **{f"address for {purpose}": _format_address(url) for purpose, url in found["listens"].items()},
         "max_channels": _format_limit("max_channels", limits["max_channels"]),

@@ -97,6 +97,8 @@ def evaluate(given: Mapping[str, FlagValue], environ: Mapping[str, str]) -> Eval
     _check_dead_letters(flags.get(DEAD_LETTERS_TARGET))
     files = read_files(str(flags.get(CONFIG_TARGET, "")), str(flags.get(STAN_CONFIG_TARGET, "")), environ)
     values = _merged(files, flags)
+    if files.misplaced and not values.by_target.get("nats_urls"):
+        raise OptionError(files.misplaced, option="jetstream")
     try:
         value_warnings += typed_values.check({target: values.by_target[target] for target in values.positions})
         found = _build_options(values, files, flags, given, environ)
@@ -154,6 +156,8 @@ def _build_options(
         *dead_letter_warnings.warnings(options.limits, is_partitioned=options.partitioning),
         *(file_options.warnings(file_fields, is_clustered=is_clustered) if options.store == "FILE" else ()),
         *(options.sql.warnings() if options.store == "SQL" else ()),
+        *((files.misplaced,) if files.misplaced and not options.jetstream.is_used else ()),
+        *options.jetstream.warnings(),
         *client_tls.warnings(),
         *encryption.warnings(),
         *secret_warnings,

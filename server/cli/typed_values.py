@@ -43,6 +43,7 @@ _FREE_FORM: Final = (
     DEAD_LETTERS_TARGET,
     "jetstream.mirror",
     "jetstream.source",
+    "jetstream.streams",
 )
 _SUSPICIOUS_VALUES: Final = {
     "it looks like a template's output for an unset value": re.compile(r"null|None|undefined|<nil>|<no value>"),
@@ -54,7 +55,7 @@ _SUSPICIOUS_VALUES: Final = {
 They only cause a warning, because existing servers may be running with them.
 """
 
-_URLS: Final = ("nats_urls", ROUTES_TARGET, LISTEN_TARGET)
+_URLS: Final = ("nats_urls", "jetstream.url", ROUTES_TARGET, LISTEN_TARGET)
 """The names of the settings whose values are URLs. The credentials, up to the last `@`, may contain any character."""
 
 

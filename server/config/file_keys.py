@@ -17,6 +17,8 @@ class KeyType(StrEnum):
     DURATION = "duration"
     """A duration, written as a string in the file."""
     STRINGS = "slice"
+    URLS = "URLs"
+    """A list of URLs, written in the file as an array of strings or as one string with commas between them."""
     DURATIONS = "slice of durations"
     """A list of durations, written as an array of strings in the file."""
     STORE = "store type"
@@ -25,7 +27,7 @@ class KeyType(StrEnum):
     @property
     def expected(self) -> str:
         """The Go name of the type that the parsed value must have before it is converted."""
-        if self is KeyType.DURATIONS:
+        if self in (KeyType.DURATIONS, KeyType.URLS):
             return KeyType.STRINGS
         return KeyType.STRING if self in (KeyType.DURATION, KeyType.STORE) else str(self)
 
@@ -67,8 +69,8 @@ _TYPES: Final = {
     FlagKind.DURATIONS: KeyType.DURATIONS,
     FlagKind.LIST: KeyType.STRINGS,
 }
-_TYPES_BY_TARGET: Final = {"store": KeyType.STORE, "nats_urls": KeyType.STRING}
-"""The keys that the original Go server reads differently from their flags."""
+_TYPES_BY_TARGET: Final = {"store": KeyType.STORE, "nats_urls": KeyType.STRING, "jetstream.url": KeyType.URLS}
+"""The keys whose type does not follow from the kind of their option."""
 
 _LISTED_FIRST: Final = {
     "": (

@@ -33,6 +33,8 @@ class FileSettings:
     nats: NatsSettings = field(default_factory=NatsSettings)
     warnings: list[str] = field(default_factory=list)
     """Warnings about encoding, syntax and whole files. `streaming` and `nats` hold their own warnings."""
+    misplaced: str = ""
+    """The message about a key of `streaming.jetstream` among the NATS settings, which nats-server would reject."""
     empty_file: str = ""
     """The path of the `-c` configuration file if it has no settings, otherwise an empty string.
 
@@ -65,8 +67,11 @@ def read_files(nats_file: str, streaming_file: str, environ: Mapping[str, str]) 
         settings.streaming = streaming_section.read(streaming_root)
         if streaming_root is not nats_root:
             settings.warnings += nats_section.unknown_keys(streaming_root)
+            if not settings.streaming.is_flat and (text := nats_section.misplaced_jetstream_key(streaming_root)):
+                settings.warnings.append(text)
     if nats_root is not None:
         settings.nats = nats_section.read(nats_root)
+        settings.misplaced = nats_section.misplaced_jetstream_key(nats_root)
     return settings
 
 

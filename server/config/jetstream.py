@@ -4,7 +4,9 @@ from typing import Self
 
 from pydantic import Field, field_validator, model_validator
 
-from .channel_limits import PATTERN_ALLOWED, is_literal, is_pattern
+from server.protocol.names import JETSTREAM_NAME_ALLOWED, is_channel, is_jetstream_name
+
+from .channel_limits import PATTERN_ALLOWED, ChannelLimits, EffectiveLimits, LimitRules, is_literal, is_pattern
 from .checks import Frozen, check_subject
 from .nats_urls import complete
 from .option_error import OptionError
@@ -15,9 +17,6 @@ REPLICAS_MAX = 5
 """Maximum number of replicas of a stream, a limit of NATS."""
 
 
-_INVALID_STREAM_CHARACTERS = set(" .*>/\\")
-
-
 class JetStreamOptions(Frozen):
     """The options of the `streaming.jetstream` section. Construction raises OptionError if a value is invalid."""
 
@@ -26,10 +25,17 @@ class JetStreamOptions(Frozen):
 
     Patterns do not match channels that are themselves filled from a stream.
     """
+    streams: tuple[str, ...] = default("jetstream.streams")
+    """The names that the user has chosen for the streams of mirrored channels, each written as `channel=STREAM`.
+
+    They are not part of `mirror`, because `channel=STREAM` is itself a valid channel name.
+    """
     source: tuple[str, ...] = default("jetstream.source")
     """The streams to copy into channels, each written as `channel=STREAM`."""
-    url: str = Field(default="", repr=False)
-    """URL of the NATS server with JetStream, including any credentials. Empty means this server's NATS server."""
+    refuse_publishes: bool = default("jetstream.refuse_publishes")
+    """Whether clients' publishes to a channel that has a source are refused, since they would not reach the stream."""
+    url: tuple[str, ...] = Field(default=(), repr=False)
+    """URLs of the NATS servers with JetStream, including any credentials. Empty means this server's NATS server."""
     credentials: str = default("jetstream.credentials")
     """Path of the NATS credentials file for JetStream, or empty to use this server's credentials."""
     prefix: str = default("jetstream.prefix")
@@ -40,8 +46,11 @@ class JetStreamOptions(Frozen):
 
     @field_validator("url", mode="after")
     @classmethod
-    def _complete_url(cls, url: str) -> str:
-        return complete((url,))[0] if url else ""
+    def _complete_urls(cls, urls: tuple[str, ...]) -> tuple[str, ...]:
+        try:
+            return complete(urls)
+        except OptionError as error:
+            raise OptionError(str(error), option="jetstream.url") from None
 
     @property
     def is_used(self) -> bool:
@@ -52,6 +61,44 @@ class JetStreamOptions(Frozen):
         """Return a mapping from each channel that is filled from a JetStream stream to the name of that stream."""
         return dict(entry.split("=", 1) for entry in self.source)
 
+    def stream_names(self) -> dict[str, str]:
+        """Return a mapping from each channel in `streams` to the name that the user has chosen for its stream."""
+        return dict(entry.rsplit("=", 1) for entry in self.streams)
+
+    def warnings(self) -> tuple[str, ...]:
+        """Return a warning for each setting that is valid but probably does not do what the user intends."""
+        found = [
+            f"Entry {quote(name)} of mirror is read as the name of one channel: to name a stream, use the key streams"
+            for name in self.mirror
+            if "=" in name
+        ]
+        if self.refuse_publishes and not self.source:
+            found.append("Option refuse_publishes has no effect, because no channel has a source")
+        return tuple(found)
+
+    def _check_streams(self) -> None:
+        rules = LimitRules(EffectiveLimits(0, 0, 0, 0, 0), dict.fromkeys(self.mirror, ChannelLimits(max_msgs=1)))
+        sources = self.sources()
+        channels: set[str] = set()
+        owners: dict[str, str] = {}
+        for entry in self.streams:
+            channel, _, stream = entry.rpartition("=")
+            if not is_channel(channel):
+                reason = 'expected a channel without wildcards and a stream, such as "orders=ORDERS"'
+            elif not _is_stream(stream):
+                reason = f"the name of a stream must be {JETSTREAM_NAME_ALLOWED}"
+            elif channel in channels:
+                reason = f"channel {quote(channel)} is listed twice"
+            elif stream in owners:
+                reason = f"channel {quote(owners[stream])} has the same stream, and channels cannot share one"
+            elif not (rules.limits_of(channel).max_msgs or channel in sources):
+                reason = f"channel {quote(channel)} is not mirrored: add it to mirror"
+            else:
+                channels.add(channel)
+                owners[stream] = channel
+                continue
+            raise OptionError(f"invalid entry {quote(entry)} in streams: {reason}", option="jetstream.streams")
+
     @model_validator(mode="after")
     def _validate(self) -> Self:
         for name in self.mirror:
@@ -61,11 +108,7 @@ class JetStreamOptions(Frozen):
                 )
         for entry in self.source:
             channel, _, stream = entry.partition("=")
-            if (
-                not (is_pattern(channel) and is_literal(channel) and stream)
-                or not stream.isprintable()
-                or set(stream) & _INVALID_STREAM_CHARACTERS
-            ):
+            if not (is_pattern(channel) and is_literal(channel) and _is_stream(stream)):
                 raise OptionError(
                     f'invalid source {quote(entry)}: expected a channel and a stream, such as "orders=ORDERS"',
                     option="jetstream.source",
@@ -76,6 +119,7 @@ class JetStreamOptions(Frozen):
                     "messages would be copied to and from JetStream in a loop",
                     option="jetstream.source",
                 )
+        self._check_streams()
         if not 1 <= self.replicas <= REPLICAS_MAX:
             raise OptionError(
                 f"replicas of a stream must be 1 to {REPLICAS_MAX}, got {self.replicas}", option="jetstream.replicas"
@@ -85,3 +129,7 @@ class JetStreamOptions(Frozen):
         if self.domain:
             check_subject(self.domain, "JetStream domain", "jetstream.domain")
         return self
+
+
+def _is_stream(name: str) -> bool:
+    return name.isprintable() and is_jetstream_name(name)

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from .file_keys import CLUSTER, KEYS, SECTIONS, STREAMING_NAME, TLS
+from .file_keys import CLUSTER, JETSTREAM, KEYS, SECTIONS, STREAMING_NAME, TLS
 from .grammar import ConfigBlock, ConfigValue, PlainValue, Variable, plain
 from .lexer import Position
 from .nats_adapted import adapted
@@ -82,6 +82,20 @@ def unknown_keys(root: ConfigBlock) -> list[str]:
         for name, node in root.entries.items()
         if name.lower() not in known and not node.is_referenced
     ]
+
+
+def misplaced_jetstream_key(root: ConfigBlock) -> str:
+    """Return a message if the top-level `jetstream` section, which configures NATS, has a key of this server's."""
+    ours = {name for key in JETSTREAM.keys for name in key.names} - {"domain"}
+    for section, node in root.entries.items():
+        if section.lower() in JETSTREAM.names and isinstance(block := node.value, ConfigBlock):
+            for name, value in block.entries.items():
+                if name.lower() in ours and not value.is_referenced:
+                    return (
+                        f"{block.key_positions[name]}: key {quote(name)} belongs in "
+                        "streaming { jetstream { ... } }: at the top level, jetstream configures the NATS server"
+                    )
+    return ""
 
 
 def _read_address(name: str, node: ConfigValue, own: Settings) -> None:

@@ -28,6 +28,7 @@ _AUTHORITY = re.compile(
     r"(?:\[(?P<ipv6>[^\s/?#@\[\]]+)\]|(?P<host>[^\s\x00-\x1f\x7f:/?#@\[\]]+))"
     r"(?::(?P<port>[0-9]{1,5}))?/?"
 )
+_COMMA_BEFORE_SCHEME = re.compile(r",(?=\s*[A-Za-z]+://)")
 _PORT = re.compile(r"-?[0-9:]*/?")
 
 ESCAPES: Final = "in credentials, / ? # [ ] and , must be escaped as %2F %3F %23 %5B %5D and %2C"
@@ -42,6 +43,16 @@ def complete(urls: tuple[str, ...]) -> tuple[str, ...]:
     if len(urls) == 1 and "@" not in urls[0]:
         return (_single(urls[0]),)
     return tuple(_listed(url) for url in urls)
+
+
+def split_urls(text: str) -> tuple[str, ...]:
+    """Split comma-separated URLs. A comma before an `@` belongs to the credentials, unless a scheme follows it."""
+    urls: list[str] = []
+    for part in _COMMA_BEFORE_SCHEME.split(text):
+        login, at, addresses = part.rpartition("@")
+        first, *others = addresses.split(",")
+        urls += (login + at + first, *others)
+    return tuple(filter(None, map(str.strip, urls)))
 
 
 def redact_url(url: str) -> str:

@@ -30,6 +30,7 @@ from .file_keys import (
 )
 from .grammar import ConfigBlock, ConfigValue
 from .lexer import BOOLEANS, Position
+from .nats_urls import split_urls
 from .option_error import OptionError
 from .option_table import CLUSTERED_TARGET
 from .units import DURATION_ALLOWED, parse_duration, parse_size, quote
@@ -187,16 +188,18 @@ def converted(key: Key, name: str, node: ConfigValue) -> object:
         return tuple(_duration(name, item) for item in value)
     if key.type is KeyType.STORE and str(value).upper() not in STORE_TYPES:  # even if a flag overrides it
         raise error_at(node.position, f"unknown store type: {value}", name)
-    if key.type is KeyType.STRINGS:
+    if key.type in (KeyType.STRINGS, KeyType.URLS):
         assert isinstance(value, tuple)
         return tuple(_strings(name, value))
     return value
 
 
-def _unquoted(wanted: KeyType, value: object) -> int | None:
-    """Parse a boolean or integer that was written in quotes. Return None unless `value` is one of type `wanted`."""
+def _unquoted(wanted: KeyType, value: object) -> int | tuple[str, ...] | None:
+    """Parse a boolean, an integer or URLs from a string. Return None unless `value` is one of type `wanted`."""
     if not isinstance(value, str):
         return None
+    if wanted is KeyType.URLS:
+        return split_urls(value)
     if wanted is KeyType.BOOL:
         return BOOLEANS.get(value.lower())
     if wanted is KeyType.INTEGER:

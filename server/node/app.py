@@ -195,7 +195,7 @@ class Server:
             dialling["security"] = jetstream_security(options)
             dialling["on_closed"] = lambda reason: logger.error("JetStream connection closed permanently: %s", reason)
         if options.jetstream.url:
-            dialling["servers"] = (options.jetstream.url,)
+            dialling["servers"] = options.jetstream.url
             dialling["follows_announced"] = True
         connection = JetStreamConnection(**dialling)
         self._stops.push_async_callback(connection.close)

@@ -14,6 +14,10 @@ SUBJECT_MAX_BYTES: Final = 1024
 """Maximum length of an inbox, in bytes. A NATS control line is limited to 4096 bytes and carries at most two subjects
 and two numbers."""
 
+JETSTREAM_NAME_ALLOWED: Final = f"1 to {NAME_MAX_BYTES} bytes without whitespace or any of . * > / \\"
+"""The rule that `is_jetstream_name` enforces, worded for error messages."""
+
+_JETSTREAM_REFUSED = re.compile(r"[ \t\r\n\f\0.*>/\\\ud800-\udfff]")
 _CLIENT_ID = re.compile(r"[A-Za-z0-9_-]+", re.ASCII)
 _CHANNEL_REFUSED = re.compile(r"[/*>\x00-\x20\x7f-\x9f\ud800-\udfff]|\s")
 _INBOX = re.compile(r"[^\s.*>\x00-\x20\x7f\ud800-\udfff]+(?:\.[^\s.*>\x00-\x20\x7f\ud800-\udfff]+)*")
@@ -40,6 +44,11 @@ def is_channel(name: str) -> bool:
 def is_inbox(subject: str) -> bool:
     """Return whether `subject` can be published to: it has no whitespace, wildcard or empty token (B41, B85)."""
     return _INBOX.fullmatch(subject) is not None and len(subject.encode()) <= SUBJECT_MAX_BYTES
+
+
+def is_jetstream_name(name: str) -> bool:
+    """Return whether JetStream accepts `name` for a stream or consumer."""
+    return _JETSTREAM_REFUSED.search(name) is None and 0 < len(name.encode()) <= NAME_MAX_BYTES
 
 
 def fits(name: str) -> bool:

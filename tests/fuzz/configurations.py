@@ -67,6 +67,7 @@ _BY_TYPE: Final[Mapping[KeyType, Schema]] = {
     KeyType.INTEGER: "10",
     KeyType.DURATION: '"1s"',
     KeyType.STRINGS: ["a"],
+    KeyType.URLS: ['"nats://127.0.0.1:7"'],
     KeyType.DURATIONS: ['"1s"'],
     KeyType.STORE: "file",
 }

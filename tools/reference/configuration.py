@@ -110,6 +110,7 @@ _TYPES: Final[Mapping[KeyType, str]] = {
     KeyType.DURATION: "duration",
     KeyType.DURATIONS: "array of durations",
     KeyType.STRINGS: "array of strings",
+    KeyType.URLS: "array of strings, or one string with commas",
     KeyType.STORE: "string",
 }
 

@@ -4,12 +4,10 @@ import hashlib
 import re
 from typing import Final
 
-NAME_MAX_BYTES: Final = 255
-"""JetStream's limit for the name of a stream or consumer."""
+from server.protocol.names import JETSTREAM_NAME_ALLOWED, is_jetstream_name
 
-NAME_ALLOWED: Final = f"1 to {NAME_MAX_BYTES} bytes without whitespace or any of . * > / \\"
+NAME_ALLOWED: Final = JETSTREAM_NAME_ALLOWED
 
-_ILLEGAL: Final = re.compile(r"[ \t\r\n\f\0.*>/\\]")
 _UNUSUAL: Final = re.compile(r"[^A-Za-z0-9_]+")
 
 _READABLE_MAX: Final = 64
@@ -18,7 +16,7 @@ _DIGEST_DIGITS: Final = 10
 
 def is_legal(name: str) -> bool:
     """Return whether JetStream accepts `name` for a stream or consumer."""
-    return 0 < len(name.encode()) <= NAME_MAX_BYTES and _ILLEGAL.search(name) is None
+    return is_jetstream_name(name)
 
 
 def candidates(name: str, *qualifiers: str) -> tuple[str, ...]:

@@ -54,7 +54,7 @@ def test_a_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         "cluster": {"group": None, "node_id": "a", "peers": ("b", "c"), "log_path": "/log"},
         "ft_group": None,
         "partitioning": False,
-        "jetstream": {"mirror": ("a.>",), "source": ()},
+        "jetstream": {"mirror": ("a.>",), "streams": (), "source": (), "refuse_publishes": False},
         "nats_servers": [],
         "listens": {
             "clients": "nats://127.0.0.1:-1",

@@ -1,8 +1,12 @@
 """Options of mirrors in JetStream."""
 
+from pathlib import Path
+
 import pytest
 
+from server.cli.evaluate import evaluate
 from server.config.jetstream import JetStreamOptions
+from server.config.model import Evaluation
 from server.config.option_error import OptionError
 
 
@@ -16,6 +20,12 @@ from server.config.option_error import OptionError
             {"mirror": ("orders.>", "orders.eu"), "source": ("orders.eu=X",)},
             'channel "orders.eu" cannot be mirrored and have a source',
         ),
+        ({"mirror": (">",), "streams": ("orders",)}, "expected a channel without wildcards and a stream"),
+        ({"mirror": (">",), "streams": ("a.*=A",)}, "expected a channel without wildcards and a stream"),
+        ({"mirror": (">",), "streams": ("a=A B",)}, '"a=A B" in streams: the name of a stream must be 1 to 255 bytes'),
+        ({"mirror": (">",), "streams": ("a=A", "a=B")}, 'channel "a" is listed twice'),
+        ({"mirror": (">",), "streams": ("a=A", "b=A")}, 'channel "a" has the same stream'),
+        ({"mirror": ("a.*",), "streams": ("a=A",)}, 'channel "a" is not mirrored'),
         ({"replicas": 0}, "replicas of a stream must be 1 to 5, got 0"),
         ({"replicas": 6}, "replicas of a stream must be 1 to 5, got 6"),
         ({"prefix": "a b."}, "invalid mirror prefix"),
@@ -27,3 +37,51 @@ def test_refusals(fields: dict[str, object], text: str) -> None:
     with pytest.raises(OptionError) as caught:
         JetStreamOptions.model_validate(fields)
     assert text in str(caught.value)
+
+
+def evaluated(directory: Path, text: str, flag: str = "c", **flags: tuple[str, ...]) -> Evaluation:
+    (directory / "stan.conf").write_text(text)
+    return evaluate({flag: str(directory / "stan.conf"), **flags}, {})
+
+
+def test_stream_names(tmp_path: Path) -> None:
+    """O755: an equals sign in `mirror` stays part of the channel's name."""
+    found = evaluated(tmp_path, 'streaming { jetstream { mirror: ["a=b", "c.>"], streams: ["a=b=A", "c.d=D"] } }')
+    assert found.options.jetstream.mirror == ("a=b", "c.>")
+    assert found.options.jetstream.stream_names() == {"a=b": "A", "c.d": "D"}
+    assert ['Entry "a=b" of mirror' in warning for warning in found.warnings] == [True]
+
+
+@pytest.mark.parametrize(
+    ("written", "urls"),
+    [
+        ('""', ()),
+        ('"nats://u:hush,1@a:1"', ("nats://u:hush,1@a:1",)),
+        ('"nats://u:hush@a:1, tls://u:hush,1@b,c"', ("nats://u:hush@a:1", "tls://u:hush,1@b:4222", "nats://c:4222")),
+        ('["nats://u:hush@a:1", "b"]', ("nats://u:hush@a:1", "nats://b:4222")),
+    ],
+)
+def test_urls(tmp_path: Path, written: str, urls: tuple[str, ...]) -> None:
+    """O755: a comma in a password does not separate URLs."""
+    found = evaluated(tmp_path, f"streaming {{ jetstream {{ url: {written} }} }}")
+    assert found.options.jetstream.url == urls
+    assert "hush" not in repr(found)
+
+
+@pytest.mark.parametrize("written", ['["nats://a:1", "nats://u:hush/@b"]', '"nats://a:1,nats://u:hush@b\u200b"'])
+def test_a_malformed_url_is_shown_without_its_password(tmp_path: Path, written: str) -> None:
+    with pytest.raises(OptionError, match=r"stan\.conf:1:") as caught:
+        evaluated(tmp_path, f"streaming {{ jetstream {{ url: {written} }} }}")
+    assert "hush" not in str(caught.value)
+
+
+@pytest.mark.parametrize("flag", ["c", "sc"])
+def test_section_outside_streaming(tmp_path: Path, flag: str) -> None:
+    """O756: with an external NATS server, a file without `streaming` is not ambiguous."""
+    text, external = "jetstream { domain: hub, mirror: [a] }\n", ("nats://127.0.0.1:7",)
+    for rest in ("", "streaming {}"):
+        with pytest.raises(OptionError, match=r'stan\.conf:1:\d+: key "mirror" belongs in streaming \{ jetstream'):
+            evaluated(tmp_path, text + rest, flag)
+    flat = evaluated(tmp_path, text, flag, ns=external)
+    assert (flat.options.jetstream.mirror, flat.warnings) == (("a",), ())
+    assert "belongs in streaming" in evaluated(tmp_path, text + "streaming {}", flag, ns=external).warnings[0]

@@ -14,6 +14,7 @@ SAMPLES = {
     KeyType.DURATION: ('"1h30m"', 5_400_000_000_000),
     KeyType.STRINGS: ("[a, 'b', \"c\",]", ("a", "b", "c")),
     KeyType.DURATIONS: ('["1s", "1m"]', (1_000_000_000, 60_000_000_000)),
+    KeyType.URLS: ('"a, b"', ("a", "b")),
     KeyType.STORE: ("file", "file"),
 }
 """A value of each type, and what it means."""
@@ -27,6 +28,7 @@ WRONG = {
     KeyType.INTEGER: ("1.5", "float64"),
     KeyType.DURATION: ("1m", "int64"),  # one million (O136)
     KeyType.STRINGS: ("{}", "map"),
+    KeyType.URLS: ("7", "int64"),
     KeyType.DURATIONS: ('"1s"', "string"),
 }
 
