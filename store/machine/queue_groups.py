@@ -47,7 +47,7 @@ def assign_slot(state: State, group: Group, member: Subscription) -> None:
     group.free_slot = member.slot + 1
     if not group.members:
         group.holders.assign_all(member.slot)
-        group.last_member = FormerMember()
+        group.last_member, group.peak_in_flight = FormerMember(), 0
         state.changes.groups.add(group.group_id)
         state.changes.group_progress.add(group.group_id)
 
@@ -60,6 +60,10 @@ def leave(state: State, group: Group, leaving: Sequence[Subscription], *, is_uns
     """
     slots = [member.slot for member in leaving]
     group.free_slot = min(group.free_slot, *slots)
+    if group.durable_name and len(group.members) > 1 and group.max_in_flight > group.peak_in_flight:
+        group.peak_in_flight = group.max_in_flight
+        state.changes.counts.add(group.group_id)
+    group.max_in_flight -= sum(member.max_in_flight for member in leaving)
     if len(slots) < len(group.members):
         _remove_and_redistribute(state, group, slots)
         return

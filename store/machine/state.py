@@ -192,6 +192,13 @@ class Group:
     """The number of messages that limits removed before they were acknowledged."""
     tallies: Tallies = field(default_factory=Tallies)
     """How often each unacknowledged message was delivered, from `GroupProgress.tallies`."""
+    peak_in_flight: int = 0
+    """The highest `max_in_flight` at which one of several members left a durable queue group since it came online.
+
+    Workers stop one after the other, so this is all that remains of their parallelism. 0 if none is recorded.
+    """
+    max_in_flight: int = 0
+    """The sum of the members' `max_in_flight`. Not persisted."""
     members: dict[int, Subscription] = field(default_factory=dict)
     """The queue members, keyed by slot (their identifying number), in the order they joined. Not persisted."""
     free_slot: int = field(default=1, compare=False)
@@ -261,9 +268,7 @@ class Changes:
     groups: set[int] = field(default_factory=set)
     group_progress: set[int] = field(default_factory=set)
     counts: set[int] = field(default_factory=set)
-    """The IDs of the subscriptions and queue groups whose `lost` or `tallies` counters have changed.
-
-    These count the messages that limits removed unacknowledged, and the deliveries of each unacknowledged message.
+    """The IDs of the subscriptions and queue groups whose `lost`, `tallies` or `peak_in_flight` have changed.
 
     A queue group shares its ID with the subscription that created it. Such an ID refers to the queue group.
     """
@@ -357,9 +362,10 @@ class State:
         self.subscriptions[number] = subscription
         channel.subscription_ids[number] = None
         if subscription.queue_group:
-            members = self.groups[subscription.group_id].members
-            channel.offline_groups -= not members
-            members[subscription.slot] = subscription
+            group = self.groups[subscription.group_id]
+            channel.offline_groups -= not group.members
+            group.members[subscription.slot] = subscription
+            group.max_in_flight += subscription.max_in_flight
         elif subscription.durable_name:
             self.durables[subscription.client_id, channel.channel_id, subscription.durable_name] = subscription
         if subscription.is_online:

@@ -58,7 +58,7 @@ class Subscription(_message.Message):
     def __init__(self, channel_id: _Optional[int] = ..., client_id: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., durable_name: _Optional[str] = ..., queue_group: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ..., is_online: _Optional[bool] = ..., suspect_to: _Optional[int] = ..., group_id: _Optional[int] = ..., slot: _Optional[int] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ..., offline_since_ns: _Optional[int] = ...) -> None: ...
 
 class Group(_message.Message):
-    __slots__ = ("channel_id", "durable_name", "name", "suspect_to", "last_member", "tallies", "lost")
+    __slots__ = ("channel_id", "durable_name", "name", "suspect_to", "last_member", "tallies", "lost", "peak_in_flight")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     DURABLE_NAME_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -66,6 +66,7 @@ class Group(_message.Message):
     LAST_MEMBER_FIELD_NUMBER: _ClassVar[int]
     TALLIES_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
+    PEAK_IN_FLIGHT_FIELD_NUMBER: _ClassVar[int]
     channel_id: int
     durable_name: str
     name: str
@@ -73,7 +74,8 @@ class Group(_message.Message):
     last_member: FormerMember
     tallies: bytes
     lost: int
-    def __init__(self, channel_id: _Optional[int] = ..., durable_name: _Optional[str] = ..., name: _Optional[str] = ..., suspect_to: _Optional[int] = ..., last_member: _Optional[_Union[FormerMember, _Mapping]] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ...) -> None: ...
+    peak_in_flight: int
+    def __init__(self, channel_id: _Optional[int] = ..., durable_name: _Optional[str] = ..., name: _Optional[str] = ..., suspect_to: _Optional[int] = ..., last_member: _Optional[_Union[FormerMember, _Mapping]] = ..., tallies: _Optional[bytes] = ..., lost: _Optional[int] = ..., peak_in_flight: _Optional[int] = ...) -> None: ...
 
 class FormerMember(_message.Message):
     __slots__ = ("client_id", "inbox", "ack_inbox", "max_in_flight", "ack_wait_s", "offline_since_ns")

@@ -22,6 +22,7 @@ LOST_ROW: Final = 1
 """The row number, in the SubsPending table, of a subscription's count of lost messages.
 
 These are the messages that channel limits removed before they were acknowledged. The count is in the `lastsent` column.
+The `pending` column, which releases before 0.4.0 ignore, holds a queue group's `peak_in_flight` in decimal digits.
 """
 
 FIRST_PAGE_ROW: Final = 2
@@ -58,6 +59,8 @@ class CountRows:
             for row, (lost, page) in written.items():
                 if row == LOST_ROW:
                     owner.lost = lost
+                    if isinstance(owner, Group):
+                        owner.peak_in_flight = int(page or 0)
                 else:
                     owner.tallies.decode_page(row - FIRST_PAGE_ROW, page or b"")
 
@@ -65,7 +68,7 @@ class CountRows:
         """Add to `changes` the row changes for the subscriptions and queue groups with the IDs `numbers`."""
         for number in numbers:
             owner, written = _owner(state, number), self._written.pop(number, {})
-            wanted = _rows(owner) if owner is not None and (owner.lost or owner.tallies) else {}
+            wanted = {} if owner is None else _rows(owner)
             if wanted:
                 self._written[number] = wanted
             if wanted == written:
@@ -89,6 +92,7 @@ def _owner(state: State, number: int) -> Subscription | Group | None:
 
 def _rows(owner: Subscription | Group) -> Rows:
     rows: Rows = {FIRST_PAGE_ROW + number: (0, owner.tallies.encode_page(number)) for number in owner.tallies}
-    if owner.lost:
-        rows[LOST_ROW] = owner.lost, None
+    peak = owner.peak_in_flight if isinstance(owner, Group) else 0
+    if owner.lost or peak:
+        rows[LOST_ROW] = owner.lost, b"%d" % peak if peak else None
     return rows

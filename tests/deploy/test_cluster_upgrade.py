@@ -117,7 +117,7 @@ def known_to_both(store: Store) -> str:
     for channel in store.state.channels_by_id.values():
         channel.limits = replace(channel.limits, by_leader=None)
     for group in store.state.groups.values():
-        group.last_member = FormerMember()
+        group.last_member, group.peak_in_flight = FormerMember(), 0
     for subscription in store.state.subscriptions.values():
         subscription.offline_since_ns = 0
     for record in (*store.state.subscriptions.values(), *store.state.groups.values()):

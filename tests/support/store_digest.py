@@ -82,5 +82,5 @@ def _group(group: Group) -> tuple[object, ...]:
         (group.holders.floor, group.holders.encode(), group.suspect_to),
         [(slot, member.subscription_id) for slot, member in group.members.items()],
         asdict(group.last_member),
-        (group.lost, group.tallies.encode()),
+        (group.lost, group.tallies.encode(), group.peak_in_flight, group.max_in_flight),
     )

@@ -4,7 +4,15 @@ from array import array
 
 import pytest
 
-from store.entries.operations import AdoptChannel, GroupProgress, Limits, Progress, ReceiveChannel, Unsubscribe
+from store.entries.operations import (
+    AdoptChannel,
+    CloseSubscription,
+    GroupProgress,
+    Limits,
+    Progress,
+    ReceiveChannel,
+    Unsubscribe,
+)
 from store.entries.tallies import PAGE
 from store.machine import channel_moves
 from store.machine.state import Changes, Refusal
@@ -99,6 +107,18 @@ def test_counts_survive_a_restart(driver, group, tmp_path):
             store.apply([log_entry(index, [change])])
         with opened(place) as (store, _):
             assert counts(store.state) == expected
+
+
+@pytest.mark.parametrize("driver", ["lmdb", *DRIVERS])
+def test_parallelism_survives_a_restart(driver, tmp_path):
+    """O743: the server may restart while the workers are stopped one by one."""
+    place = tmp_path if driver == "lmdb" else Tables(driver, created(driver))
+    members = [subscribe(number, durable="d", queue_group="g") for number in (1, 2)]
+    for index, operations in enumerate(([*SETUP, *members], [CloseSubscription(1)], [CloseSubscription(2)]), 1):
+        with opened(place) as (store, _):
+            store.apply([log_entry(index, operations)])
+    with opened(place) as (store, _):
+        assert store.state.groups[1].peak_in_flight == sum(one.max_in_flight for one in members)
 
 
 @both_kinds

@@ -259,3 +259,14 @@ def test_a_group_that_is_offline_knows_who_left_last(machine, end):
     assert group.last_member == FormerMember("me", "in2", "ack.2.in2", 10, 30, START_NS)
     machine.apply(member(3, durable="d", client_id="you"))
     assert group.last_member == FormerMember()
+
+
+@pytest.mark.parametrize("end", [[CloseSubscription(number) for number in (1, 2, 3)], [CloseClient("me")]])
+def test_an_offline_group_knows_its_parallelism(machine, end):
+    """O743: the sum of its members' MaxInflight, until it comes online again."""
+    machine.apply(*(member(number, durable="d") for number in (1, 2, 3)))
+    group = machine.state.groups[1]
+    machine.apply(*end)
+    assert (group.peak_in_flight, group.max_in_flight) == (30, 0)
+    machine.apply(member(4, durable="d", client_id="you"), CloseSubscription(4))
+    assert group.peak_in_flight == 0
