@@ -46,8 +46,11 @@ class Release:
 
 OURS = Release(COMMIT)
 
+ANNOUNCED_LEVELS = {"e85ccaf": 3}
+"""The feature level of each earlier release that announces one."""
 
-@pytest.fixture(scope="module", params=["5f9db2a", "1a748bf"])
+
+@pytest.fixture(scope="module", params=["5f9db2a", "1a748bf", "e85ccaf"])
 def former(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     """An earlier release, from the history of this checkout."""
     commit = request.param
@@ -126,6 +129,7 @@ def known_to_both(store: Store) -> str:
     return digest(store)
 
 
+@pytest.mark.parametrize("former", ["1a748bf", "e85ccaf"], indirect=True)  # slow; the next test covers all releases
 def test_node_by_node(former: Release, tmp_path: Path) -> None:
     """Upgrade and downgrade: no acked message is lost, order is preserved, and duplicates are flagged.
 
@@ -168,7 +172,7 @@ def test_former_nodes_follow_what_operators_change(former: Release, tmp_path: Pa
         ours.options += ("-allow_data_requests",)
         start(nodes, ours, OURS)
         start(nodes, let_lead(nodes, ours, steady), former)
-        assert levels(ours) == (1, 0)
+        assert levels(ours) == (ANNOUNCED_LEVELS.get(former.commit, 1), 0)
         asyncio.run(bury(nodes, DeadLetter("orders", 1, "d"), DeadLetter("new", 2, "d")))
         for change in (
             ("messages", "copy", "orders", "copies"),

@@ -3,7 +3,7 @@
 `<commit>/*.tar.xz` holds the files that servers of that release left when they were killed after the same workload.
 `expected.json` describes the workload: the stored sequences (`orders`: the last one, `odd`: sizes, `limited`: first and
 last), the sequences that the durable `billing` and the queue group `crew` acknowledged, and the messages that the queue
-members received first.
+members received first. The `jetstream` archives have a workload of their own, which `test_jetstream` describes.
 """
 
 import asyncio
@@ -17,19 +17,22 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.cluster_steps import end_alike
+from tests.releases.streams import numbered, publish_to_stream, pull, read_stream, request
 from tests.support.admin_process import stan_admin
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import page
 from tests.support.raw_client import RawClient, RawSubscription
+from tests.support.raw_nats import RawNats
 from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import ThreeNodes, bad_lines
+from tests.support.three_nodes import BAD_LINE, ThreeNodes, bad_lines
 
 HERE = Path(__file__).parent
 EXPECTED = json.loads((HERE / "expected.json").read_text())
-KEYS = {"5f9db2a": "released", "1a748bf": "released-key"}
+KEYS = {"5f9db2a": "released", "1a748bf": "released-key", "e85ccaf": "released-key"}
 """The encryption key of each release's data."""
 
 each_release = pytest.mark.parametrize("release", KEYS)
+since_second_release = pytest.mark.parametrize("release", list(KEYS)[1:])
 
 DEADLINE_S = 60.0
 
@@ -136,9 +139,10 @@ async def test_cluster(release: str, options: Sequence[str], tmp_path: Path) -> 
 
 
 @pytest.mark.asyncio
-async def test_operated(tmp_path: Path) -> None:
+@since_second_release
+async def test_operated(release: str, tmp_path: Path) -> None:
     """A single node after a purge, a delete and dead letters, with a JetStream mirror."""
-    folder = extracted("1a748bf", "operated", tmp_path)
+    folder = extracted(release, "operated", tmp_path)
     with ServerProcess(
         directory=folder / "store", options=("-sc", str(folder / "stan.conf")), monitoring=True
     ) as server:
@@ -151,9 +155,10 @@ async def test_operated(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_groups(tmp_path: Path) -> None:
+@since_second_release
+async def test_groups(release: str, tmp_path: Path) -> None:
     """Two cluster groups, after `orders` has moved from the first to the second."""
-    folder = extracted("1a748bf", "groups", tmp_path)
+    folder = extracted(release, "groups", tmp_path)
 
     def node(name: str) -> ServerProcess:
         cluster = ("-clustered", "-cluster_node_id", name, "-cluster_log_path", str(folder / f"{name}-raft"))
@@ -164,3 +169,39 @@ async def test_groups(tmp_path: Path) -> None:
         await check_served(nats.url)
         assert page(f"{second.monitoring_url}/streaming/channelsz")["names"] == ["orders"]
         assert "orders" not in page(f"{first.monitoring_url}/streaming/channelsz")["names"]
+
+
+@pytest.mark.asyncio
+@since_second_release
+async def test_jetstream(release: str, tmp_path: Path) -> None:
+    """A mirror and two sources resume where the release stopped, and a consumer that it created keeps its position.
+
+    Each of them has 300 messages on the side that it reads:
+
+    - `orders.eu` is mirrored up to message 100. `move-durable` has replaced its durable `billing`.
+    - `feed` has 200 messages of the stream `events`, whose sequences start at 1001.
+    - `turned` was mirrored up to message 100. Its stream then became its source, which has copied 100 more.
+    """
+    folder = extracted(release, "jetstream", tmp_path)
+    sources = {"feed": "events", "turned": "turned"}
+    options = ("-sc", str(folder / "stan.conf"))
+    with ServerProcess(directory=folder / "store", options=options, monitoring=True) as server:
+        for last in (301, 302):
+            if last > 301:
+                server.restart()
+            async with await RawClient.connect(server.url, f"reader-{last}") as client:
+                expected = list(enumerate(map(numbered, range(1, last + 1)), 1))
+                for channel, subject in sources.items():
+                    await publish_to_stream(client.nats, subject, numbered(last))
+                    reader = await client.subscribe(channel, start=pb.First)
+                    await reader.wait_count(last, timeout_s=DEADLINE_S)
+                    assert [(one.sequence, one.data) for one in reader.received] == expected
+                assert (await client.publish("orders.eu", numbered(last))).error == ""
+                assert await read_stream(client.nats, "orders-eu", numbered(last)) == expected
+        async with await RawNats.connect(server.url) as nats:
+            received = {seq for seq, _ in await pull(nats, "orders-eu.billing", numbered(last))}
+            consumer = await request(nats, "CONSUMER.INFO.orders-eu.billing")
+        unacknowledged = set(range(1, last + 1)) - set(EXPECTED["billing_acked"])
+        assert set(range(101, last + 1)) <= received <= unacknowledged  # the others return when their ack wait ends
+        assert consumer["num_ack_pending"] == len(unacknowledged)
+        assert [line for line in server.log.splitlines() if "STREAM:" in line and BAD_LINE.search(line)] == []
