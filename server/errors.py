@@ -51,6 +51,17 @@ class RequestError(ServerError):
         self.wire_text, self.field, self.value = wire_text, field, value
 
 
+class SubjectError(RequestError):
+    """A subject cannot be sent to NATS. `max_bytes` is the room that the protocol line has for it."""
+
+    def __init__(self, subject: bytes, max_bytes: int) -> None:
+        shown = repr(subject[:LINE_SHOWN_MAX].decode(errors="replace"))
+        more = f"... ({len(subject)} bytes)" if len(subject) > LINE_SHOWN_MAX else ""
+        allowed = f"1 to {max(max_bytes, 1)} bytes without spaces, tabs or line breaks"
+        super().__init__(f"invalid NATS subject {shown}{more}: it must be {allowed}", field="subject", value=subject)
+        self.args = (self.wire_text,)
+
+
 class ProtocolError(ServerError):
     """The NATS server sent a `line` that violates the NATS protocol. Only the start of the line is kept."""
 

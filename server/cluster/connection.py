@@ -10,6 +10,7 @@ from typing import Final, Unpack
 from server.cluster.subjects import RaftSubjects
 from server.config.cluster import PAYLOAD_RESERVE_BYTES
 from server.nats.connection import ConnectOptions
+from server.nats.lines import pub_head_or_log
 from server.nats.link import Link, new_inbox
 
 FLUSH_BYTES: Final = 1024 * 1024
@@ -60,7 +61,9 @@ class RaftConnection(Link):
         """Buffer a payload, the concatenation of `parts`, for a node. It is sent by the next `flush`."""
         line = self._lines.get(node_id)
         if line is None:
-            line = self._lines[node_id] = b"PUB %b " % self.subjects.node(node_id).encode()
+            line = self._lines[node_id] = pub_head_or_log(self.subjects.node(node_id))
+        if not line:
+            return
         size = sum(map(len, parts))
         self._parts += (line, b"%d\r\n" % size, *parts, b"\r\n")
         self._bytes += size

@@ -5,6 +5,8 @@ from typing import Final
 
 from pydantic import BaseModel, ConfigDict
 
+from server.protocol.names import SUBJECT_MAX_BYTES
+
 from .option_error import OptionError
 from .units import quote
 
@@ -25,9 +27,10 @@ class Frozen(BaseModel):
 
 def check_subject(name: str, kind: str, option: str) -> None:
     """Raise OptionError unless `name` can be part of a NATS subject: no spaces, wildcards or empty tokens (B67)."""
-    if is_utf8(name) and _SUBJECT.fullmatch(name) is not None:
-        return
-    raise OptionError(f"invalid {kind} {quote(name)}: it must be {SUBJECT_ALLOWED}", option=option)
+    if not is_utf8(name) or _SUBJECT.fullmatch(name) is None:
+        raise OptionError(f"invalid {kind} {quote(name)}: it must be {SUBJECT_ALLOWED}", option=option)
+    if (size := len(name.encode())) > SUBJECT_MAX_BYTES:
+        raise OptionError(f"{kind} is too long: it has {size} bytes, at most {SUBJECT_MAX_BYTES} fit", option=option)
 
 
 def is_utf8(text: str) -> bool:

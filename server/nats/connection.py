@@ -24,6 +24,7 @@ from server.runtime.logs.output import RateLimit
 from . import control
 from .address import Address, candidates, discovered, parse
 from .dial import NO_SERVERS, DialError, DialResult, Security, dial
+from .lines import frame, pub_head, sub_line
 from .wire import Wire
 
 RECONNECT_WAIT_S: Final = 0.25
@@ -238,13 +239,13 @@ class NatsConnection:
     def subscribe(self, subject: str) -> int:
         """Subscribe now and after every reconnect. Return the subscription ID that appears in MSG lines.
 
-        This does not wait. The subscription is in effect on the NATS server once a later `barrier` returns.
+        This does not wait. The subscription is in effect on the NATS server once a later `barrier` returns. Raises
+        SubjectError.
         """
-        assert subject, "a subscription needs a subject"
-        assert not any(char.isspace() for char in subject), subject
+        line = sub_line(subject, self._last_sid + 1)
         self._last_sid += 1
         self._subscriptions[self._last_sid] = subject
-        self.write((_sub_line(subject, self._last_sid),))
+        self.write((line,))
         return self._last_sid
 
     def unsubscribe(self, sid: int) -> None:
@@ -504,16 +505,12 @@ class NatsConnection:
 
         The check is an empty message to a sample reply subject. The NATS server returns an error if that is denied.
         """
-        lines = [_sub_line(subject, sid) for sid, subject in subscriptions]
+        lines = [sub_line(subject, sid) for sid, subject in subscriptions]
         if self._answers_on:
-            lines.append(b"PUB %b 0\r\n\r\n" % self._answers_on.encode())
+            lines.append(frame(pub_head(self._answers_on), b""))
         self.write(lines)
 
 
 def _without_inbox(refusal: str) -> str:
     """Cut an error message off at the inbox subject, which differs for each request, so that repeats compare equal."""
     return refusal.partition("_INBOX.")[0]
-
-
-def _sub_line(subject: str, sid: int) -> bytes:
-    return b"SUB %b %d\r\n" % (subject.encode(), sid)

@@ -11,6 +11,7 @@ from itertools import zip_longest
 
 from .connection import NatsConnection
 from .dial import Security
+from .lines import frame, pub_head, pub_head_or_log
 from .reader import Reader, Received
 
 OnRead = Callable[[Received], None]
@@ -91,7 +92,7 @@ class Link:
     def listen_to_reads(self, subject: str, handler: OnRead) -> int:
         """Subscribe to `subject` and call `handler` once per socket read with its messages.
 
-        Return the subscription ID.
+        Return the subscription ID. Raises SubjectError.
         """
         sid = self.connection.subscribe(subject)
         self._handlers[sid] = handler
@@ -110,11 +111,9 @@ class Link:
         return True
 
     def publish(self, subject: str | bytes, payload: bytes, reply: str = "") -> bool:
-        """Publish one message. Return False if nothing was sent, because `subject` is empty or `write` failed."""
-        target = subject.encode() if isinstance(subject, str) else subject
-        return bool(target) and self.write(
-            (b"PUB %b %b %d\r\n%b\r\n" % (target, reply.encode(), len(payload), payload),)
-        )
+        """Publish one message. Return False if nothing was sent: a subject is empty or invalid, or `write` failed."""
+        head = pub_head_or_log(subject, reply)
+        return bool(head) and self.write((frame(head, payload),))
 
     async def request(self, subject: str, payload: bytes, timeout_s: float) -> bytes | None:
         """Send a request and return the first reply, or None after a timeout or if there are no responders."""
@@ -127,7 +126,8 @@ class Link:
         """Send a request and return the first reply.
 
         Raises NoRespondersError after a 503, and TimeoutError after `timeout_s`. A timeout does not show that a
-        responder exists: a wildcard subscriber suppresses the 503, and NATS before 2.2 sends none.
+        responder exists: a wildcard subscriber suppresses the 503, and NATS before 2.2 sends none. Raises SubjectError
+        if `subject` is invalid.
         """
         response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
 
@@ -144,7 +144,7 @@ class Link:
         self._pending_replies.add(response)
         try:
             async with asyncio.timeout(timeout_s):
-                self.publish(subject, payload, inbox)
+                self.write((frame(pub_head(subject, inbox), payload),))
                 return await response
         finally:
             self._pending_replies.discard(response)
@@ -156,7 +156,7 @@ class Link:
         inbox = new_inbox()
         sid = self.listen_to_reads(inbox, replies.append)
         try:
-            self.publish(subject, b"", inbox)
+            self.write((frame(pub_head(subject, inbox), b""),))
             await self.connection.barrier()  # the 503 precedes the PONG
         finally:
             self.unsubscribe(sid)

@@ -28,6 +28,7 @@ from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
 from . import control
 from .address import Address, Login
 from .handshake import STEP_TIMEOUT_S, connect_line
+from .lines import frame, pub_head, sub_line
 from .reader import Reader, Received
 
 if TYPE_CHECKING:
@@ -140,9 +141,7 @@ class Lobby(asyncio.Protocol):
         subscription for connect requests, which would otherwise count as a responder.
         """
         self._reply = asyncio.get_running_loop().create_future()
-        inbox = self._inbox.encode()
-        self._write(b"SUB %b %d\r\n" % (inbox, _REPLIES_SID))
-        self._write(b"PUB %b %b %d\r\n%b\r\n" % (subject.encode(), inbox, len(payload), payload))
+        self._write(sub_line(self._inbox, _REPLIES_SID) + frame(pub_head(subject, self._inbox), payload))
         await asyncio.wait((self._reply,), timeout=timeout_s)
         return self._reply.result() if self._reply.done() else None
 
@@ -246,7 +245,7 @@ class Lobby(asyncio.Protocol):
         self._write(self._greeting(connect_line(address.login or security.login, key, info, self._options)))
 
     def _greeting(self, connect: bytes) -> bytes:
-        lines = (b"SUB %b %d\r\n" % (subject.encode(), sid) for sid, subject in self._subjects.items())
+        lines = (sub_line(subject, sid) for sid, subject in self._subjects.items())
         return b"".join((connect, *lines, b"PING\r\n"))
 
     async def _unsubscribe(self, sid: int) -> None:

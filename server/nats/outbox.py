@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from typing import Final
 
+from .lines import pub_head_or_log
+
 _LENGTHS: Final[list[bytes]] = [b"%d\r\n" % i for i in range(4096)]
 
 
@@ -22,15 +24,10 @@ class Outbox:
         self.parts: list[bytes] = []
 
     def send(self, subject: str | bytes, payload: bytes, reply: bytes = b"") -> None:
-        """Queue a message. Do nothing if `subject` is empty, as for a request without a reply subject (B18)."""
-        if not subject:
-            return
-        target = subject.encode() if isinstance(subject, str) else subject
-        head = (
-            b"PUB %b %b %d\r\n" % (target, reply, len(payload)) if reply else b"PUB %b %d\r\n" % (target, len(payload))
-        )
-        self.parts += (head, payload, b"\r\n")
-        self._flush_soon()
+        """Queue a message. Do nothing if `subject` is invalid, or empty as for a request without a reply (B18)."""
+        if head := pub_head_or_log(subject, reply):
+            self.parts += (b"%b%d\r\n" % (head, len(payload)), payload, b"\r\n")
+            self._flush_soon()
 
     def take(self) -> list[bytes]:
         """Remove and return the collected frames without writing them."""

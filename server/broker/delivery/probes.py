@@ -15,6 +15,8 @@ from server.broker.delivery.alarms import Alarm, Alarms
 from server.broker.delivery.subscriber import LONG_AGO_NS, Contact, Subscriber
 from server.broker.ingest.core import REQUEST_WORK, Core
 from server.broker.shell import Shell
+from server.nats.lines import pub_head, pub_head_or_log
+from server.protocol.tokens import new_token
 from server.runtime.time_slices import clear_in_steps, run_slice
 from store.machine.state import Client, Subscription
 
@@ -132,8 +134,9 @@ class Probes:
 
         With `has_receipt`, the frame has a reply subject, so that NATS reports deliveries that have no responders.
         """
-        reply = self._reply(RECEIPT, record.subscription_id) + b" " if has_receipt else b""
-        return b"PUB %b %b" % (record.inbox.encode(), reply)
+        reply = self._reply(RECEIPT, record.subscription_id) if has_receipt else b""
+        # An imported inbox has not been validated. If it is invalid, the subscriber is treated as unreachable.
+        return pub_head_or_log(record.inbox, reply) or pub_head(f"_INBOX.{new_token()}", reply)
 
     def stop(self) -> None:
         """Stop sending probes and notifying dispatchers."""

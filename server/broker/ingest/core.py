@@ -30,6 +30,7 @@ from server.broker.ingest.open_batch import OpenBatch
 from server.broker.ingest.templates import NO_TEMPLATE, learn_template
 from server.broker.ingest.uniform_runs import columns, consecutive_acks, plausible_run
 from server.errors import ProtocolError, RequestError
+from server.nats.lines import frame, pub_head_or_log
 from server.nats.message import Message
 from server.protocol.stan_pb2 import Ack, PubAck, PubMsg
 from store.entries.message import varint
@@ -432,10 +433,10 @@ class Core(LineParser):
         self.count_publish(payload)
         head, body = channel.fields(message.reply, message.data)
         self.batch.publish(channel, head, body, len(payload))
-        if line.reply:
+        if reply_head := pub_head_or_log(line.reply):
             encoded = guid.encode()
             length = varint(len(encoded))
-            ack_head = b"PUB %b %d\r\n\n%b" % (line.reply, 1 + len(length) + len(encoded), length)
+            ack_head = b"%b%d\r\n\n%b" % (reply_head, 1 + len(length) + len(encoded), length)
             self.batch.acks += (ack_head, encoded, CRLF)
             line.template = learn_template(message, encoded, payload, channel, head, ack_head)
             if line.template is not NO_TEMPLATE:
@@ -452,8 +453,8 @@ class Core(LineParser):
         No reply is sent if the guid makes it larger than `max_payload`, because NATS would close the connection.
         """
         payload = PubAck(guid=guid, error=text).SerializeToString()
-        if reply and len(payload) <= self.max_payload:
-            self._replies.append(b"PUB %b %d\r\n%b\r\n" % (reply, len(payload), payload))
+        if len(payload) <= self.max_payload and (head := pub_head_or_log(reply)):
+            self._replies.append(frame(head, payload))
 
     def general_ack(self, window: AckWindow, payload: bytes) -> None:
         """Process one ack with the protobuf runtime; drop it if it is malformed or for another channel (B110, B111)."""

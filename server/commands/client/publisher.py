@@ -13,6 +13,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from server.clock import monotonic_ns
+from server.nats.lines import pub_head
 from server.nats.link import Link
 from server.nats.reader import Received
 from server.protocol.stan_pb2 import PubAck, PubMsg
@@ -54,7 +55,7 @@ class Publisher:
         self._max_in_flight = max_in_flight
         self._on_acked = on_acked
         acks = f"_STAN.acks.{secrets.token_hex(11)}"
-        self._line = f"PUB {publish_prefix}.{channel} {acks} ".encode()
+        self._line = pub_head(f"{publish_prefix}.{channel}", acks)
         self._sid = link.listen_to_reads(acks, self._received)
         self._guid_prefix = secrets.token_hex(6).encode()
         self._count = 0

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from server.nats.lines import pub_head
 from server.nats.link import Link, new_inbox
 from server.nats.reader import Received
 from server.protocol.stan_pb2 import MsgProto, NewOnly, StartPosition
@@ -56,7 +57,7 @@ class ClientSubscription:
     def ack(self, messages: Iterable[MsgProto]) -> None:
         """Acknowledge messages in one write. If NATS is down, the acks are dropped and the server redelivers."""
         name = self.channel.encode()
-        head = b"PUB %b " % self.ack_inbox.encode()
+        head = pub_head(self.ack_inbox)
         body = b"\n" + varint(len(name)) + name + b"\x10"
         acks = [body + varint(message.sequence) for message in messages]
         self._link.write([b"%b%d\r\n%b\r\n" % (head, len(ack), ack) for ack in acks])

@@ -4,7 +4,7 @@ import asyncio
 import json
 from typing import Any, Final
 
-from server.errors import ServerError
+from server.errors import ServerError, SubjectError
 from server.nats.link import Link, NoRespondersError
 
 REQUEST_TIMEOUT_S: Final = 5.0
@@ -44,6 +44,8 @@ class JetStream:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 await self.link.connected()  # otherwise the request would be dropped and could only time out
             answer = json.loads(await self.link.request_or_raise(self.subject(verb), payload, REQUEST_TIMEOUT_S))
+        except SubjectError as error:
+            raise JetStreamError(str(error)) from error
         except NoRespondersError as error:
             raise JetStreamError("JetStream is disabled, or this NATS account is not allowed to use it") from error
         except TimeoutError as error:  # not every NATS server reports a missing responder (O624)

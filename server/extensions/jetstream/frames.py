@@ -7,6 +7,7 @@ sequence, and rejects duplicates from any sender.
 from collections.abc import Sequence
 from typing import Final
 
+from server.nats.lines import hpub_head
 from server.protocol.stan_pb2 import MsgProto
 
 SEQUENCE_HEADER: Final = b"Stan-Sequence: "
@@ -27,7 +28,7 @@ def payload_size(frame: bytes) -> int:
 def frames(subject: bytes, reply: bytes, stream: bytes, first: int, messages: Sequence[bytes]) -> list[bytes]:
     """Return one HPUB frame for each of `messages`, which are consecutive stored messages from sequence `first`."""
     result = []
-    start = b"HPUB %b %b " % (subject, reply)
+    start = hpub_head(subject, reply)
     fixed = b"NATS/1.0\r\nNats-Expected-Stream: %b\r\nNats-Expected-Last-Sequence: " % stream
     for seq, message in enumerate(messages, first):
         proto = MsgProto.FromString(message)
@@ -51,5 +52,5 @@ def lost_frames(subject: bytes, reply: bytes, stream: bytes, first: int, count: 
             b"NATS/1.0\r\nNats-Expected-Stream: %b\r\nNats-Expected-Last-Sequence: %d\r\n"
             b"%b%d\r\nStan-Lost: true\r\n\r\n" % (stream, seq - 1, SEQUENCE_HEADER, seq)
         )
-        result.append(b"HPUB %b %b %d %d\r\n%b\r\n" % (subject, reply, len(headers), len(headers), headers))
+        result.append(b"%b%d %d\r\n%b\r\n" % (hpub_head(subject, reply), len(headers), len(headers), headers))
     return result

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from server.broker.ingest.core import Core
+from server.errors import SubjectError
 from server.nats.message import Message
 from server.node.leader.components import Components
 from server.node.leader.shell import LeaderShell
@@ -82,9 +83,14 @@ class Listener:
     def subscribe(self, subject: str) -> int:
         """Subscribe to `subject` for as long as this node is the leader, and return the NATS subscription ID.
 
-        No handler is registered. This suits publishes and acks, which the NATS protocol parser handles itself.
+        No handler is registered. This suits publishes and acks, which the NATS protocol parser handles itself. An
+        invalid subject, such as an ack inbox from damaged data, is logged and gets an ID that receives nothing.
         """
-        sid = self.shell.connection.subscribe(subject)
+        try:
+            sid = self.shell.connection.subscribe(subject)
+        except SubjectError as error:
+            logger.error("Cannot subscribe: %s", error)  # noqa: TRY400  a traceback adds nothing
+            return -1
         self._sids[sid] = None
         return sid
 

@@ -29,6 +29,7 @@ from server.config.option_error import OptionError
         ({"replicas": 0}, "replicas of a stream must be 1 to 5, got 0"),
         ({"replicas": 6}, "replicas of a stream must be 1 to 5, got 6"),
         ({"prefix": "a b."}, "invalid mirror prefix"),
+        ({"prefix": "p" * 1025}, "mirror prefix is too long: it has 1025 bytes, at most 1024"),
         ({"domain": "*"}, "invalid JetStream domain"),
     ],
 )

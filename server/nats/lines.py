@@ -1,0 +1,71 @@
+"""Builds every NATS protocol line that contains a subject, and rejects subjects that would break one (O763).
+
+NATS has no escapes. A space or a line break in a subject would be read as another argument or another command, and NATS
+closes a connection that sends too long a line. A *head* is the start of a line up to the sizes. Code that sends many
+messages to one subject keeps the head, so that the subject is checked once.
+"""
+
+import logging
+import re
+from typing import Final
+
+from server.clock import monotonic_ns
+from server.errors import SubjectError
+from server.runtime.logs.output import RateLimit
+
+ARGUMENTS_MAX_BYTES: Final = 4096
+"""NATS's default `max_control_line`: the maximum length of a line without its verb, in bytes."""
+
+_NUMBER_BYTES: Final = 11
+"""The room for a size or a subscription ID, including the space before it."""
+
+_SEPARATOR: Final = re.compile(rb"[ \t\r\n]")
+
+logger = logging.getLogger(__name__)
+_log_limit: Final = RateLimit(10_000_000_000)
+
+
+def pub_head(subject: str | bytes, reply: str | bytes = b"") -> bytes:
+    """Return `PUB subject [reply] `, to which the caller appends the size. Raises SubjectError."""
+    return b"PUB " + _arguments(subject, reply, numbers=1)
+
+
+def hpub_head(subject: str | bytes, reply: str | bytes = b"") -> bytes:
+    """Return `HPUB subject [reply] `, to which the caller appends both sizes. Raises SubjectError."""
+    return b"HPUB " + _arguments(subject, reply, numbers=2)
+
+
+def sub_line(subject: str, sid: int) -> bytes:
+    """Return the complete line that subscribes to `subject`. Raises SubjectError."""
+    return b"SUB %b%d\r\n" % (_arguments(subject, b"", numbers=1), sid)
+
+
+def pub_head_or_log(subject: str | bytes, reply: str | bytes = b"") -> bytes:
+    """Return `pub_head` for a sender that has nobody to report an error to, or b"" if nothing can be sent.
+
+    An invalid subject is logged. An empty one is not, since it belongs to a request that expects no reply (B18).
+    """
+    try:
+        return pub_head(subject, reply) if subject else b""
+    except SubjectError as error:
+        if _log_limit.admit("", monotonic_ns()) is not None:
+            logger.error("A message was not sent: %s", error)  # noqa: TRY400  a traceback adds nothing
+        return b""
+
+
+def frame(head: bytes, payload: bytes) -> bytes:
+    """Return the complete frame that publishes `payload`, given the result of `pub_head`."""
+    return b"%b%d\r\n%b\r\n" % (head, len(payload), payload)
+
+
+def _arguments(subject: str | bytes, reply: str | bytes, *, numbers: int) -> bytes:
+    room = ARGUMENTS_MAX_BYTES - numbers * _NUMBER_BYTES
+    first = _checked(subject, room)
+    return b"%b %b " % (first, _checked(reply, room - len(first) - 1)) if reply else first + b" "
+
+
+def _checked(subject: str | bytes, room: int) -> bytes:
+    encoded = subject.encode(errors="surrogatepass") if isinstance(subject, str) else subject
+    if not 0 < len(encoded) <= room or _SEPARATOR.search(encoded):
+        raise SubjectError(encoded, room)
+    return encoded

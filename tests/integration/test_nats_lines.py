@@ -1,0 +1,59 @@
+"""No subject can break a NATS protocol line, or the connection that it is sent on."""
+
+import asyncio
+import re
+
+import pytest
+
+from server.errors import SubjectError
+from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.nats.dial import Security
+from server.nats.lines import ARGUMENTS_MAX_BYTES, hpub_head
+from server.nats.link import Link
+from server.nats.outbox import Outbox
+from tests.support.nats_process import NatsProcess
+from tests.support.server_process import REPOSITORY
+
+INVALID = ("a b", "a\tb", "a\rb", "a\nb", "a 0\r\n\r\nPUB b", "a" * ARGUMENTS_MAX_BYTES)
+
+
+def test_invalid_subjects_are_rejected_before_nats_sees_them(caplog: pytest.LogCaptureFixture) -> None:
+    """O763: the longest subjects that are accepted do arrive, and the connection is never lost."""
+
+    async def run(url: str) -> None:
+        lost: list[str] = []
+        received: list[bytes] = []
+        link = Link(name="test", servers=(url,), security=Security(), on_disconnected=lost.append)
+        await link.connect()
+        link.listen(">", lambda payload, _reply: received.append(payload))
+        outbox = Outbox(lambda: None, lambda: None)
+        for subject in INVALID:
+            assert not link.publish(subject, b"subject")
+            assert not link.publish("a", b"reply", subject)
+            outbox.send(subject, b"subject")
+            outbox.send("a", b"reply", subject.encode())
+            with pytest.raises(SubjectError, match=r"invalid NATS subject 'a.*: it must be 1 to \d+ bytes without"):
+                link.listen(subject, lambda _payload, _reply: None)
+            with pytest.raises(SubjectError):
+                await link.request(subject, b"request", 60)
+            with pytest.raises(SubjectError):
+                hpub_head("a", subject)
+            with pytest.raises(JetStreamError, match="invalid NATS subject"):
+                await JetStream(link).request(f"CONSUMER.INFO.s.{subject}")
+        assert outbox.take() == []
+        assert link.publish("a" * 2042, b"longest", "b" * 2042)
+        assert not link.publish("a" * 2042, b"too long", "b" * 2043)
+        await link.connection.barrier()
+        assert (received, lost) == ([b"longest"], [])
+        await link.close()
+
+    with NatsProcess() as nats:
+        asyncio.run(run(nats.url))
+    assert "A message was not sent: invalid NATS subject" in caplog.text
+
+
+def test_one_module_builds_the_lines() -> None:
+    """O763: a line that is built anywhere else would escape the check."""
+    literal = re.compile(r"""["'](?:H?PUB|SUB) """)
+    files = [file for package in ("server", "raft") for file in (REPOSITORY / package).rglob("*.py")]
+    assert [file.name for file in files if literal.search(file.read_text())] == ["lines.py"]
