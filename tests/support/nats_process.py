@@ -34,10 +34,14 @@ class NatsProcess(LoggedProcess):
     """A nats-server on a port that stays the same over restarts. Use as a context manager or start() and stop().
 
     `configuration` is the text of a configuration file; the listening address and port are given as options.
+    `binary` is the path of a nats-server to run instead of the installed one.
     """
 
-    def __init__(self, *, port: int | None = None, options: tuple[str, ...] = (), configuration: str = "") -> None:
+    def __init__(
+        self, *, port: int | None = None, options: tuple[str, ...] = (), configuration: str = "", binary: str = ""
+    ) -> None:
         super().__init__("nats")
+        self.binary = binary or nats_server_binary()
         self.port = port if port is not None else free_port()
         self.options = options
         self.configuration = configuration
@@ -61,7 +65,7 @@ class NatsProcess(LoggedProcess):
         with tempfile.NamedTemporaryFile("w", prefix="nats-test-", suffix=".conf") as file:
             file.write(self.configuration)
             file.flush()
-            self.execute([nats_server_binary(), "-a", HOST, "-p", str(self.port), "-c", file.name, *self.options])
+            self.execute([self.binary, "-a", HOST, "-p", str(self.port), "-c", file.name, *self.options])
             try:
                 self.wait_for_log(READY_TEXT)
             except BaseException:

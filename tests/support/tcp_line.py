@@ -1,4 +1,4 @@
-"""A TCP proxy in front of a server. A test can drop the server's responses and cut the connections."""
+"""A TCP proxy in front of a server. A test can drop data, cut the connections and refuse new ones."""
 
 import socket
 import threading
@@ -21,6 +21,8 @@ class TcpLine:
         self._sockets: list[socket.socket] = []
         self._lost: bytes | None = None
         """The data that the server has sent since `lose`, or None if data is being forwarded."""
+        self._is_swallowing = False
+        self._is_blocked = False
         self._changed = threading.Condition()
         self._threads = [threading.Thread(target=self._accept)]
 
@@ -44,6 +46,17 @@ class TcpLine:
         with self._changed:
             self._lost = b""
 
+    def swallow(self) -> None:
+        """Drop everything that either side sends from now on."""
+        with self._changed:
+            self._is_swallowing = True
+
+    def block(self) -> None:
+        """Close all connections, and close new ones at once until `cut` is called."""
+        with self._changed:
+            self.cut()
+            self._is_blocked = True
+
     def wait_lost(self, text: bytes, timeout_s: float) -> None:
         """Wait until the dropped data contains `text`."""
         with self._changed:
@@ -51,21 +64,32 @@ class TcpLine:
 
     def cut(self) -> None:
         """Close all connections. New connections forward data normally."""
-        for one in self._sockets:
-            _end(one)
         with self._changed:
-            self._lost = None
+            for one in self._sockets:
+                _end(one)
+            self._lost, self._is_swallowing, self._is_blocked = None, False, False
 
     def _accept(self) -> None:
         with suppress(OSError):  # the listener was closed
             while True:
                 client, _ = self._listener.accept()
-                server = socket.create_connection((HOST, self._port))
-                self._sockets += client, server
+                with self._changed:
+                    server = self._connect()
+                    if server is None:
+                        client.close()
+                        continue
+                    self._sockets += client, server
                 for source, target in ((client, server), (server, client)):
+                    target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     thread = threading.Thread(target=self._lead, args=(source, target, source is server))
                     self._threads.append(thread)
                     thread.start()
+
+    def _connect(self) -> socket.socket | None:
+        """Connect to the server. Return None if it is down or the line is blocked."""
+        with suppress(ConnectionError):
+            return None if self._is_blocked else socket.create_connection((HOST, self._port))
+        return None
 
     def _lead(self, source: socket.socket, target: socket.socket, is_servers: bool) -> None:
         with suppress(OSError):  # it was cut
@@ -75,6 +99,7 @@ class TcpLine:
                     if is_lost:
                         self._lost = (self._lost or b"") + data
                         self._changed.notify_all()
+                    is_lost |= self._is_swallowing
                 if not is_lost:
                     target.sendall(data)
         _end(target)
