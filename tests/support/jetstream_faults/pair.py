@@ -1,0 +1,199 @@
+"""A channel and its stream in the JetStream fault test: their publisher, and the damage that can be done to them."""
+
+import asyncio
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from tests.support.jetstream_faults.clients import (
+    MESSAGE_NOT_FOUND,
+    STREAM_NOT_FOUND,
+    Channels,
+    JetStreamStalledError,
+    StalledError,
+    Streams,
+    payload,
+    until,
+)
+from tests.support.jetstream_faults.ledger import Excuse, Ledger, Reading
+from tests.support.jetstream_faults.topology import MAX_PAYLOAD
+
+SMALL: Final = 40
+"""Size of an ordinary payload, in bytes."""
+
+FITTING_MAX: Final = MAX_PAYLOAD - 2000
+"""Size of the largest payload that must be copied, in bytes. Larger ones may be reported as lost instead."""
+
+LARGEST_PUBLISH: Final = MAX_PAYLOAD - 150
+"""Size of a payload that a channel still accepts, but that exceeds `max_payload` with a mirror's headers, in bytes."""
+
+LOAD_BATCH: Final = 3
+LOAD_PAUSE_S: Final = 0.03
+
+SHORT_AGE_NS: Final = 200_000_000
+
+DELETION_FAILED: Final = 10057
+"""JetStream's error code for deleting a message that does not exist."""
+
+
+@dataclass(slots=True)
+class Pair:
+    """One mirror or source. Hold `publishing` while you read the origin or do damage."""
+
+    ledger: Ledger
+    stream: str
+    channels: Channels
+    streams: Streams
+    publishing: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _published: int = 0
+
+    @property
+    def channel(self) -> str:
+        """The name of the channel, which is also the subject of the stream."""
+        return self.ledger.channel
+
+    # ---- publishing
+
+    async def _publish(self, size: int) -> bool:
+        self._published = number = self._published + 1
+        data, sequence = payload(self.channel, number, size), None
+        if self.ledger.is_mirror:
+            is_acknowledged = await self.channels.publish(self.channel, data)
+        else:
+            is_acknowledged = (sequence := await self.streams.publish(self.channel, data)) is not None
+        if size > FITTING_MAX:
+            self.ledger.allow_loss(number)
+        if is_acknowledged:
+            self.ledger.acknowledge(number, time.time_ns(), sequence)
+        return is_acknowledged
+
+    async def burst(self, sizes: Sequence[int]) -> None:
+        """Publish messages of these sizes at once. Replace those that are not acknowledged with new ones."""
+
+        async def attempt() -> object:
+            nonlocal sizes
+            outcomes = await asyncio.gather(*map(self._publish, sizes))
+            sizes = [size for size, is_acknowledged in zip(sizes, outcomes, strict=True) if not is_acknowledged][-5:]
+            return sizes
+
+        async with self.publishing:
+            error = StalledError if self.ledger.is_mirror else JetStreamStalledError
+            await until(attempt, f"publishes to {self.channel} are acknowledged", error)
+
+    async def load(self, stop: asyncio.Event) -> None:
+        """Publish until `stop` is set."""
+        while not stop.is_set():
+            async with self.publishing:
+                await asyncio.gather(*(self._publish(SMALL) for _ in range(LOAD_BATCH)))
+            await asyncio.sleep(LOAD_PAUSE_S)
+
+    async def publish_large(self) -> None:
+        """Publish a large message that must be copied, and one that is as large as the origin allows."""
+        await self.burst([FITTING_MAX, SMALL, LARGEST_PUBLISH if self.ledger.is_mirror else MAX_PAYLOAD])
+
+    # ---- reading
+
+    async def read_stream(self, excuse: Excuse | None = None) -> Reading:
+        """Read the stream into the ledger. `excuse` is set if a fault has removed messages from it."""
+        reading = await self.streams.read(self.stream, self.channel)
+        return self._record(reading, excuse, is_origin=not self.ledger.is_mirror)
+
+    async def read_channel(self, excuse: Excuse | None = None) -> Reading:
+        """Read the channel into the ledger. `excuse` is set if a fault has removed messages from it."""
+        return self._record(await self.channels.read(self.channel), excuse, is_origin=self.ledger.is_mirror)
+
+    def _record(self, reading: Reading, excuse: Excuse | None, *, is_origin: bool) -> Reading:
+        if is_origin:
+            self.ledger.read_origin(reading, time.time_ns(), excuse)
+        else:
+            self.ledger.read_copy(reading, is_damaged=excuse is not None)
+        return reading
+
+    async def wait_for_newest(self) -> None:
+        """Publish a message, and wait until it is copied, without requesting the status."""
+        await self.burst([SMALL])
+
+        async def obstacle() -> object:
+            if self.ledger.is_mirror:
+                reading = await self.streams.read(self.stream, self.channel, newest=5)
+            else:
+                reading = await self.channels.read(self.channel, newest=5)
+            numbers = [entry.number for entry in reading.entries]
+            return self._published not in numbers and f"the copy ends with {numbers}"
+
+        await until(obstacle, f"message {self._published} of {self.channel} is copied")
+
+    # ---- damage. `share` is a number from 0 to 1.
+
+    async def purge_stream(self, share: float) -> None:
+        """Remove the oldest messages of the stream, or all."""
+        await self.streams.request(f"STREAM.PURGE.{self.stream}", {"seq": _first_kept(await self.read_stream(), share)})
+        await self.read_stream(Excuse.REPORT)
+
+    async def expire_stream(self, _share: float) -> None:
+        """Give the stream a short `max_age` until its messages have expired."""
+        last = (await self.read_stream()).last
+
+        async def obstacle() -> object:
+            # The edit is repeated because a mirror may restore the limits of its stream.
+            await self.streams.edit(self.stream, max_age=SHORT_AGE_NS, duplicate_window=SHORT_AGE_NS)
+            state = (await self.streams.request(f"STREAM.INFO.{self.stream}"))["state"]
+            return state["messages"] and state["first_seq"] <= last and state
+
+        await until(obstacle, f"the messages of {self.stream} expire", JetStreamStalledError)
+        await self.streams.edit(self.stream, max_age=0)
+        await self.read_stream(Excuse.REPORT)
+
+    async def delete_messages(self, share: float) -> None:
+        """Delete the stream's last message, and two others."""
+        entries = (await self.read_stream()).entries
+        for entry in {*entries[-1:], *entries[-3:-2], *entries[int(share * len(entries)) :][:1]}:
+            fields = {"seq": entry.sequence, "no_erase": True}
+            accepted = (MESSAGE_NOT_FOUND, DELETION_FAILED)
+            await self.streams.request(f"STREAM.MSG.DELETE.{self.stream}", fields, accepted=accepted)
+        await self.read_stream(Excuse.REPORT)
+
+    async def delete_stream(self, _share: float) -> None:
+        """Delete the stream. The server recreates a mirror's stream, and the application a source's."""
+        await self.read_stream()
+        await self.streams.request(f"STREAM.DELETE.{self.stream}", accepted=[STREAM_NOT_FOUND])
+        if self.ledger.is_mirror:
+            self.ledger.delete_copy()
+        else:
+            await self.streams.create(self.stream, self.channel)
+            await self.read_stream(Excuse.NOTHING)
+
+    async def edit_stream(self, share: float) -> None:
+        """Change a setting that has no effect on the messages."""
+        await self.streams.edit(self.stream, max_consumers=-1, description=f"edit {share}")
+
+    async def purge_channel(self, share: float) -> None:
+        """Remove the oldest messages of the channel, or all."""
+        first = _first_kept(await self.read_channel(), share)
+        if (info := await self.channels.info(self.channel)) is not None:
+            await self.channels.result("change.channels.purge", channel=self.channel, id=info["id"], first=first)
+        await self.read_channel(Excuse.REPORT)
+
+    async def delete_channel(self, _share: float) -> None:
+        """Delete the channel, at a moment when all of its messages have been read."""
+
+        async def obstacle() -> object:
+            last, info = (await self.read_channel()).last, await self.channels.info(self.channel)
+            if info is None:
+                return None
+            reply = await self.channels.request(
+                "change.channels.delete", channel=self.channel, id=info["id"], last=last
+            )
+            return reply.get("error")
+
+        await until(obstacle, f"{self.channel} is deleted")
+        if self.ledger.is_mirror:
+            await self.read_channel(Excuse.WARNING)
+        else:
+            self.ledger.delete_copy()
+
+
+def _first_kept(reading: Reading, share: float) -> int:
+    """Return the first sequence that a purge keeps. Most purges reach the newest messages, which may be uncopied."""
+    return max(reading.last + 1 - (0, 0, 1, 10, 100)[int(share * 5)], 2)
