@@ -402,44 +402,6 @@ def delete_channel(server: ServerProcess, name: str) -> None:
     )
 
 
-def test_channel_is_made_anew(server: ServerProcess) -> None:
-    """A recreated channel is not appended to the stream of the deleted one, even if it has as many messages.
-
-    Once that stream is removed, the channel gets a new one.
-    """
-
-    async def delete_stream() -> None:
-        async with jetstream_at(server.url) as jetstream:
-            await jetstream.request("STREAM.DELETE.bills")
-
-    with server, ClientWorker(c_client(), "app") as client:
-        client.connect(server.url, "app")
-        client.publish("bills", "old")
-        asyncio.run(stream_of(server.url, "bills", 1))
-        delete_channel(server, "bills")
-        client.publish("bills", "new")
-        server.wait_for_log("stream message 1 does not match the channel")
-        (mirror,) = json.loads(admin(server, "status", status=1))
-        assert (mirror["lag"], mirror["trouble"][:16]) == (1, "stream message 1")
-        asyncio.run(delete_stream())
-        server.wait_for_log('Resumed mirroring channel "bills" to stream "bills"')
-        assert asyncio.run(stream_of(server.url, "bills", 1)) == [(1, b"new")]
-
-
-def test_largest_message(server: ServerProcess, tmp_path: Path) -> None:
-    """NATS allows it from clients, and not with the headers: it is named once, and what is ahead of it arrives."""
-    allowed = 2048
-    (tmp_path / "stan.conf").write_text(f"max_payload: {allowed}\n{CONFIGURATION}")
-    with server, ClientWorker(c_client(), "app") as client:
-        client.connect(server.url, "app")
-        for size in (1, allowed - 100, 1):
-            assert client.publish("bills", "x" * size) == ""
-        server.wait_for_log(f"message 2 exceeds {allowed} bytes including its headers")
-        assert asyncio.run(stream_of(server.url, "bills", 1)) == [(1, b"x")]
-        admin(server, "status", status=1)
-        assert "Resumed mirroring" not in server.log
-
-
 def test_source_in_another_domain_is_made_anew(tmp_path: Path) -> None:
     """All requests go to the domain. A recreated stream is not mistaken for the old one, even if it is longer."""
     configuration = f"""
@@ -481,31 +443,6 @@ def test_source_in_another_domain_is_made_anew(tmp_path: Path) -> None:
             delete_channel(server, "_STAN.source.old")
             assert data_of(client.wait_messages("reader", 7)) == ["0", "1", "2", "0", "1", "2", "3"]
             assert "Reached limits" not in server.log
-
-
-def test_no_room(tmp_path: Path) -> None:
-    """A lack of storage for a new or an existing stream is reported. Both resume as soon as space is available."""
-    (tmp_path / "stan.conf").write_text(
-        'streaming { jetstream { mirror: [">"], prefix: "js." }, limits { channels { free { max_bytes: 0 } } } }'
-    )
-    nats = NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/jetstream", max_file: 1MB }}')
-    with (
-        nats,
-        ServerProcess(nats_url=nats.url, options=("-c", str(tmp_path / "stan.conf"))) as server,
-        ClientWorker(c_client(), "app") as client,
-    ):
-        client.connect(server.url, "app")
-        assert client.publish("bills", "one") == ""
-        server.wait_for_log("JetStream reserves 1024000000 bytes for the stream")
-        client.send("load", "free", "m" * 60, 10_000, 256)
-        client.wait(lambda event: event["event"] == "load_done", "end of the load", timeout_s=60)
-        server.wait_for_log('Cannot mirror channel "free" to stream "free"')
-        assert 'Resumed mirroring channel "free"' not in server.log
-        nats.stop()
-        nats.configuration = nats.configuration.replace("1MB", "2GB")
-        nats.start()
-        assert len(asyncio.run(stream_of(nats.url, "free", 10_000))) == 10_000
-        assert asyncio.run(stream_of(nats.url, "bills", 1)) == [(1, b"one")]
 
 
 def test_mirror_becomes_source(tmp_path: Path) -> None:

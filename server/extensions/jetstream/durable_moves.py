@@ -32,7 +32,7 @@ def _move(
     channel, progress = port.admin.channel(request.channel), _progress(one)
     mirror = mirror_of(channel)
     name = "-".join(filter(None, (one.durable_name, one.name if isinstance(one, Group) else ""))).replace(".", "-")
-    reply = ConsumerInfo(consumer=name, stream=mirror.destination.stream, next=progress.floor + 1)
+    reply = ConsumerInfo(consumer=name, stream=mirror.stream, next=progress.floor + 1)
 
     def remove() -> None:
         now = port.admin.offline_durable(request.channel, request.id)

@@ -1,56 +1,105 @@
-"""Builds the NATS frames that publish a channel's messages to its mirror stream. Pure.
+"""Builds the NATS frames that publish a channel's messages to its mirror stream, and reads their headers back. Pure.
 
 Every frame states the stream's expected last sequence. JetStream therefore stores each message once and at the right
-sequence, and rejects duplicates from any sender.
+sequence, and rejects duplicates from any sender. That header comes first, because NATS 2.10 examines only the first
+occurrence of a header's name, even if that is inside a value.
 """
 
+from base64 import b64encode
 from collections.abc import Sequence
-from typing import Final
+from dataclasses import dataclass
+from typing import Final, NamedTuple
 
-from server.nats.lines import hpub_head
-from server.protocol.stan_pb2 import MsgProto
+from server.extensions.jetstream.mirror_pb2 import StoredMessage
+from server.nats.reader import header_value
 
-SEQUENCE_HEADER: Final = b"Stan-Sequence: "
-"""The header that carries the message's sequence in the channel, which equals its sequence in the stream."""
+HEADERS_MAX_BYTES: Final = 65535
+"""JetStream's limit for the size of a message's headers."""
 
-TIMESTAMP_HEADER: Final = b"Stan-Timestamp: "
-"""The header that carries the message's timestamp in the channel, in Unix nanoseconds.
-
-It directly follows SEQUENCE_HEADER.
-"""
+_FIRST: Final = b"NATS/1.0\r\nNats-Expected-Last-Sequence: %d\r\nStan-Sequence: %d\r\n"
 
 
-def payload_size(frame: bytes) -> int:
-    """Return the size of the frame's headers and data, which NATS compares with `max_payload`."""
-    return len(frame) - frame.index(b"\r\n") - 4
+class Mark(NamedTuple):
+    """What the headers of a message in a stream reveal about its origin."""
+
+    sequence: int | None
+    """The message's sequence in its channel, or None if no mirror wrote it."""
+    timestamp_ns: int = 0
+    """The message's timestamp in its channel. It is 0 for a placeholder and for a message with short headers."""
+    stored_ns: int = 0
+    """The time at which JetStream stored the message, by this node's clock."""
+    is_marker: bool = False
+    """Whether JetStream itself wrote the message, to record that the earlier ones were removed."""
 
 
-def frames(subject: bytes, reply: bytes, stream: bytes, first: int, messages: Sequence[bytes]) -> list[bytes]:
-    """Return one HPUB frame for each of `messages`, which are consecutive stored messages from sequence `first`."""
-    result = []
-    start = hpub_head(subject, reply)
-    fixed = b"NATS/1.0\r\nNats-Expected-Stream: %b\r\nNats-Expected-Last-Sequence: " % stream
-    for seq, message in enumerate(messages, first):
-        proto = MsgProto.FromString(message)
-        reply_header = b"Stan-Reply: %b\r\n" % proto.reply.encode() if proto.reply else b""
-        headers = b"%b%d\r\n%b%d\r\n%b%d\r\n%b\r\n" % (
-            fixed, seq - 1, SEQUENCE_HEADER, seq, TIMESTAMP_HEADER, proto.timestamp, reply_header,
-        )  # fmt: skip
-        size = len(headers)
-        result.append(b"%b%d %d\r\n%b%b\r\n" % (start, size, size + len(proto.data), headers, proto.data))
-    return result
+def mark_of(headers: bytes, stored_ns: int = 0) -> Mark:
+    """Return the mark of a stream message that has the header block `headers`."""
+    sequence, timestamp = (header_value(headers, name) or b"" for name in (b"Stan-Sequence", b"Stan-Timestamp"))
+    is_marker = header_value(headers, b"Nats-Marker-Reason") is not None
+    return Mark(_number(sequence), _number(timestamp) or 0, stored_ns, is_marker)
 
 
-def lost_frames(subject: bytes, reply: bytes, stream: bytes, first: int, count: int) -> list[bytes]:
-    """Return `count` empty placeholder frames, marked `Stan-Lost`, that keep the stream's sequences aligned.
+def _number(digits: bytes) -> int | None:
+    return int(digits) if digits.isdigit() and len(digits) <= 20 else None
 
-    They stand in for messages that were removed by limits or lost to corruption before they were mirrored.
+
+def reply_header(reply: bytes) -> bytes:
+    """Return the header line for a publisher's reply field, which can contain any bytes.
+
+    A value is encoded if a NATS client would not read it back unchanged, or if it contains a JetStream header's name.
     """
-    result = []
-    for seq in range(first, first + count):
-        headers = (
-            b"NATS/1.0\r\nNats-Expected-Stream: %b\r\nNats-Expected-Last-Sequence: %d\r\n"
-            b"%b%d\r\nStan-Lost: true\r\n\r\n" % (stream, seq - 1, SEQUENCE_HEADER, seq)
-        )
-        result.append(b"%b%d %d\r\n%b\r\n" % (hpub_head(subject, reply), len(headers), len(headers), headers))
-    return result
+    text = reply.decode(errors="surrogateescape")
+    if text.isprintable() and text == text.strip() and "Nats-" not in text:
+        return b"Stan-Reply: %b\r\n" % reply
+    return b"Stan-Reply-Base64: %b\r\n" % b64encode(reply)
+
+
+@dataclass(frozen=True, slots=True)
+class Framer:
+    """Builds the frames for one stream. All its sequence arguments are channel sequences."""
+
+    head: bytes
+    """The start of each frame's protocol line, up to the sizes."""
+    stream: bytes
+    offset: int
+    max_bytes: int
+    """The size limit for the headers and payload of one message."""
+
+    def frames(self, first: int, messages: Sequence[bytes]) -> list[bytes]:
+        """Return one frame for each of `messages`, which are consecutive stored messages from sequence `first`.
+
+        The result ends before the first message that exceeds a size limit.
+        """
+        result, head, before = [], self.head, self.offset - 1
+        stream = self.stream.replace(b"%", b"%%")
+        template = _FIRST + b"Stan-Timestamp: %%d\r\nNats-Expected-Stream: %b\r\n%%b\r\n" % stream
+        for seq, stored in enumerate(map(StoredMessage.FromString, messages), first):
+            reply, data = stored.reply, stored.data
+            headers = template % (seq + before, seq, stored.timestamp, reply and reply_header(reply))
+            size = len(headers)
+            result.append(b"%b%d %d\r\n%b%b\r\n" % (head, size, size + len(data), headers, data))
+        if max(map(len, result), default=0) > min(self.max_bytes, HEADERS_MAX_BYTES):
+            return result[: next((index for index, one in enumerate(result) if not self._fits(one)), len(result))]
+        return result
+
+    def shortened(self, seq: int, message: bytes) -> bytes | None:
+        """Return a frame without the optional headers, and without the reply if necessary, or None if none fits."""
+        stored = StoredMessage.FromString(message)
+        choices = (stored.reply and reply_header(stored.reply), b"")
+        return next(filter(self._fits, (self._frame(seq, seq, more, stored.data) for more in choices)), None)
+
+    def placeholders(self, first: int, last: int, start: int) -> list[bytes]:
+        """Return empty frames, marked `Stan-Lost`, that keep the sequences aligned where messages are missing.
+
+        Those before `start` replace messages that were mirrored with another offset, and have the sequence 0.
+        """
+        lost = b"Stan-Lost: true\r\n"
+        return [self._frame(seq, seq if seq >= start else 0, lost, b"") for seq in range(first, last + 1)]
+
+    def _frame(self, seq: int, shown_seq: int, more: bytes, data: bytes) -> bytes:
+        headers = b"%b%b\r\n" % (_FIRST % (seq + self.offset - 1, shown_seq), more)
+        return b"%b%d %d\r\n%b%b\r\n" % (self.head, len(headers), len(headers) + len(data), headers, data)
+
+    def _fits(self, frame: bytes) -> bool:
+        header_bytes, total_bytes = map(int, frame[len(self.head) : frame.index(b"\r\n")].split())
+        return header_bytes <= HEADERS_MAX_BYTES and total_bytes <= self.max_bytes

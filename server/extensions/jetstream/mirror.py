@@ -1,36 +1,40 @@
-"""Mirrors one channel to one JetStream stream with identical sequences: first the backlog, then live messages.
+"""Mirrors one channel to one JetStream stream: first the backlog, then live messages.
 
-The stream's last sequence is the mirror's position, so this server stores no state for it. Interruptions, leader
-changes and even two leaders writing briefly at once are harmless: only committed messages are written, and JetStream
-accepts each only at its own sequence.
+The stream's last sequence is the mirror's position, and the channel's `Binding` translates it to a channel sequence.
+Interruptions, leader changes and even two leaders writing briefly at once are harmless: only committed messages are
+written, and JetStream accepts each only at its own sequence.
+
+A mirror alternates between two phases. It *checks* the stream to find its position, and then *follows* the channel
+until an error, a reconnect or a request makes it check again. A loss is committed before the stream moves past it.
 """
 
 import asyncio
-import json
 import logging
-import re
+import math
 from base64 import b64decode
-from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import takewhile
 from typing import Final
 
-from server.cluster.partitioning.sublist import Sublist
 from server.config.channel_limits import EffectiveLimits
-from server.extensions.jetstream import frames
-from server.extensions.jetstream.api import (
-    INSUFFICIENT_STORAGE,
-    STREAM_NOT_FOUND,
-    JetStream,
-    JetStreamError,
-    error_from_reply,
-)
+from server.errors import ServerError
+from server.extensions.jetstream import streams
+from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.extensions.jetstream.binding import BINDING_KEY, Binding, binding_of
+from server.extensions.jetstream.frames import Framer, mark_of
+from server.extensions.jetstream.resume import ChannelView, StreamView, displaced, resume
 from server.extensions.jetstream.status import CopyStatus
+from server.extensions.jetstream.stream_view import view_of
+from server.extensions.jetstream.streams import Destination, Info
+from server.extensions.jetstream.window import IN_FLIGHT_MAX, Window
+from server.extensions.port import BrokerPort
+from server.nats.lines import hpub_head
 from server.nats.link import new_inbox
 from server.nats.reader import Received
-from server.protocol.stan_pb2 import MsgProto
+from store.entries.message import timestamp_ns
+from store.entries.operations import SetExtensionState
 from store.errors import CorruptionError
-from store.machine.state import Channel
+from store.machine.state import Channel, Refusal
 from store.store import Store
 
 logger = logging.getLogger(__name__)
@@ -38,287 +42,468 @@ logger = logging.getLogger(__name__)
 READ_MAX_BYTES: Final = 64 * 1024
 """Maximum size of the messages that a mirror reads and sends in one loop iteration, in bytes."""
 
-IN_FLIGHT_MAX: Final = 8192
-"""Number of messages awaiting JetStream's ack at which a mirror pauses sending."""
-
-IN_FLIGHT_MAX_BYTES: Final = 1024 * 1024
-"""Total size of the messages awaiting JetStream's ack at which a mirror pauses sending, in bytes."""
-
 ACK_TIMEOUT_S: Final = 5.0
-"""Time without an ack from JetStream after which the mirror queries the stream's position again, in seconds."""
+"""Time without an ack from JetStream after which the mirror checks the stream again, in seconds."""
 
 RETRY_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0)
 """Backoff delays after consecutive failures, in seconds. The last one repeats."""
 
+REFRESH_TIMEOUT_S: Final = 8.0
+"""Maximum time that `Mirror.refresh` waits for its check, in seconds."""
+
 CATCH_UP_TIMEOUT_S: Final = 10.0
 """Maximum time that `Mirror.wait_for_sequence` waits for the stream to catch up, in seconds."""
-
-IDLE_S: Final = 300.0
-"""Idle time after which a mirror checks that its channel and stream still exist, in seconds."""
-
-MESSAGES_PER_SLOT_MAX: Final = 65536
-"""Number of messages after which the task that copies a channel to JetStream lets other channels go first.
-
-Only a limited number of channels are copied at once, so one long backlog would otherwise block the rest.
-"""
 
 POLL_INTERVAL_S: Final = 0.02
 """Interval at which `Mirror.wait_for_sequence` checks the mirror's progress, in seconds."""
 
-_SEQ: Final = re.compile(rb'"seq":\s?(\d+)')
+SLOTS: Final = 16
+"""Number of mirrors that may have messages in flight at once, about 1 MiB each. As many may check their streams."""
 
+MESSAGES_PER_SLOT_MAX: Final = 65536
+"""Number of messages after which a mirror gives up its slot, so that one long backlog does not block the others."""
 
-@dataclass(frozen=True, slots=True)
-class Destination:
-    """The stream to which a channel is mirrored, the subject it is published on, and the stream's replica count."""
+RECORD_OVERHEAD_BYTES: Final = 34
+"""What JetStream counts for a stored message in addition to its subject, headers and payload, in bytes."""
 
-    stream: str
-    subject: str
-    replicas: int
+NOT_CONNECTED: Final = "not connected to NATS"
+NOT_CHECKED: Final = "the stream has not been checked yet"
+_REMOVED: Final = "the channel no longer has them, because of its limits, a deletion or corruption"
 
 
 @dataclass(slots=True)
+class Shared:
+    """What all mirrors of one leadership have in common."""
+
+    port: BrokerPort
+    jetstream: JetStream
+    connection_number: int = 1
+    """Increases with each NATS connection. A check is valid only for the connection on which it began."""
+    sending: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SLOTS))
+    checking: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SLOTS))
+    creating: set[str] = field(default_factory=set)
+    """The names of the streams that are being created."""
+
+    def serves(self, channel: Channel) -> bool:
+        """Return whether `channel` exists and is served here, unlike the second copy during a channel move."""
+        state, name = self.port.store.state, channel.name
+        return state.channels.get(name) is channel and name not in state.arriving and self.port.serves(name)
+
+
 class Mirror:
     """Copies one channel to its JetStream stream while its `run` task is active."""
 
-    channel_id: int
-    name: str
-    destination: Destination
-    store: Store
-    jetstream: JetStream
-    slots: asyncio.Semaphore
-    """The semaphore, shared by all mirrors, that limits how many of them have messages in flight."""
-    limits_of: Callable[[str], EffectiveLimits]
-    error_text: str = ""
-    """The error that prevents mirroring while the mirror retries, or "" if mirroring works."""
-    acked: int = 0
-    """The last sequence that JetStream has confirmed to be in the stream."""
-    _next: int = 1
-    _wakeup: asyncio.Event = field(default_factory=asyncio.Event)
-    _sizes: dict[int, int] = field(default_factory=dict)
-    """The size in bytes of each chunk of messages in flight, keyed by the chunk's last sequence."""
-    _gap_logged_to: int = 0
-    """The sequence below which a warning has already reported the messages that were lost before being mirrored."""
-    _error: JetStreamError | None = None
-    _failures: int = 0
-    """The number of consecutive failures, which selects the retry delay."""
+    def __init__(self, shared: Shared, channel: Channel, destination: Destination, *, is_new: bool) -> None:
+        """Prepare a mirror. `is_new` states that the channel was created empty during this leadership."""
+        self.name = channel.name
+        self.has_ended = asyncio.Event()
+        self._shared, self._port, self._jetstream = shared, shared.port, shared.jetstream
+        self._channel, self._destination = channel, destination
+        self._binding = binding_of(channel) or Binding(origin=1 if is_new else channel.first_seq, is_new=is_new)
+        """The committed binding. Below feature level 4 it exists only in memory, and its offset is 0."""
+        self._window = Window(0, 0)
+        self._written = 0 if is_new else channel.last_seq
+        """See `ChannelView.written`. It does not include the current window."""
+        self._sole_writer_ns = 0
+        self._limits: EffectiveLimits | None = None
+        """The channel's limits at the last check."""
+        self._room = math.inf
+        """The number of bytes that may be written before the stream's size must be checked."""
+        self._incoming_bytes = 0
+        """The size of the frames that did not fit into `_room`."""
+        self._sid = 0
+        self._checked_on = 0
+        """The number of the connection on which the last check succeeded, or 0 if it has failed."""
+        self._is_check_due = False
+        self._waiters: list[asyncio.Future[None]] = []
+        """The callers of `refresh` whose check has not begun."""
+        self._wakeup = asyncio.Event()
+        self._error_text = ""
+        self._failures = 0
 
     @property
     def channel(self) -> Channel | None:
-        """The mirrored channel, or None if it has been deleted."""
-        return self.store.state.channels_by_id.get(self.channel_id)
+        """The mirrored channel, or None if it has been deleted or has moved to another cluster group."""
+        return self._channel if self._shared.serves(self._channel) else None
 
     @property
-    def lag(self) -> int:
-        """The number of the channel's stored messages that are not yet in the stream."""
-        channel = self.channel
-        return 0 if channel is None else max(channel.last_seq - max(self.acked, channel.first_seq - 1), 0)
+    def stream(self) -> str:
+        """The stream's name. Before the first check, this is only the preferred name."""
+        return next(iter(self._destination.candidates(self._binding.stream)), "")
+
+    @property
+    def offset(self) -> int:
+        """A message's sequence in the stream minus its sequence in the channel."""
+        return self._binding.offset
+
+    @property
+    def start(self) -> int:
+        """The first channel sequence to which `offset` applies."""
+        return self._binding.start
+
+    @property
+    def _is_checked(self) -> bool:
+        return self._checked_on == self._shared.connection_number
+
+    @property
+    def _trouble(self) -> str:
+        if not self._jetstream.link.connection.is_connected:
+            return NOT_CONNECTED
+        return self._error_text or ("" if self._is_checked else NOT_CHECKED)
 
     def copy_status(self) -> CopyStatus:
-        return CopyStatus(self.name, self.destination.stream, "to", self.acked, self.lag, self.error_text)
+        channel, acked, losses = self._channel, self._window.acked, self._binding.losses
+        lag = max(channel.last_seq + self.offset - acked, 0)
+        lag = lag if self._is_checked else min(lag, channel.count)
+        return CopyStatus(
+            self.name, self.stream, "to", acked, lag, self._trouble, self.offset, losses.count, losses.ranges
+        )
+
+    def idle_position(self) -> int | None:
+        """Return the sequence at which the stream must end, or None if the mirror is sending, checking or failing."""
+        is_idle = self._window.acked == self._channel.deliverable_seq + self.offset
+        return self._window.acked if is_idle and not (self._trouble or self._is_check_due) else None
+
+    def is_outdated(self) -> bool:
+        """Return whether the channel is gone, its limits have changed, or its binding can be committed at last."""
+        if self.channel is None:
+            return True
+        if not self._is_checked:
+            return False
+        if self._limits != self._port.limits_of(self.name):
+            return True
+        return BINDING_KEY not in self._channel.extension_state and not self._port.claim_level(SetExtensionState.level)
 
     def wake(self) -> None:
-        """Wake the mirror's task, because the channel has new messages or NATS has reconnected."""
+        """Wake the mirror's task, because the channel has new messages."""
         self._wakeup.set()
 
+    def check_soon(self) -> None:
+        """Make the mirror check its stream as soon as the messages in flight are confirmed, without any backoff."""
+        self._is_check_due = True
+        self._wakeup.set()
+
+    async def refresh(self) -> None:
+        """Check the stream, and return once `copy_status` reflects the result."""
+        if self.has_ended.is_set() or not self._jetstream.link.connection.is_connected:
+            return
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiters.append(waiter)
+        self.check_soon()
+        if not (await asyncio.wait([waiter], timeout=REFRESH_TIMEOUT_S))[0]:
+            self._checked_on = 0  # until the check, which is still due or running, has finished
+
     async def wait_for_sequence(self, seq: int) -> None:
-        """Wait until the stream contains every message up to `seq`. Raises JetStreamError on a timeout."""
+        """Wait until the stream has the channel's messages up to `seq`. Raises JetStreamError on a timeout."""
         try:
             async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
-                while self.acked < seq:  # noqa: ASYNC110  rarely used, and `_wakeup` belongs to `run`
+                await self.refresh()
+                while not self._has_reached(seq):  # noqa: ASYNC110  rarely used, and `_wakeup` belongs to `run`
                     await asyncio.sleep(POLL_INTERVAL_S)
         except TimeoutError as error:
             raise JetStreamError(
-                f"the stream is {seq - self.acked} messages behind: {self.error_text or 'try again later'}"
+                f"the stream is not known to have message {seq} of the channel: {self._trouble or 'try again later'}"
             ) from error
+
+    def _has_reached(self, seq: int) -> bool:
+        return self._trouble != NOT_CONNECTED and self._is_checked and self._window.acked >= seq + self.offset
 
     async def run(self) -> None:
-        """Mirror the channel until it is deleted or the task is cancelled, retrying with backoff after errors."""
-        inbox = new_inbox()
-        sid = self.jetstream.link.listen_to_reads(inbox, self._on_acks)
+        """Mirror the channel until it is gone or the task is cancelled, retrying with backoff after errors."""
         try:
-            while (channel := self.channel) is not None:
+            while self.channel is not None:
                 try:
-                    async with self.slots:  # at startup, all mirrors would query JetStream at once
-                        await self._attach(channel)
-                    await self._follow(channel, inbox.encode())
-                except (JetStreamError, CorruptionError) as error:
-                    if self.error_text != str(error):
-                        self.error_text = str(error)
-                        logger.error(  # noqa: TRY400
-                            'Cannot mirror channel "%s" to stream "%s": %s', self.name, self.destination.stream, error
-                        )
-                    await asyncio.sleep(RETRY_DELAYS_S[min(self._failures, len(RETRY_DELAYS_S) - 1)])
-                    self._failures += 1
+                    await self._follow(await self._check_for_waiters())
+                except (ServerError, CorruptionError) as error:
+                    self._report(error)
+                    await self._back_off()
         finally:
-            self.jetstream.link.unsubscribe(sid)
+            self._checked_on = 0
+            self._listen_for_acks("")
+        self._log_deletion()
+        self.has_ended.set()
+        _release(self._waiters)
 
-    # ---- finding the resume position
-
-    async def _attach(self, channel: Channel) -> None:
-        """Find the sequence at which to resume, creating the stream if it does not exist.
-
-        Raises JetStreamError if the stream is not a mirror of this channel.
-        """
-        self._error = None
-        self._sizes.clear()
-        name, subject = self.destination.stream, self.destination.subject
-        try:
-            found = await self.jetstream.request(f"STREAM.INFO.{name}")
-        except JetStreamError as error:
-            if error.code != STREAM_NOT_FOUND:
-                raise
-            found = await self._create(channel)
-        last: int = found["state"]["last_seq"]
-        if Sublist(found["config"].get("subjects", ())).entry_of(subject) is None:
-            raise JetStreamError(
-                f'the subjects of the stream do not include "{subject}", on which mirrored messages are published'
-            )
-        if last > channel.last_seq:
-            raise JetStreamError(
-                f"the stream ends at sequence {last}, but the channel ends at {channel.last_seq}: the stream mirrors a "
-                "different or deleted channel. Delete the stream, and the server will recreate it"
-            )
-        if found["state"]["messages"] and found["state"]["first_seq"] <= last:
-            await self._check_last(channel, last)
-        self.acked = last
-        self._next = last + 1
-        if self._next < channel.first_seq and not found["state"]["messages"]:
-            await self.jetstream.request(f"STREAM.PURGE.{name}", seq=channel.first_seq)  # align the first sequences
-            self._next = channel.first_seq
-            self.acked = self._next - 1
-
-    async def _create(self, channel: Channel) -> dict[str, dict[str, int]]:
-        limits = self.limits_of(self.name)
-        try:
-            found: dict[str, dict[str, int]] = await self.jetstream.request(
-                f"STREAM.CREATE.{self.destination.stream}",
-                name=self.destination.stream,
-                subjects=[self.destination.subject],
-                storage="file",
-                retention="limits",
-                discard="old",
-                num_replicas=self.destination.replicas,
-                max_msgs=limits.max_msgs or -1,
-                max_bytes=limits.max_bytes or -1,
-                max_age=limits.max_age_ns,
-                first_seq=channel.first_seq,
-                allow_direct=True,
-            )
-        except JetStreamError as error:
-            if error.code != INSUFFICIENT_STORAGE or not limits.max_bytes:
-                raise
-            raise JetStreamError(
-                f"{error}. JetStream reserves {limits.max_bytes} bytes for the stream, the channel's size limit: "
-                "lower the channel's max_bytes, or raise JetStream's max_file"
-            ) from error
-        logger.info('Created stream "%s" for channel "%s"', self.destination.stream, self.name)
-        return found
-
-    async def _check_last(self, channel: Channel, last: int) -> None:
-        """Raise JetStreamError if the stream's last message was not mirrored from this channel."""
-        if not await is_mirrored_message(self.jetstream, self.destination.stream, self.store, channel, last):
-            raise JetStreamError(
-                f"stream message {last} does not match the channel: another publisher wrote it, or the channel was "
-                "deleted and recreated. Delete the stream, and the server will recreate it"
-            )
-
-    # ---- messages
-
-    async def _follow(self, channel: Channel, inbox: bytes) -> None:
-        while self.channel is channel:
-            self._wakeup.clear()
-            if self._next > channel.deliverable_seq:
-                self._clear_error()
-                try:
-                    async with asyncio.timeout(IDLE_S):
-                        await self._wakeup.wait()
-                except TimeoutError:
-                    return
-                continue
-            async with self.slots:
-                await self._catch_up(channel, inbox)
+    def _report(self, error: Exception) -> None:
+        if self._error_text != str(error) and self.channel is not None:
+            logger.error('Cannot mirror channel "%s" to stream "%s": %s', self.name, self.stream, error)
+        self._error_text = str(error)
 
     def _clear_error(self) -> None:
         """Reset the error state once everything sent has been acknowledged, and log the recovery."""
-        if self.error_text:
-            logger.info('Resumed mirroring channel "%s" to stream "%s"', self.name, self.destination.stream)
-        self.error_text, self._failures = "", 0
+        if self._error_text:
+            logger.info('Resumed mirroring channel "%s" to stream "%s"', self.name, self.stream)
+        self._error_text, self._failures = "", 0
 
-    async def _catch_up(self, channel: Channel, inbox: bytes) -> None:
-        """Send the channel's unmirrored messages, at most MESSAGES_PER_SLOT_MAX, and wait for JetStream's acks.
+    async def _back_off(self) -> None:
+        if not self._binding.stream:  # what limits remove from now on is a loss, under any leader
+            with suppress(JetStreamError):
+                await self._commit(self._binding)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RETRY_DELAYS_S[min(self._failures, len(RETRY_DELAYS_S) - 1)]):
+                while not self._is_check_due:
+                    self._wakeup.clear()
+                    await self._wakeup.wait()
+        self._failures += 1
 
-        The caller then releases the semaphore that limits how many mirrors send at once.
-        """
-        until = min(channel.deliverable_seq, self._next + MESSAGES_PER_SLOT_MAX)
-        while self._next <= until or self._sizes:
-            if self._error is not None:
-                raise self._error
-            self._wakeup.clear()
-            is_full = self._next - 1 - self.acked >= IN_FLIGHT_MAX or sum(self._sizes.values()) >= IN_FLIGHT_MAX_BYTES
-            if self._next <= until and not is_full:
-                self._send(channel, inbox)
-                await asyncio.sleep(0)
-            else:
-                await self._wait_for_ack()
-        self._clear_error()
+    def _log_deletion(self) -> None:
+        channel, window = self._channel, self._window
+        first = max(window.acked - self.offset + 1, self.start)
+        if first <= channel.last_seq and self._port.serves(self.name):
+            is_certain = self._sole_writer_ns and window.sent == window.acked
+            logger.warning(
+                'Channel "%s" was deleted before stream "%s" confirmed its messages %d to %d: they %s lost',
+                self.name, self.stream, first, channel.last_seq, "are" if is_certain else "may be",
+            )  # fmt: skip
 
-    async def _wait_for_ack(self) -> None:
-        try:
-            async with asyncio.timeout(ACK_TIMEOUT_S):
-                await self._wakeup.wait()
-        except TimeoutError as error:
-            raise JetStreamError(f"JetStream did not acknowledge messages within {ACK_TIMEOUT_S:.0f} s") from error
+    # ---- the binding
 
-    def _send(self, channel: Channel, inbox: bytes) -> None:
-        """Send the next chunk of messages, limited to READ_MAX_BYTES so that the event loop is not blocked."""
-        subject, stream = self.destination.subject.encode(), self.destination.stream.encode()
-        count = min(channel.deliverable_seq - self._next + 1, IN_FLIGHT_MAX)
-        first, messages = self.store.read_messages(channel, self._next, count, READ_MAX_BYTES)
-        if first > self._next:
-            if first > self._gap_logged_to:
-                self._gap_logged_to = first
-                logger.warning(
-                    'Stream "%s" is missing messages %d to %d of channel "%s": '
-                    "they were removed by limits or corrupted before they could be mirrored",
-                    self.destination.stream, self._next, first - 1, self.name,
-                )  # fmt: skip
-            outgoing = frames.lost_frames(subject, inbox, stream, self._next, min(first - self._next, IN_FLIGHT_MAX))
-        else:
-            outgoing = frames.frames(subject, inbox, stream, first, messages)
-        allowed = self.jetstream.link.connection.max_payload
-        if max(map(len, outgoing)) > allowed:
-            outgoing = list(takewhile(lambda frame: frames.payload_size(frame) <= allowed, outgoing))
-            if not outgoing:
+    def _require_channel(self) -> None:
+        if self.channel is None:
+            raise JetStreamError("the channel was deleted or has moved")
+
+    async def _commit(self, binding: Binding) -> None:
+        """Make `binding` the channel's. Raises JetStreamError if the mirror must not write under it."""
+        self._require_channel()
+        if binding != binding_of(self._channel):
+            if not (waiting := self._port.claim_level(SetExtensionState.level)):
+                operation = SetExtensionState(self._channel.channel_id, BINDING_KEY, binding.encode())
+                if isinstance(result := await self._port.commit(operation), Refusal):
+                    raise JetStreamError(f"cannot record the mirror's state: {result.text}")
+                self._require_channel()
+            elif binding.offset != self.offset:
                 raise JetStreamError(
-                    f"message {self._next} exceeds {allowed} bytes including its headers: raise NATS max_payload"
+                    f"the stream ends with messages that are not this channel's, as when a channel is recreated. "
+                    f"Mirroring will continue after them, but {waiting}"
                 )
-        if not self.jetstream.link.write(outgoing):
-            raise JetStreamError("not connected to NATS")
-        self._next += len(outgoing)
-        self._sizes[self._next - 1] = sum(map(len, outgoing))
+        self._binding = binding
+
+    async def _record_loss(self, first: int, last: int, reason: str) -> None:
+        """Commit and log that the stream lacks the messages at the stream sequences `first` to `last`."""
+        before = self._binding.losses
+        await self._commit(self._binding.with_loss(first, last))
+        if self._binding.losses != before:
+            logger.warning(
+                'Stream "%s" is missing messages %d to %d of channel "%s"%s: %s',
+                self.stream, first, last, self.name,
+                f" (stream sequences; the offset is {self.offset})" if self.offset else "", reason,
+            )  # fmt: skip
+
+    # ---- checking the stream
+
+    async def _check_for_waiters(self) -> Framer:
+        async with self._shared.checking:  # at startup, all mirrors would query JetStream at once
+            waiters, self._waiters, self._is_check_due = self._waiters, [], False
+            number, checked_on = self._shared.connection_number, 0
+            try:
+                framer = await self._check()
+                checked_on = number
+            finally:
+                self._checked_on = checked_on
+                _release(waiters)  # they run after the caller has set or cleared the error
+        return framer
+
+    async def _check(self) -> Framer:
+        """Find the position at which to resume, and prepare the stream. Raises JetStreamError."""
+        self._require_channel()
+        port, jetstream, destination = self._port, self._jetstream, self._destination
+        limits = port.limits_of(self.name)
+        info = await streams.find_or_create(jetstream, destination, self._binding.stream, limits, self._shared.creating)
+        await self._find_position(
+            view_of(jetstream, info, port.shell.wall_ns(), lambda seq: len(self._message(seq - self.offset)))
+        )
+        info = await self._apply_limits(info, limits)
+        config = info["config"]
+        if not (info["state"]["messages"] or config.get("deny_purge")):
+            await self._skip_removed()
+        sizes = [jetstream.link.connection.max_payload, config.get("max_msg_size", -1)]
+        sizes.append(config["max_bytes"] - RECORD_OVERHEAD_BYTES - len(destination.subject.encode()))
+        self._listen_for_acks(inbox := new_inbox())
+        head = hpub_head(destination.subject, inbox)
+        return Framer(head, self.stream.encode(), self.offset, min(size for size in sizes if size > 0))
+
+    async def _find_position(self, stream: StreamView) -> None:
+        """Commit the binding that fits `stream`, and start a window at its end. Raises JetStreamError."""
+        before, window, last = self._binding, self._window, stream.last_seq
+        if before.stream not in ("", stream.name):
+            before, window = Binding(origin=self._channel.first_seq), Window(0, 0)
+        written = max(self._written, window.written(last) - before.offset)
+        channel = ChannelView(self._channel.last_seq, self._timestamp_of, written, self._sole_writer_ns)
+        binding = await resume(before, stream, channel)
+        is_shifted = binding.offset != before.offset
+        # The last sequence that holds one of the channel's messages at the earlier offset.
+        end = (binding.blocked_at or binding.start) - 1 + before.offset if is_shifted or binding.blocked_at else last
+        rejected_below = max(window.confirmed, default=0) if window.is_rejected else 0
+        for seq in await displaced(before, stream, channel, window.suspects(end), rejected_below):
+            binding = binding.with_loss(seq, seq)
+            logger.warning(
+                'Stream "%s" is missing message %d of channel "%s": another publisher took its sequence, %d',
+                stream.name, seq - before.offset, self.name, seq,
+            )  # fmt: skip
+        await self._commit(binding)
+        position = end if binding.blocked_at else last
+        self._listen_for_acks("")
+        self._window, self._written = Window(position, position), max(written, position - binding.offset)
+        if binding.blocked_at:
+            raise JetStreamError(
+                f"stream message {last} does not match the channel: another publisher wrote it. Stop that publisher "
+                f"and remove the message (nats stream rmm {stream.name} {last}), and mirroring will continue after it"
+            )
+        self._sole_writer_ns = self._sole_writer_ns or max(self._port.shell.wall_ns(), self._channel.last_timestamp_ns)
+        self._log_position(before, window, last)
+
+    def _log_position(self, before: Binding, window: Window, last: int) -> None:
+        if self.offset != before.offset:
+            logger.log(
+                logging.WARNING if before.stream else logging.INFO,
+                'Stream "%s" ends with messages that channel "%s" does not have. Message %d follows them at '
+                "sequence %d, so the offset is now %d",
+                self.stream, self.name, self.start, last + 1, self.offset,
+            )  # fmt: skip
+        elif last < window.acked:
+            logger.warning(
+                'Stream "%s" has lost the acknowledged messages %d to %d: mirroring them again from channel "%s"',
+                self.stream, last + 1, window.acked, self.name,
+            )  # fmt: skip
+
+    def _message(self, seq: int) -> bytes:
+        """Return a stored message, or b"" if the channel does not have it."""
+        self._require_channel()
+        if not self._channel.first_seq <= seq <= self._channel.last_seq:
+            return b""
+        first, messages = self._port.store.read_messages(self._channel, seq, 1, 1)
+        return messages[0] if first == seq else b""
+
+    def _timestamp_of(self, seq: int) -> int:
+        return timestamp_ns(self._message(seq))
+
+    async def _apply_limits(self, info: Info, limits: EffectiveLimits) -> Info:
+        try:
+            info = await streams.apply_limits(self._jetstream, info, limits, self._incoming_bytes)
+        except JetStreamError as error:
+            if streams.room_of(info, limits) < self._incoming_bytes:
+                raise
+            if limits != self._limits:
+                logger.warning('Stream "%s" of channel "%s": %s', self.stream, self.name, error)
+        self._limits, self._room, self._incoming_bytes = limits, streams.room_of(info, limits), 0
+        return info
+
+    async def _skip_removed(self) -> None:
+        """Advance an empty stream to the channel's first message, which saves writing placeholders."""
+        position, origin = self._window.acked, self._binding.origin
+        last = max(self._channel.first_seq, self.start) + self.offset - 1
+        if last > position:
+            if last >= origin:
+                await self._record_loss(max(position + 1, origin), last, _REMOVED)
+            await self._jetstream.request(f"STREAM.PURGE.{self.stream}", seq=last + 1)
+            self._window, self._written = Window(last, last), max(self._written, last - self.offset)
+
+    def _listen_for_acks(self, inbox: str) -> None:
+        """Receive the current window's acks on `inbox`, if it is not "". Late acks of earlier windows are dropped."""
+        link = self._jetstream.link
+        if self._sid:
+            link.unsubscribe(self._sid)
+        self._sid = link.listen_to_reads(inbox, self._on_acks) if inbox else 0
 
     def _on_acks(self, received: Received) -> None:
-        """Process JetStream's publish acks and errors, which arrive in the order of the publishes."""
-        if received.no_responders:
-            self._error = JetStreamError("no responders: JetStream is disabled, or no stream has this subject")
-        for payload in received.payloads:
-            if b'"error"' in payload:
-                if self._error is None:
-                    self._error = error_from_reply(json.loads(payload)["error"])
-            elif match := _SEQ.search(payload):
-                self.acked = int(match[1])
-        for last in [one for one in self._sizes if one <= self.acked]:
-            del self._sizes[last]
+        self._window.on_acks(received)
         self._wakeup.set()
+
+    # ---- following the channel
+
+    async def _follow(self, framer: Framer) -> None:
+        """Send the channel's messages as they arrive, until a check is due."""
+        while self.channel is not None:
+            self._wakeup.clear()
+            is_idle = self._window.sent >= self._channel.deliverable_seq + self.offset
+            if is_idle:
+                self._clear_error()
+            if not self._is_checked or self._incoming_bytes or (is_idle and self._is_check_due):
+                return
+            if is_idle:
+                await self._wakeup.wait()
+            else:
+                async with self._shared.sending:
+                    await self._catch_up(framer)
+                if self._is_check_due:
+                    return
+
+    async def _catch_up(self, framer: Framer) -> None:
+        """Send the channel's unmirrored messages, at most MESSAGES_PER_SLOT_MAX, and wait for JetStream's acks.
+
+        One chunk is sent even if a check is due, so that frequent checks cannot stall the mirror.
+        """
+        window, began = self._window, self._window.sent
+        until = min(self._channel.deliverable_seq + self.offset, began + MESSAGES_PER_SLOT_MAX)
+        while self._is_checked and (window.sent < until or window.acked < window.sent or window.error):
+            if window.error is not None:
+                raise window.error
+            self._wakeup.clear()
+            if window.sent >= until or window.is_full:
+                await self._wait_for_ack()
+            elif (self._is_check_due and window.sent > began) or self._incoming_bytes or self.channel is None:
+                until = window.sent
+            else:
+                await self._send(framer)
+                await asyncio.sleep(0)
+        if began < window.sent == window.acked:
+            self._clear_error()
+
+    async def _wait_for_ack(self) -> None:
+        acked = self._window.acked
+        try:
+            async with asyncio.timeout(ACK_TIMEOUT_S):
+                while self._window.acked == acked and self._window.error is None and self._is_checked:
+                    self._wakeup.clear()
+                    await self._wakeup.wait()
+        except TimeoutError as error:
+            if self._window.acked == acked:  # after a stall of this process, the acks and the timeout come together
+                raise JetStreamError(f"JetStream did not acknowledge messages within {ACK_TIMEOUT_S:.0f} s") from error
+
+    async def _send(self, framer: Framer) -> None:
+        """Send the next chunk of frames, unless the stream's size must be checked first."""
+        outgoing = await self._next_frames(framer)
+        size = sum(map(len, outgoing))  # a frame is larger than the record that JetStream stores for it
+        if size > self._room:
+            self._incoming_bytes = size
+            return
+        if not self._jetstream.link.write(outgoing):
+            raise JetStreamError(NOT_CONNECTED)
+        self._room -= size
+        self._window.add(len(outgoing), size)
+
+    async def _next_frames(self, framer: Framer) -> list[bytes]:
+        """Return the next frames, limited to READ_MAX_BYTES so that the event loop is not blocked."""
+        channel, offset = self._channel, self.offset
+        seq, end = self._window.sent + 1 - offset, channel.deliverable_seq
+        first, messages = self._port.store.read_messages(
+            channel, max(seq, self.start), min(end - seq + 1, IN_FLIGHT_MAX), READ_MAX_BYTES
+        )
+        if first > seq:
+            last = min(first - 1, end)
+            await self._record_loss(seq + offset, last + offset, _REMOVED)
+            return framer.placeholders(seq, min(last, seq + IN_FLIGHT_MAX - 1), self.start)
+        if outgoing := framer.frames(seq, messages):
+            return outgoing
+        if (frame := framer.shortened(seq, messages[0])) is not None:
+            logger.warning(
+                'Message %d of channel "%s" is too large for stream "%s" with all headers: omitting some of them',
+                seq, self.name, self.stream,
+            )  # fmt: skip
+            return [frame]
+        reason = f"the size with headers exceeds {framer.max_bytes} bytes. Raise max_payload or the stream's limits"
+        await self._record_loss(seq + offset, seq + offset, reason)
+        return framer.placeholders(seq, seq, self.start)
+
+
+def _release(waiters: list[asyncio.Future[None]]) -> None:
+    while waiters:
+        waiters.pop().set_result(None)
 
 
 async def is_mirrored_message(jetstream: JetStream, stream: str, store: Store, channel: Channel, seq: int) -> bool:
     """Return whether message `seq` of `stream` was written by a mirror of `channel`. Raises JetStreamError."""
     found = await jetstream.request(f"STREAM.MSG.GET.{stream}", seq=seq)
-    expected = b"%b%d\r\n" % (frames.SEQUENCE_HEADER, seq)
-    if seq >= channel.first_seq:
-        first, messages = store.read_messages(channel, seq, 1, 1)
-        if first == seq:  # otherwise the channel's copy was lost to corruption
-            expected += b"%b%d\r\n" % (frames.TIMESTAMP_HEADER, MsgProto.FromString(messages[0]).timestamp)
-    return expected in b64decode(found["message"].get("hdrs", ""))
+    mark = mark_of(b64decode(found["message"].get("hdrs", "")))
+    first, messages = store.read_messages(channel, seq, 1, 1)
+    return mark.sequence == seq and (first != seq or mark.timestamp_ns in (0, timestamp_ns(messages[0])))

@@ -9,18 +9,17 @@ from typing import Final, Unpack
 from server.config.channel_limits import ChannelLimits, EffectiveLimits, LimitRules
 from server.errors import NatsUnavailableError, RequestError
 from server.extensions.jetstream.api import JetStream
-from server.extensions.jetstream.mirror import RETRY_DELAYS_S, Destination, Mirror
+from server.extensions.jetstream.idle_check import check_idle_mirrors
+from server.extensions.jetstream.mirror import RETRY_DELAYS_S, Mirror, Shared
 from server.extensions.jetstream.source import POSITION_CHANNEL_PREFIX, Source
 from server.extensions.jetstream.status import MirrorOrSource
+from server.extensions.jetstream.streams import Destination
 from server.extensions.port import BrokerPort, Extension, Handlers
 from server.nats.connection import ConnectOptions
 from server.nats.link import Link
 from store.machine.state import Channel
 
 logger = logging.getLogger(__name__)
-
-SENDING_MAX: Final = 16
-"""Maximum number of mirrors with messages in flight at the same time. Each has about 1 MiB in flight at most."""
 
 CONNECT_RETRY_S: Final = 5.0
 """Delay between attempts to make the bridge's first NATS connection, in seconds."""
@@ -71,7 +70,13 @@ class Mirrors(Extension):
         self._options = options = port.options.jetstream
         self._jetstream = JetStream(connection.link, options.domain)
         self._rules = LimitRules(NOT_MIRRORED, dict.fromkeys(options.mirror, MIRRORED))
-        self._slots = asyncio.Semaphore(SENDING_MAX)
+        self._stream_names = options.stream_names()
+        self._chosen_names = frozenset(self._stream_names.values())
+        self._shared = Shared(port, self._jetstream)
+        self._first_new_id = port.store.state.next_channel_id
+        """The ID of the first channel that is created during this leadership."""
+        self._by_name: dict[str, Mirror] = {}
+        """The newest mirror for each channel name."""
         self._by_channel: dict[int, Mirror | None] = {}
         """The mirror of each channel seen so far, keyed by channel ID. None if the channel is not mirrored."""
         self._sources: list[Source] = []
@@ -83,6 +88,8 @@ class Mirrors(Extension):
         observers.append(self._connected)
         port.shell.at_end(partial(observers.remove, self._connected))
         port.shell.schedule_in_slices(map(self._note, tuple(port.store.state.channels_by_id)))
+        idle_check = partial(check_idle_mirrors, self._shared, lambda: tuple(self._by_name.values()))
+        port.shell.start(idle_check, "Checking the streams of idle mirrors", retry_s=RETRY_DELAYS_S[-1])
         for name, stream in self._options.sources().items():
             self._sources.append(source := Source(name, stream, port, self._jetstream))
             port.shell.start(source.run, f'Copying stream "{stream}" to channel "{name}"', retry_s=RETRY_DELAYS_S[-1])
@@ -91,20 +98,25 @@ class Mirrors(Extension):
     def _note(self, channel_id: int) -> None:
         """Wake the mirror of a channel that is new or has new messages, starting the mirror if necessary."""
         if channel_id not in self._by_channel:
-            self._by_channel[channel_id] = self._start_mirror(channel_id)
+            channel = self._port.store.state.channels_by_id.get(channel_id)
+            if channel is None or not self._shared.serves(channel):  # an arriving channel is noted again when served
+                return
+            self._by_channel[channel_id] = self._start_mirror(channel) if self._is_mirrored(channel.name) else None
         if (mirror := self._by_channel[channel_id]) is not None:
             mirror.wake()
 
     def data_handlers(self) -> Handlers:
         from server.extensions.jetstream import commands, durable_moves  # noqa: PLC0415  their models slow the start
 
-        return commands.handlers(self) | durable_moves.handlers(self._port, self._jetstream, self._mirror)
+        return commands.handlers(self) | durable_moves.handlers(self._port, self._jetstream, self.mirror_of)
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
         """Return the running mirrors of existing channels, and all sources."""
         return [*(one for one in self._by_channel.values() if one is not None and one.channel), *self._sources]
 
-    def _mirror(self, channel: Channel) -> Mirror:
+    def mirror_of(self, channel: Channel) -> Mirror:
+        """Return the mirror of `channel`. Raises RequestError if it is not mirrored."""
+        self._note(channel.channel_id)
         mirror = self._by_channel.get(channel.channel_id)
         if mirror is None:
             raise RequestError(f'channel "{channel.name}" is not mirrored', field="channel", value=channel.name)
@@ -119,26 +131,30 @@ class Mirrors(Extension):
             return False
         return self._rules.limits_of(name).max_msgs > 0
 
-    def _start_mirror(self, channel_id: int) -> Mirror | None:
-        port = self._port
-        channel = port.store.state.channels_by_id.get(channel_id)
-        if channel is None or not self._is_mirrored(channel.name):
-            return None
-        destination = Destination(
-            channel.name.replace(".", "-"), self._options.prefix + channel.name, self._options.replicas
-        )
-        mirror = Mirror(channel_id, channel.name, destination, port.store, self._jetstream, self._slots, port.limits_of)
+    def _start_mirror(self, channel: Channel) -> Mirror:
+        port, options, name = self._port, self._options, channel.name
+        stream = self._stream_names.get(name, "")
+        destination = Destination(name, options.prefix + name, options.replicas, stream, self._chosen_names)
+        is_new = channel.channel_id >= self._first_new_id and name not in port.store.state.homes
+        previous = self._by_name.get(name)
+        mirror = self._by_name[name] = Mirror(self._shared, channel, destination, is_new=is_new)
 
         async def run() -> None:
+            nonlocal previous
+            if previous is not None:  # the deleted channel's last messages must not be mixed with this one's
+                previous.check_soon()
+                await previous.has_ended.wait()
+                previous = None
             await mirror.run()
-            del self._by_channel[channel_id]
+            del self._by_channel[channel.channel_id]
+            if self._by_name[name] is mirror:
+                del self._by_name[name]
 
-        port.shell.start(run, f'Mirroring channel "{channel.name}"', retry_s=RETRY_DELAYS_S[-1])
+        port.shell.start(run, f'Mirroring channel "{name}"', retry_s=RETRY_DELAYS_S[-1])
         return mirror
 
     def _connected(self) -> None:
-        for mirror in self._by_channel.values():
-            if mirror is not None:
-                mirror.wake()
+        self._shared.connection_number += 1
+        self._port.shell.schedule_in_slices(map(Mirror.check_soon, tuple(self._by_name.values())))
         for source in self._sources:
             source.connected()

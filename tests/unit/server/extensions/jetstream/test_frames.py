@@ -1,27 +1,69 @@
 """The NATS messages that are published to a stream."""
 
-from server.extensions.jetstream.frames import frames, lost_frames
+from base64 import b64decode
+from dataclasses import replace
+
+import pytest
+
+from server.extensions.jetstream.frames import Framer, Mark, mark_of
+from server.extensions.jetstream.mirror_pb2 import StoredMessage
+from server.nats.reader import header_value
 from server.protocol.stan_pb2 import MsgProto
 
+FRAMER = Framer(b"HPUB js.a inbox ", b"a%d", 100, 1 << 20)
 
-def test_messages() -> None:
-    """Each names the one before it, its own sequence and time, and what the publisher wanted as reply."""
+
+def stored(data: bytes = b"", reply: bytes = b"") -> bytes:
+    return StoredMessage(sequence=9, subject=b"a", reply=reply, data=data, timestamp=5).SerializeToString()
+
+
+def test_a_frame_has_the_expected_stream_sequence_and_the_channel_sequence() -> None:
     messages = [
         MsgProto(sequence=9, subject="a", data=b"one", timestamp=5).SerializeToString(),
-        MsgProto(sequence=10, subject="a", reply="back", timestamp=6).SerializeToString(),
+        MsgProto(sequence=10, subject="a", reply="zurück.1 x", timestamp=6).SerializeToString(),
     ]
-    first, second = frames(b"js.a", b"inbox", b"a", 9, messages)
+    first, second = FRAMER.frames(9, messages)
     headers = (
-        b"NATS/1.0\r\nNats-Expected-Stream: a\r\nNats-Expected-Last-Sequence: 8\r\nStan-Sequence: 9\r\n"
-        b"Stan-Timestamp: 5\r\n\r\n"
+        b"NATS/1.0\r\nNats-Expected-Last-Sequence: 108\r\nStan-Sequence: 9\r\nStan-Timestamp: 5\r\n"
+        b"Nats-Expected-Stream: a%d\r\n\r\n"
     )
     assert first == b"HPUB js.a inbox %d %d\r\n%bone\r\n" % (len(headers), len(headers) + 3, headers)
-    assert b"Last-Sequence: 9\r\nStan-Sequence: 10\r\nStan-Timestamp: 6\r\nStan-Reply: back\r\n\r\n\r\n" in second
+    assert second.endswith("\r\nStan-Reply: zurück.1 x\r\n\r\n\r\n".encode())
+    assert mark_of(second, 7) == Mark(10, 6, 7)
 
 
-def test_lost_messages_keep_their_places() -> None:
-    """They say that they are lost."""
-    made = lost_frames(b"a", b"inbox", b"a", 3, 2)
-    assert [b"Stan-Sequence: %d\r\nStan-Lost: true" % seq in one for seq, one in zip((3, 4), made, strict=True)] == [
-        True
-    ] * 2
+@pytest.mark.parametrize(
+    "reply", [b"x\r\nNats-Rollup: all", b"Nats-Msg-Id: x", b"a\nb", b"a\tb", b"\0", b" a", b"a ", b"\xff", b"\xc2\x85"]
+)
+def test_an_unusual_reply_is_encoded(reply: bytes) -> None:
+    (frame,) = FRAMER.frames(9, [stored(reply=reply)])
+    assert b64decode(header_value(frame, b"Stan-Reply-Base64") or b"") == reply
+    assert (header_value(frame, b"Stan-Reply"), frame.count(b"\n"), frame.count(b"Nats-")) == (None, 9, 2)
+
+
+def test_a_large_message_loses_optional_headers_before_it_is_given_up() -> None:
+    framer = replace(FRAMER, max_bytes=300)
+    assert len(framer.frames(9, [stored(b"x" * 190), stored(b"x" * 191), stored()])) == 1
+    with_reply, without_reply, nothing = (framer.shortened(9, stored(b"x" * size, b"r")) for size in (200, 236, 237))
+    assert (header_value(with_reply or b"", b"Stan-Reply"), mark_of(with_reply or b"")) == (b"r", Mark(9))
+    assert (header_value(without_reply or b"", b"Stan-Reply"), mark_of(without_reply or b"")) == (None, Mark(9))
+    assert nothing is None
+
+
+def test_a_reply_cannot_exceed_the_header_limit() -> None:
+    assert len(FRAMER.frames(9, [stored(b"x" * 70_000), stored(reply=b"r" * 70_000)])) == 1
+    assert len(FRAMER.shortened(9, stored(reply=b"r" * 70_000)) or b"") in range(1, 200)
+
+
+def test_placeholders_keep_the_sequences_aligned() -> None:
+    made = FRAMER.placeholders(-1, 2, start=2)
+    assert [header_value(one, b"Nats-Expected-Last-Sequence") for one in made] == [b"98", b"99", b"100", b"101"]
+    assert [(mark_of(one).sequence, header_value(one, b"Stan-Lost")) for one in made[2:]] == [
+        (0, b"true"),
+        (2, b"true"),
+    ]
+
+
+def test_marks_of_other_publishers() -> None:
+    assert mark_of(b"") == mark_of(b"NATS/1.0\r\nX: Stan-Sequence: 1\r\nStan-Sequence: one\r\n\r\n") == Mark(None)
+    assert mark_of(b"NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\n\r\n").is_marker

@@ -1,0 +1,42 @@
+# mypy: disable-error-code="type-arg"
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable
+from typing import ClassVar as _ClassVar, Optional as _Optional
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class Binding(_message.Message):
+    __slots__ = ("stream", "offset", "start", "origin", "is_new", "blocked_at", "lost", "lost_ranges")
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    IS_NEW_FIELD_NUMBER: _ClassVar[int]
+    BLOCKED_AT_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
+    LOST_RANGES_FIELD_NUMBER: _ClassVar[int]
+    stream: str
+    offset: int
+    start: int
+    origin: int
+    is_new: bool
+    blocked_at: int
+    lost: int
+    lost_ranges: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, stream: _Optional[str] = ..., offset: _Optional[int] = ..., start: _Optional[int] = ..., origin: _Optional[int] = ..., is_new: _Optional[bool] = ..., blocked_at: _Optional[int] = ..., lost: _Optional[int] = ..., lost_ranges: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class StoredMessage(_message.Message):
+    __slots__ = ("sequence", "subject", "reply", "data", "timestamp")
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    SUBJECT_FIELD_NUMBER: _ClassVar[int]
+    REPLY_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMP_FIELD_NUMBER: _ClassVar[int]
+    sequence: int
+    subject: bytes
+    reply: bytes
+    data: bytes
+    timestamp: int
+    def __init__(self, sequence: _Optional[int] = ..., subject: _Optional[bytes] = ..., reply: _Optional[bytes] = ..., data: _Optional[bytes] = ..., timestamp: _Optional[int] = ...) -> None: ...

@@ -1,0 +1,133 @@
+"""Decides where a mirror resumes, by comparing the end of the stream with the channel. Pure, except that it reads both.
+
+The stream's last message is normally the channel's message at the same position. If it is not, the channel was
+recreated or restored from a backup, or someone else wrote to the stream. The mirror then continues after the last
+message that both have in common, with a new offset. Where the evidence is inconclusive, a message is written again
+rather than skipped.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from server.extensions.jetstream.binding import Binding
+from server.extensions.jetstream.frames import Mark
+
+CLOCK_SLACK_NS: Final = 1_000_000_000
+"""The difference between the clocks of two nodes that is tolerated when a time is the only evidence."""
+
+
+@dataclass(frozen=True, slots=True)
+class StreamView:
+    """The state of a stream. An empty stream's `first_seq` is above its `last_seq`."""
+
+    name: str
+    first_seq: int
+    last_seq: int
+    stored_ns: int
+    """The time at which `last_seq` was stored, by this node's clock, even if it was removed since. 0 if unknown."""
+    read: Callable[[int], Awaitable[Mark | None]]
+    """Returns the mark of a message, or None if it was consumed, deleted, purged or has expired."""
+
+    async def mark_of(self, seq: int) -> Mark | None:
+        return await self.read(seq) if max(self.first_seq, 1) <= seq <= self.last_seq else None
+
+
+@dataclass(frozen=True, slots=True)
+class ChannelView:
+    """The state of a channel, and what its mirror remembers."""
+
+    last_seq: int
+    timestamp_of: Callable[[int], int]
+    """Returns the timestamp of a message, or 0 if the channel no longer has it."""
+    written: int
+    """The highest sequence that this mirror or an earlier one may have written to the stream."""
+    sole_writer_ns: int = 0
+    """The time since which only this mirror may publish new messages to the stream. 0 before its first check."""
+
+
+async def resume(binding: Binding, stream: StreamView, channel: ChannelView) -> Binding:
+    """Return the binding under which the mirror continues, directly after the stream's last sequence.
+
+    If its `blocked_at` is set, the stream ends with another publisher's message, and the mirror must not write.
+    """
+    last, mark = stream.last_seq, await stream.mark_of(stream.last_seq)
+    seq, blocked_at = last - binding.offset, binding.blocked_at
+    bound = replace(binding, stream=stream.name, is_new=False, blocked_at=0)
+    is_copy = seq >= binding.start and _is_copy(binding, channel, seq, mark, stream.stored_ns)
+    if mark is not None and not is_copy and _is_foreign(binding, channel, seq, mark):
+        return replace(bound, blocked_at=blocked_at or await _last_common(binding, stream, channel, mark) + 1)
+    if last and not binding.stream:
+        bound = replace(bound, origin=stream.first_seq)
+    if seq < max(binding.start, blocked_at) or (is_copy and not (blocked_at and mark is None)):
+        return bound
+    common = blocked_at - 1 if blocked_at else await _last_common(binding, stream, channel, mark)
+    return replace(bound, offset=last - common, start=common + 1)
+
+
+async def displaced(
+    binding: Binding, stream: StreamView, channel: ChannelView, suspects: Iterable[int], rejected_below: int
+) -> list[int]:
+    """Return those of the stream sequences `suspects` that do not hold the channel's message.
+
+    If another publisher takes one sequence, JetStream rejects the mirror's frame for it, but accepts the frames that
+    follow. The stream's last message then looks correct. A suspect that was removed counts if it is below
+    `rejected_below`, a sequence that JetStream confirmed after it had rejected an earlier one.
+    """
+    found = []
+    for seq in suspects:
+        mark = await stream.mark_of(seq)
+        if seq < rejected_below if mark is None else not _is_copy(binding, channel, seq - binding.offset, mark, 0):
+            found.append(seq)
+    return found
+
+
+def _is_copy(binding: Binding, channel: ChannelView, seq: int, mark: Mark | None, stored_ns: int) -> bool:
+    """Return whether a stream message is the channel's message `seq`. Without a mark, `stored_ns` is the evidence."""
+    if seq > (channel.written if mark is None else channel.last_seq) or (mark is not None and mark.sequence != seq):
+        return False
+    own_ns = channel.timestamp_of(seq)
+    if mark is not None and mark.timestamp_ns and own_ns:
+        return mark.timestamp_ns == own_ns
+    if binding.is_new:
+        return False
+    stored_ns = stored_ns if mark is None else mark.stored_ns
+    if not (own_ns and stored_ns):
+        return not own_ns or bool(binding.stream)
+    return own_ns <= stored_ns + CLOCK_SLACK_NS  # a copy cannot be older than its original
+
+
+def _is_foreign(binding: Binding, channel: ChannelView, seq: int, mark: Mark) -> bool:
+    """Return whether a message that is not the channel's comes from an application or from another server's mirror."""
+    if mark.sequence is None:
+        return not mark.is_marker
+    if binding.blocked_at:
+        return seq >= binding.blocked_at
+    return 0 < channel.sole_writer_ns < mark.timestamp_ns - CLOCK_SLACK_NS
+
+
+async def _last_common(binding: Binding, stream: StreamView, channel: ChannelView, last: Mark | None) -> int:
+    """Return the last channel sequence that is in the stream, whose last message, `last`, is not at its position."""
+    offset = binding.offset
+    if last is not None and last.sequence and last.timestamp_ns:
+        is_own = last.sequence <= channel.last_seq and channel.timestamp_of(last.sequence) == last.timestamp_ns
+        if is_own and last.sequence <= stream.last_seq:  # the binding was restored from before a change of the offset
+            return last.sequence
+    was_mirrored = bool(binding.stream) or (not binding.is_new and last is not None and last.sequence is not None)
+    horizon_ns = (last is not None and last.timestamp_ns) or stream.stored_ns
+
+    async def is_common(seq: int) -> bool:
+        if (mark := await stream.mark_of(seq + offset)) is not None:
+            return _is_copy(binding, channel, seq, mark, 0)
+        return was_mirrored and seq <= channel.written and channel.timestamp_of(seq) <= horizon_ns
+
+    # The common messages precede all others. The part that the stream still has is better evidence, so it comes first.
+    end, kept = min(channel.last_seq, stream.last_seq - offset - 1), stream.first_seq - offset
+    for first, top in ((max(binding.start, kept), end), (binding.start, min(end, kept - 1))):
+        low, high = first - 1, top
+        while low < high:
+            middle = (low + high + 1) // 2
+            low, high = (middle, high) if await is_common(middle) else (low, middle - 1)
+        if low >= first:
+            return low
+    return binding.start - 1

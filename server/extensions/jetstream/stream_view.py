@@ -1,0 +1,55 @@
+"""Reads the evidence from which a mirror decides where to resume: a stream's state and its messages' headers."""
+
+from base64 import b64decode
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.extensions.jetstream.frames import Mark, mark_of
+from server.extensions.jetstream.reading import probe
+from server.extensions.jetstream.resume import StreamView
+from server.extensions.jetstream.streams import Info
+
+NO_MESSAGE: Final = 10037
+"""JetStream's error code for a sequence at which a stream has no message."""
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[int], int]) -> StreamView:
+    """Return a view of the stream that `info`, which has just arrived, describes.
+
+    `size_of` returns the size of the channel's message that belongs at a stream sequence, or 0 if there is none.
+    """
+    name, state = info["config"]["name"], info["state"]
+    skew_ns = now_ns - _nanoseconds(info["ts"]) if "ts" in info else 0
+    small_bytes = jetstream.link.connection.max_payload // 2
+
+    def local(time_ns: int) -> int:
+        return time_ns + skew_ns if time_ns > 0 else 0
+
+    async def read(seq: int) -> Mark | None:
+        # A request is cheaper than a consumer, but its reply has the payload in base64. A leaf node closes its
+        # connection if that exceeds max_payload.
+        if state["bytes"] > small_bytes and not 0 < (size := size_of(seq)) <= small_bytes:
+            if info["config"]["retention"] != "workqueue":
+                found = await probe(jetstream, name, seq)
+                return mark_of(found.headers, local(found.timestamp_ns)) if found and found.sequence == seq else None
+            if size:
+                return None
+        try:
+            message = (await jetstream.request(f"STREAM.MSG.GET.{name}", seq=seq))["message"]
+        except JetStreamError as error:
+            if error.code != NO_MESSAGE:
+                raise
+            return None
+        return mark_of(b64decode(message.get("hdrs", "")), local(_nanoseconds(message["time"])))
+
+    first_seq = state["first_seq"] if state["messages"] else state["last_seq"] + 1
+    return StreamView(name, first_seq, state["last_seq"], local(_nanoseconds(state["last_ts"])), read)
+
+
+def _nanoseconds(text: str) -> int:
+    """Convert an RFC 3339 time to Unix nanoseconds, rounded up to a microsecond. Go's zero time is negative."""
+    return ((datetime.fromisoformat(text) - _EPOCH) // timedelta(microseconds=1) + 1) * 1000

@@ -1,0 +1,202 @@
+"""Finds, creates and sizes the streams to which channels are mirrored.
+
+JetStream reserves a stream's `max_bytes` in full, so a stream gets that limit only when it is about to reach it. The
+metadata of a stream that this server created names its channel, and lists the limits that this server last set. A limit
+that differs from that list was edited by the user, and is left alone.
+"""
+
+import logging
+import math
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
+
+from server.cluster.partitioning.sublist import Sublist
+from server.config.channel_limits import EffectiveLimits
+from server.extensions.jetstream import names
+from server.extensions.jetstream.api import INSUFFICIENT_STORAGE, STREAM_NOT_FOUND, JetStream, JetStreamError
+
+logger = logging.getLogger(__name__)
+
+Info: TypeAlias = dict[str, Any]
+"""JetStream's description of a stream, with its `config` and `state`."""
+
+CHANNEL_KEY: Final = "stan.channel"
+
+NEARLY_FULL: Final = 0.9
+"""The fraction of the channel's size limit at which its stream gets `max_bytes`."""
+
+MAX_AGE_MIN_NS: Final = 100_000_000
+"""The smallest `max_age` that JetStream accepts."""
+
+INVALID_CONFIGURATION: Final = 10052
+NAME_IN_USE: Final = 10058
+SUBJECTS_OVERLAP: Final = 10065
+MAX_BYTES_REQUIRED: Final = 10113
+
+
+@dataclass(frozen=True, slots=True)
+class Destination:
+    """The configured destination of a channel's messages."""
+
+    channel: str
+    subject: str
+    replicas: int
+    stream: str = ""
+    """The stream's name, if the user has chosen one."""
+    reserved: Collection[str] = ()
+    """The stream names that the user has chosen for any channel."""
+
+    def candidates(self, bound: str) -> list[str]:
+        """Return the possible names of the stream, in order of preference. `bound` is the name used so far, or ""."""
+        if self.stream:
+            return [self.stream]
+        possible = dict.fromkeys((bound, *names.candidates(self.channel)))
+        return [name for name in possible if name and (name == bound or name not in self.reserved)]
+
+    def owns(self, config: Info, bound: str) -> bool:
+        """Return whether an existing stream is this channel's. Raises JetStreamError if it is, but is unusable."""
+        owner = (config.get("metadata") or {}).get(CHANNEL_KEY)
+        has_subject = Sublist(config.get("subjects") or ()).entry_of(self.subject) is not None
+        if not self.stream and (owner != self.channel if owner else not (has_subject or config["name"] == bound)):
+            return False
+        if not has_subject:
+            raise JetStreamError(
+                f'the subjects of the stream do not include "{self.subject}", on which mirrored messages are published'
+            )
+        if config.get("no_ack"):
+            raise JetStreamError("the stream has no_ack set, so JetStream would not confirm the mirrored messages")
+        return True
+
+
+async def info_of(jetstream: JetStream, stream: str) -> Info | None:
+    """Return the description of a stream, or None if it does not exist. Raises JetStreamError."""
+    try:
+        info: Info = await jetstream.request(f"STREAM.INFO.{stream}")
+    except JetStreamError as error:
+        if error.code != STREAM_NOT_FOUND:
+            raise
+        return None
+    return info
+
+
+async def find_or_create(
+    jetstream: JetStream, destination: Destination, bound: str, limits: EffectiveLimits, creating: set[str]
+) -> Info:
+    """Return the description of the channel's stream, which is created if necessary. Raises JetStreamError.
+
+    `creating` holds the names of the streams that are being created. A NATS cluster may accept two concurrent requests
+    for one name.
+    """
+    candidates, free = destination.candidates(bound), []
+    for name in candidates:
+        if (info := await info_of(jetstream, name)) is None:
+            free.append(name)
+        elif destination.owns(info["config"], bound):
+            return info
+    for name in (one for one in free if one not in creating):
+        creating.add(name)
+        try:
+            return await _create(jetstream, destination, name, limits)
+        except JetStreamError as error:
+            if error.code != NAME_IN_USE:
+                raise
+            if (info := await info_of(jetstream, name)) is not None and destination.owns(info["config"], bound):
+                return info
+        finally:
+            creating.remove(name)
+    raise JetStreamError(
+        f"the stream names {', '.join(candidates)} are taken: choose another in the option jetstream.streams"
+    )
+
+
+async def _create(jetstream: JetStream, destination: Destination, name: str, limits: EffectiveLimits) -> Info:
+    if destination.subject.startswith("_STAN.") and destination.subject.count(".") > 1:
+        raise JetStreamError(
+            f'a stream on the subject "{destination.subject}" could intercept client requests: set jetstream.prefix'
+        )
+    # The configuration has no `first_seq`, because NATS 2.10 would purge the stream at its next restart.
+    config = {
+        "name": name,
+        "subjects": [destination.subject],
+        "storage": "file",
+        "retention": "limits",
+        "discard": "old",
+        "num_replicas": destination.replicas,
+        "allow_direct": True,
+        "metadata": {CHANNEL_KEY: destination.channel},
+    }
+    wanted, verb = _wanted(limits), f"STREAM.CREATE.{name}"
+    try:
+        try:
+            info: Info = await jetstream.request(verb, **_with_limits(config, wanted | {"max_bytes": -1}))
+        except JetStreamError as error:
+            if error.code != MAX_BYTES_REQUIRED or not limits.max_bytes:
+                raise
+            info = await jetstream.request(verb, **_with_limits(config, wanted))
+    except JetStreamError as error:
+        raise _explained(error, limits) from error
+    logger.info('Created stream "%s" for channel "%s"', name, destination.channel)
+    return info
+
+
+def _explained(error: JetStreamError, limits: EffectiveLimits) -> JetStreamError:
+    advice = {
+        SUBJECTS_OVERLAP: "To mirror to that stream, name it in jetstream.streams. Otherwise set jetstream.prefix",
+        MAX_BYTES_REQUIRED: "Set the channel's max_bytes",
+        INSUFFICIENT_STORAGE: f"JetStream reserves {limits.max_bytes} bytes for the stream, the channel's size limit: "
+        "lower the channel's max_bytes, or raise JetStream's max_file",
+    }.get(error.code)
+    if error.code == INVALID_CONFIGURATION and "overlap" in str(error):
+        advice = "Set jetstream.prefix"
+    return JetStreamError(f"{error}. {advice}" if advice else str(error), error.code)
+
+
+def _wanted(limits: EffectiveLimits) -> dict[str, int]:
+    max_age = limits.max_age_ns and max(limits.max_age_ns, MAX_AGE_MIN_NS)
+    return {"max_msgs": limits.max_msgs or -1, "max_bytes": limits.max_bytes or -1, "max_age": max_age}
+
+
+def _with_limits(config: Info, limits: dict[str, int]) -> Info:
+    applied = {f"stan.{key}": str(value) for key, value in limits.items() if key.startswith("max_")}
+    result = config | limits | {"metadata": (config.get("metadata") or {}) | applied}
+    if 0 < result["max_age"] < result.get("duplicate_window", 0):  # which JetStream would refuse
+        result["duplicate_window"] = result["max_age"]
+    return result
+
+
+def _is_managed(config: Info, key: str) -> bool:
+    return (config.get("metadata") or {}).get(f"stan.{key}") == str(config[key])
+
+
+def room_of(info: Info, limits: EffectiveLimits) -> float:
+    """Return how many bytes may be written to a stream before it needs `max_bytes`, which may be infinitely many."""
+    if info["config"]["max_bytes"] > 0 or not limits.max_bytes or not _is_managed(info["config"], "max_bytes"):
+        return math.inf
+    return int(limits.max_bytes - info["state"]["bytes"])
+
+
+def limit_changes(info: Info, limits: EffectiveLimits, incoming_bytes: int) -> dict[str, int]:
+    """Return the limits of a stream that must change, if `incoming_bytes` are about to be written to it."""
+    config, wanted = info["config"], _wanted(limits)
+    if config["max_bytes"] <= 0 and info["state"]["bytes"] + incoming_bytes < NEARLY_FULL * limits.max_bytes:
+        del wanted["max_bytes"]
+    changes = {key: value for key, value in wanted.items() if value != config[key] and _is_managed(config, key)}
+    # Earlier releases set `first_seq`, with which NATS 2.10 (no `_nats.ver`) purges the stream when it restarts.
+    if info["state"]["first_seq"] <= config.get("first_seq", -1) and "_nats.ver" not in (config.get("metadata") or {}):
+        changes["first_seq"] = 0
+    return changes
+
+
+async def apply_limits(jetstream: JetStream, info: Info, limits: EffectiveLimits, incoming_bytes: int = 0) -> Info:
+    """Apply a channel's limits to a stream that this server created, and return it. Raises JetStreamError."""
+    if not (changes := limit_changes(info, limits, incoming_bytes)):
+        return info
+    name = info["config"]["name"]
+    try:
+        updated: Info = await jetstream.request(f"STREAM.UPDATE.{name}", **_with_limits(info["config"], changes))
+    except JetStreamError as error:
+        explained = _explained(error, limits)
+        raise JetStreamError(f"cannot set {' and '.join(changes)} of the stream: {explained}", error.code) from error
+    logger.info('Set the limits of stream "%s": %s', name, ", ".join(f"{key} {one}" for key, one in changes.items()))
+    return updated
