@@ -11,9 +11,10 @@ from typing import Any, TypeAlias, TypeVar
 
 from server.broker.ingest.batches import Batches, Done
 from server.broker.ingest.core import Core
+from server.broker.ingest.message_size import stored_bytes
 from server.broker.outgoing_requests import Requests
 from server.broker.requests.administration import Administration
-from server.broker.requests.channels import Channels
+from server.broker.requests.channels import Channels, Feed
 from server.broker.requests.partition import Partition
 from server.broker.requests.publish import PublishGate
 from server.broker.requests.transfer import ChannelTransfer
@@ -23,6 +24,7 @@ from server.config.model import Options
 from server.nats.message import Message
 from server.protocol.data_api import Request
 from server.protocol.stan_pb2 import PubMsg
+from store.entries.message import varint
 from store.entries.operations import Operation
 from store.machine.state import Refusal, Result
 from store.store import Store
@@ -109,6 +111,17 @@ class BrokerPort:
         """Return the configured limits of an existing channel."""
         return self._channels.limits_of(name)
 
+    def data_max_bytes(self, name: str, count: int) -> int:
+        """Return the largest payload size that `append` accepts for each of a channel's next `count` messages."""
+        channel = self._channels.by_name.get(name)
+        room = self.max_payload - stored_bytes(PubMsg(subject=name), count + (channel.seq if channel else 0))
+        return room - 1 - len(varint(max(room, 0)))
+
+    @property
+    def feeds(self) -> dict[str, Feed]:
+        """The feeds by channel name. An extension adds its own when it is built, before any client request."""
+        return self._channels.feeds
+
     # ---- writing
 
     def claim_level(self, level: int) -> str:
@@ -126,9 +139,9 @@ class BrokerPort:
         """Propose `operation`, and return its result once it is applied or refused."""
         return await self.shell.wait(partial(self.propose, operation))
 
-    def check_append(self, name: str, reply: str, data: bytes) -> None:
-        """Raise RequestError if `append` would refuse the message. The channel is created if necessary."""
-        self._gate.storable(PubMsg(subject=name, reply=reply, data=data), name)
+    def check_append(self, name: str, reply: str, data: bytes) -> int:
+        """Raise RequestError if `append` would refuse the message. Create the channel if needed, and return its ID."""
+        return self._gate.storable(PubMsg(subject=name, reply=reply, data=data), name).channel_id
 
     def append(self, name: str, reply: str, *payloads: bytes) -> tuple[int, int]:
         """Publish messages to a channel, and return its ID and last sequence.

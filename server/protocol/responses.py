@@ -55,6 +55,11 @@ FULL_STORE: Final = "stan: publish refused, the store is nearly full"
 original Go server has no such error."""
 
 
+def read_only(setting: str) -> str:
+    """Return the error for a publish to a channel that only `setting` may fill. The original has no such error."""
+    return f"stan: publish refused, the channel is filled only by {setting}"
+
+
 def case_conflict(name: str, existing: str) -> str:
     """Return the error for a channel name that differs from an existing one only in case (B63).
 

@@ -18,14 +18,12 @@ from server.nats.dial import Security
 from server.nats.link import Link, new_inbox
 from server.nats.reader import Received
 from tests.support.client_builds import ClientProgram, ToolMissingError, c_client, example, jetstream_example
-from tests.support.client_worker import ClientWorker, data_of
+from tests.support.client_worker import ClientWorker
 from tests.support.log_reader import LogReader
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import fetch as fetch_page
 from tests.support.pages import page
-from tests.support.ports import HOST
 from tests.support.server_process import REPOSITORY, ServerProcess
-from tests.support.tcp_line import TcpLine
 from tests.support.three_nodes import ThreeNodes
 
 CONFIGURATION = 'streaming { allow_data_requests: true, jetstream { mirror: ["orders.>", "bills"] } }'
@@ -280,83 +278,6 @@ def test_leaders_and_jetstream_die(tmp_path: Path) -> None:
         assert asyncio.run(stream_of(nodes.url, "orders", len(channel))) == channel
 
 
-def test_source(tmp_path: Path) -> None:
-    """Messages published to a stream appear in the channel once and in order, across kill -9.
-
-    Messages that were already in the stream come first.
-    """
-    (tmp_path / "stan.conf").write_text('streaming { jetstream { source: ["old=NEW"] } }')
-    options = ("-c", str(tmp_path / "stan.conf"))
-    count = 3000
-
-    async def publish(url: str, first: int) -> None:
-        async with jetstream_at(url) as jetstream:
-            if first == 0:
-                await jetstream.request("STREAM.CREATE.NEW", name="NEW", subjects=["new"], storage="file")
-            inbox, acked = new_inbox(), asyncio.Queue[Received]()
-            jetstream.link.listen_to_reads(inbox, acked.put_nowait)
-            for number in range(first, first + count):
-                jetstream.link.publish("new", b"%d" % number, inbox)
-            left = count
-            async with asyncio.timeout(60):
-                while left:
-                    left -= len((await acked.get()).payloads)
-
-    with (
-        ServerProcess(directory=tmp_path / "data", options=options) as server,
-        ClientWorker(c_client(), "app") as client,
-    ):
-        client.connect(server.url, "app")
-        client.subscribe("reader", "old", "first", ack_wait_s=1)  # it misses what is sent before it is connected again
-        for first in (0, count, 2 * count):
-            asyncio.run(publish(server.url, first))
-            client.wait_messages("reader", first + count // 2)
-            server.restart()
-        with ClientWorker(c_client(), "late") as late:  # the other one may still be connecting
-            late.connect(server.url, "late")
-            late.subscribe("all", "old", "first")
-            late.wait_messages("all", 3 * count)
-            assert late.publish("old", "end") == ""
-            late.wait(lambda event: event.get("name") == "all" and event.get("data") == "end", "last message")
-            assert data_of(late.messages("all")) == [*map(str, range(3 * count)), "end"]
-
-
-def test_source_loses_its_connection(tmp_path: Path) -> None:
-    """Messages in transit are fetched again over the next connection.
-
-    JetStream has already sent them, and would otherwise continue after them.
-    """
-    nats = NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/jetstream" }}')
-
-    async def publish(*texts: bytes) -> None:
-        async with jetstream_at(nats.url) as jetstream:
-            if texts == (b"1",):
-                await jetstream.request("STREAM.CREATE.NEW", name="NEW", subjects=["new"], storage="file")
-            for text in texts:
-                await jetstream.link.request_or_raise("new", text, 10)
-
-    with nats, TcpLine(nats.port) as line:
-        (tmp_path / "stan.conf").write_text(
-            f'streaming {{ jetstream {{ source: ["old=NEW"], url: "nats://{HOST}:{line.entrance}" }} }}'
-        )
-        asyncio.run(publish(b"1"))
-        with (
-            ServerProcess(nats_url=nats.url, options=("-c", str(tmp_path / "stan.conf"))) as server,
-            ClientWorker(c_client(), "app") as client,
-        ):
-            client.connect(server.url, "app")
-            client.subscribe("reader", "old", "first")
-            client.wait_messages("reader", 1)
-            line.lose()
-            asyncio.run(publish(b"2", b"3"))
-            line.wait_lost(b"\r\n3\r\n", 30)
-            line.cut()
-            server.wait_for_log('"_NSS-jetstream" reconnected')
-            asyncio.run(publish(b"4"))
-            client.wait(lambda event: event.get("data") == "4", "last message")
-            assert data_of(client.messages("reader")) == ["1", "2", "3", "4"]
-
-
 def test_in_another_account(tmp_path: Path) -> None:
     """JetStream may need separate credentials.
 
@@ -389,89 +310,3 @@ def test_in_another_account(tmp_path: Path) -> None:
             found = asyncio.run(stream_of(login, "orders", 7))
         assert found[-3:] == [(5, b"5"), (6, b"6"), (7, b"7")]
         assert "is missing messages 2 to 4" in server.log
-
-
-def delete_channel(server: ServerProcess, name: str) -> None:
-    """Delete a channel as an operator does."""
-    subprocess.run(
-        [sys.executable, "-m", "server.admin", "channels", "delete", name, "--yes", "--server", server.url],
-        cwd=REPOSITORY,
-        capture_output=True,
-        timeout=60,
-        check=True,
-    )
-
-
-def test_source_in_another_domain_is_made_anew(tmp_path: Path) -> None:
-    """All requests go to the domain. A recreated stream is not mistaken for the old one, even if it is longer."""
-    configuration = f"""
-        jetstream {{ store_dir: "{tmp_path}/jetstream" }}
-        accounts {{
-            NEW {{
-                jetstream: enabled, users: [{{ user: new, password: n }}]
-                exports: [{{ service: "$JS.API.>", response_type: stream }}]
-            }}
-            STAN {{
-                users: [{{ user: stan, password: s }}]
-                imports: [{{ service: {{ account: NEW, subject: "$JS.API.>" }}, to: "$JS.hub.API.>" }}]
-            }}
-        }}
-        no_auth_user: stan"""
-    (tmp_path / "stan.conf").write_text(
-        'streaming { jetstream { source: ["old=NEW"], domain: hub }, allow_data_requests: true }'
-    )
-    with NatsProcess(configuration=configuration) as nats:
-
-        async def make(count: int, *, anew: bool = False) -> None:
-            async with jetstream_at(nats.url.replace("nats://", "nats://new:n@")) as jetstream:
-                if anew:
-                    await jetstream.request("STREAM.DELETE.NEW")
-                await jetstream.request("STREAM.CREATE.NEW", name="NEW", subjects=["new"], storage="file")
-                for number in range(count):
-                    await jetstream.link.request_or_raise("new", b"%d" % number, 10)
-
-        asyncio.run(make(3))
-        with (
-            ServerProcess(nats_url=nats.url, options=("-c", str(tmp_path / "stan.conf"))) as server,
-            ClientWorker(c_client(), "app") as client,
-        ):
-            client.connect(server.url, "app")
-            client.subscribe("reader", "old", "first")
-            assert data_of(client.wait_messages("reader", 3)) == ["0", "1", "2"]
-            asyncio.run(make(4, anew=True))
-            server.wait_for_log('delete channel "_STAN.source.old"')
-            delete_channel(server, "_STAN.source.old")
-            assert data_of(client.wait_messages("reader", 7)) == ["0", "1", "2", "0", "1", "2", "3"]
-            assert "Reached limits" not in server.log
-
-
-def test_mirror_becomes_source(tmp_path: Path) -> None:
-    """The channel receives the stream's new messages, even if the mirror was lagging when it stopped."""
-    conf = tmp_path / "stan.conf"
-    conf.write_text('streaming { jetstream { mirror: ["bills"] } }')
-
-    async def publish(url: str, text: bytes) -> None:
-        async with jetstream_at(url) as jetstream:
-            await jetstream.link.request_or_raise("bills", text, 10)
-
-    with ServerProcess(directory=tmp_path / "data", options=("-c", str(conf))) as server:
-        with ClientWorker(c_client(), "mirrored") as client:
-            client.connect(server.url, "mirrored")
-            for text in ("1", "2", "3"):
-                assert client.publish("bills", text) == ""
-        asyncio.run(stream_of(server.url, "bills", 3))
-        conf.write_text('streaming { jetstream { mirror: ["others"] } }')
-        server.restart()
-        with ClientWorker(c_client(), "behind") as client:
-            client.connect(server.url, "behind")
-            assert client.publish("bills", "only-here") == ""
-        conf.write_text('streaming { jetstream { source: ["other=bills", "bills=bills"] } }')
-        server.restart()
-        for text in (b"4", b"5"):
-            asyncio.run(publish(server.url, text))
-        with ClientWorker(c_client(), "reader") as client:
-            client.connect(server.url, "reader")
-            client.subscribe("all", "bills", "first")
-            assert data_of(client.wait_messages("all", 6)) == ["1", "2", "3", "only-here", "4", "5"]
-            client.subscribe("other", "other", "first")
-            assert data_of(client.wait_messages("other", 5)) == ["1", "2", "3", "4", "5"]

@@ -92,6 +92,12 @@ class Administration:
         If `last` is given, the deletion is refused unless the channel still ends at that sequence.
         """
         name = channel.name
+        if (feed := self._channels.feeds.get(name)) is not None:
+            text = (
+                f"it holds the position of {feed.setting}, which would deliver everything again: "
+                "purge the channel instead, or remove that setting and restart first"
+            )
+            raise RequestError(text, field="channel", value=name)
         live = self._channels.get(name)  # includes the messages that are not applied yet
         now = channel.last_seq if live is None else live.seq
         if last not in (None, now):

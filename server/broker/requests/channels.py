@@ -20,6 +20,20 @@ from store.machine.state import Channel, Refusal, Result, State
 logger = logging.getLogger(__name__)
 
 
+@dataclass(frozen=True, slots=True)
+class Feed:
+    """Declares that an extension fills a channel from elsewhere, and keeps its position in the extension state.
+
+    Without the position it would deliver everything again. The channel is therefore not deleted, and moves only to a
+    cluster group that has the same feed.
+    """
+
+    setting: str
+    """The setting that configures the feed, as errors name it."""
+    position_key: str
+    refuses_publishes: bool = False
+
+
 @dataclass(slots=True)
 class Channels:
     """The leader's channels by name, including those whose creation is not applied yet.
@@ -46,6 +60,8 @@ class Channels:
     by_folded_name: dict[str, str] = field(default_factory=dict)
     frozen: set[str] = field(default_factory=set)
     """Names of the channels that are stored but not served: they are being deleted, incomplete or released."""
+    feeds: dict[str, Feed] = field(default_factory=dict)
+    """The feeds by the names of their channels, which need not exist."""
     _limits: dict[str, EffectiveLimits] = field(default_factory=dict)
     """The effective limits of each channel in `by_name`."""
     _receiving: dict[str, Callable[[Result], None]] = field(default_factory=dict)

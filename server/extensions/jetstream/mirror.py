@@ -11,7 +11,6 @@ until an error, a reconnect or a request makes it check again. A loss is committ
 import asyncio
 import logging
 import math
-from base64 import b64decode
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -21,7 +20,7 @@ from server.errors import ServerError
 from server.extensions.jetstream import streams
 from server.extensions.jetstream.api import JetStream, JetStreamError
 from server.extensions.jetstream.binding import BINDING_KEY, Binding, binding_of
-from server.extensions.jetstream.frames import Framer, mark_of
+from server.extensions.jetstream.frames import Framer
 from server.extensions.jetstream.resume import ChannelView, StreamView, displaced, resume
 from server.extensions.jetstream.status import CopyStatus
 from server.extensions.jetstream.stream_view import view_of
@@ -35,7 +34,6 @@ from store.entries.message import timestamp_ns
 from store.entries.operations import SetExtensionState
 from store.errors import CorruptionError
 from store.machine.state import Channel, Refusal
-from store.store import Store
 
 logger = logging.getLogger(__name__)
 
@@ -499,11 +497,3 @@ class Mirror:
 def _release(waiters: list[asyncio.Future[None]]) -> None:
     while waiters:
         waiters.pop().set_result(None)
-
-
-async def is_mirrored_message(jetstream: JetStream, stream: str, store: Store, channel: Channel, seq: int) -> bool:
-    """Return whether message `seq` of `stream` was written by a mirror of `channel`. Raises JetStreamError."""
-    found = await jetstream.request(f"STREAM.MSG.GET.{stream}", seq=seq)
-    mark = mark_of(b64decode(found["message"].get("hdrs", "")))
-    first, messages = store.read_messages(channel, seq, 1, 1)
-    return mark.sequence == seq and (first != seq or mark.timestamp_ns in (0, timestamp_ns(messages[0])))

@@ -11,7 +11,8 @@ from server.errors import NatsUnavailableError, RequestError
 from server.extensions.jetstream.api import JetStream
 from server.extensions.jetstream.idle_check import check_idle_mirrors
 from server.extensions.jetstream.mirror import RETRY_DELAYS_S, Mirror, Shared
-from server.extensions.jetstream.source import POSITION_CHANNEL_PREFIX, Source
+from server.extensions.jetstream.position_channel import POSITION_CHANNEL_PREFIX
+from server.extensions.jetstream.source import Source
 from server.extensions.jetstream.status import MirrorOrSource
 from server.extensions.jetstream.streams import Destination
 from server.extensions.port import BrokerPort, Extension, Handlers
@@ -79,7 +80,8 @@ class Mirrors(Extension):
         """The newest mirror for each channel name."""
         self._by_channel: dict[int, Mirror | None] = {}
         """The mirror of each channel seen so far, keyed by channel ID. None if the channel is not mirrored."""
-        self._sources: list[Source] = []
+        self._sources = [Source(name, stream, port, self._jetstream) for name, stream in options.sources().items()]
+        port.feeds.update((source.name, source.feed) for source in self._sources)
 
     def start(self) -> Iterator[None]:
         """Start all configured sources. The mirrors of existing channels follow in the background."""
@@ -90,9 +92,9 @@ class Mirrors(Extension):
         port.shell.schedule_in_slices(map(self._note, tuple(port.store.state.channels_by_id)))
         idle_check = partial(check_idle_mirrors, self._shared, lambda: tuple(self._by_name.values()))
         port.shell.start(idle_check, "Checking the streams of idle mirrors", retry_s=RETRY_DELAYS_S[-1])
-        for name, stream in self._options.sources().items():
-            self._sources.append(source := Source(name, stream, port, self._jetstream))
-            port.shell.start(source.run, f'Copying stream "{stream}" to channel "{name}"', retry_s=RETRY_DELAYS_S[-1])
+        for source in self._sources:
+            label = f'Copying stream "{source.stream}" to channel "{source.name}"'
+            port.shell.start(source.run, label, retry_s=RETRY_DELAYS_S[-1])
             yield
 
     def _note(self, channel_id: int) -> None:
@@ -111,8 +113,9 @@ class Mirrors(Extension):
         return commands.handlers(self) | durable_moves.handlers(self._port, self._jetstream, self.mirror_of)
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
-        """Return the running mirrors of existing channels, and all sources."""
-        return [*(one for one in self._by_channel.values() if one is not None and one.channel), *self._sources]
+        """Return the running mirrors of existing channels, and the sources of the channels served here."""
+        sources = (one for one in self._sources if one.is_served)
+        return [*(one for one in self._by_channel.values() if one is not None and one.channel), *sources]
 
     def mirror_of(self, channel: Channel) -> Mirror:
         """Return the mirror of `channel`. Raises RequestError if it is not mirrored."""

@@ -180,6 +180,7 @@ class Consumer:
             if deliveries.error is not None:
                 raise deliveries.error
             if deliveries.is_idle:
+                self._silence_max_s = SILENCE_MAX_S
                 break
             self._pull()
             self._arrived.clear()
@@ -205,8 +206,9 @@ async def open_consumer(
 ) -> AsyncIterator[Consumer]:
     """Create a consumer that starts at sequence `first`, and delete it afterwards. Raises JetStreamError.
 
-    `attempt` counts the consumers that were just lost. Each doubles the time that this one may be silent, so that a
-    large message can cross a slow link. A probe delivers one message at a time, without its payload.
+    `attempt` counts the consumers that were just lost. Each doubles the time that this one may be silent until its
+    first heartbeat, so that a large message can cross a slow link.
+    A probe delivers one message at a time, without its payload.
     """
     config = {
         "deliver_policy": "by_start_sequence",

@@ -1,40 +1,58 @@
 """Copies the messages of a JetStream stream into a channel, once each and in order, for unmigrated applications.
 
-The server stores each source's position as the only message of an internal channel. That message is replaced in the
-same log entry that holds the copied messages, so neither a crash nor a leader change loses or duplicates a message.
+The position is committed in the same log entry as the messages, so neither a crash nor a leader change loses or
+duplicates one. Every consumer starts either at the beginning of the stream or at the position's anchor, which it must
+deliver first. A stream that changes while the source attaches therefore cannot make it skip a message.
 """
 
 import asyncio
 import logging
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
+from server.broker.requests.channels import Feed
 from server.errors import RequestError
+from server.extensions.jetstream import position_channel, stream_search
 from server.extensions.jetstream.api import REQUEST_TIMEOUT_S, JetStream, JetStreamError
-from server.extensions.jetstream.mirror import RETRY_DELAYS_S, is_mirrored_message
-from server.extensions.jetstream.reading import sequence_of
-from server.extensions.jetstream.status import CopyStatus
+from server.extensions.jetstream.mirrored import is_mirrored_from
+from server.extensions.jetstream.position import (
+    NO_ANCHOR,
+    Position,
+    Step,
+    StreamState,
+    anchor_of,
+    beginning,
+    decode,
+    is_renumbered,
+    relocated,
+    take,
+)
+from server.extensions.jetstream.reading import Consumer, ConsumerLostError, StreamMessage, open_consumer
+from server.extensions.jetstream.status import CopyStatus, Losses
 from server.extensions.port import BrokerPort
-from server.nats.link import new_inbox
-from server.nats.reader import Received
-from server.protocol.stan_pb2 import MsgProto
-from store.entries.operations import Expire
+from store.entries.operations import Operation, SetExtensionState
 from store.errors import CorruptionError
 from store.machine.state import Refusal
 
 logger = logging.getLogger(__name__)
 
-POSITION_CHANNEL_PREFIX: Final = "_STAN.source."
-"""Name prefix of the internal channels that record how far each JetStream stream has been copied into a channel.
+POSITION_KEY: Final = "jetstream.source"
+"""The key of the position in the channel's extension state."""
 
-The target channel's name follows the prefix.
-"""
+RETRY_DELAYS_S: Final = (1.0, 1.0, 2.0, 5.0)
+"""Backoff delays after consecutive failures, in seconds. The last one repeats."""
 
-BATCH_MAX: Final = 256
-"""Maximum number of messages that one pull request fetches from JetStream, and thus stores in one log entry."""
+CHECK_HEARTBEATS: Final = 5
+"""Number of idle heartbeats after which a source compares its position with the stream again."""
 
-PULL_EXPIRY_NS: Final = 30_000_000_000
-"""Time for which JetStream keeps a pull request open before reporting that it has no messages, in nanoseconds."""
+SERVED_POLL_S: Final = 0.25
+"""Interval at which a source checks whether its channel has moved to this cluster group, in seconds."""
+
+DURABLE_POLL_S: Final = 0.01
+
+NOT_ATTACHED: Final = "the source has not attached to the stream yet"
 
 
 @dataclass(slots=True)
@@ -45,148 +63,302 @@ class Source:
     stream: str
     port: BrokerPort
     jetstream: JetStream
-    error_text: str = ""
-    """The error that prevents copying while the source retries, or "" if copying works."""
-    position: int = 0
-    """The stream sequence of the last message that has been copied into the channel."""
-    _identity: str = ""
-    """The stream's name and creation time, which distinguish it from a recreated stream of the same name."""
-    _arrived: asyncio.Queue[Received | None] = field(default_factory=asyncio.Queue)
-    """The queue of messages received from JetStream. None marks a reconnect, at which messages may have been lost."""
+    _trouble: str = NOT_ATTACHED
+    _logged: str = ""
+    """The error that was logged last, until copying resumes."""
+    _position: Position | None = None
+    """The committed position, once it has been read."""
+    _record: bytes | None = None
+    """The record in the channel's extension state that `_position` was read from or written to."""
+    _state: StreamState | None = None
+    """The stream's state when it was last asked for."""
+    _created: str = ""
+    _consumer: Consumer | None = None
+    """The consumer, once it has confirmed the anchor."""
+    _storing: int = 0
+    """The number of messages that were read from the consumer and are not committed yet."""
     _failures: int = 0
-    """The number of consecutive failures, which selects the retry delay."""
+    """The number of failures since the source last made progress or saw a heartbeat."""
+    _consumers_lost: int = 0
+    """How many of the latest failures in a row were lost consumers."""
+    _retry_now: asyncio.Event = field(default_factory=asyncio.Event)
+    _attempted: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set whenever an attempt to attach has succeeded or failed."""
+
+    @property
+    def feed(self) -> Feed:
+        setting = f'jetstream source "{self.name}={self.stream}"'
+        return Feed(setting, POSITION_KEY, refuses_publishes=self.port.options.jetstream.refuse_publishes)
+
+    @property
+    def is_served(self) -> bool:
+        """Whether the channel belongs to this cluster group, and is not frozen by a move."""
+        transfer = self.port.transfer
+        return self.port.serves(self.name) and not (transfer is not None and transfer.is_frozen(self.name))
 
     def copy_status(self) -> CopyStatus:
-        return CopyStatus(self.name, self.stream, "from", self.position, None, self.error_text)
+        position, lag = self._position or self._read_record() or Position(self.stream), None
+        if self._state is not None:
+            pending = 0 if self._consumer is None else self._consumer.pending + self._storing
+            lag = max(pending, self._state.count_after(position.passed))
+        trouble = self._trouble or ("" if self.jetstream.link.connection.is_connected else "not connected to NATS")
+        lost = position.losses
+        return CopyStatus(self.name, self.stream, "from", position.passed, lag, trouble, 0, lost.count, lost.ranges)
 
     def connected(self) -> None:
         """Notify the source of a new NATS connection. Messages in flight on the previous one are lost."""
-        self._arrived.put_nowait(None)
+        self._detach("the connection to NATS was interrupted")
+
+    async def refresh(self) -> None:
+        """Compare the position with the stream's current state, and return once `copy_status` reflects the result."""
+        if not self.is_served:
+            return
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT_S + 1):
+                if self._consumer is not None and await self._check():
+                    return
+                self._attempted.clear()
+                self._retry_now.set()
+                await self._attempted.wait()
+                if self._consumer is not None:  # the attempt may have begun before this call
+                    await self._check()
+        except TimeoutError:
+            self._detach(self._trouble or "JetStream did not respond in time")
 
     async def run(self) -> None:
         """Copy messages until the task is cancelled, retrying with backoff after errors."""
         while True:
+            while not self.is_served:
+                self._position, self._state, self._trouble, self._failures = None, None, NOT_ATTACHED, 0
+                await asyncio.sleep(SERVED_POLL_S)
+            self._retry_now.clear()
             try:
-                await self._follow()
+                await self._follow(await self._attach())
             except (JetStreamError, CorruptionError, RequestError) as error:
-                if self.error_text != str(error):
-                    self.error_text = str(error)
-                    logger.error('Cannot copy stream "%s" to channel "%s": %s', self.stream, self.name, error)  # noqa: TRY400
-                await asyncio.sleep(RETRY_DELAYS_S[min(self._failures, len(RETRY_DELAYS_S) - 1)])
+                self._trouble = error.wire_text if isinstance(error, RequestError) else str(error)
                 self._failures += 1
+                self._consumers_lost = self._consumers_lost + 1 if isinstance(error, ConsumerLostError) else 0
+                if self.is_served and not self._failures == self._consumers_lost == 1:
+                    await self._back_off()
 
-    async def _follow(self) -> None:
-        """Create a consumer and copy its messages until the NATS connection is lost.
+    async def _back_off(self) -> None:
+        self._attempted.set()
+        if self._logged != self._trouble:
+            self._logged = self._trouble
+            logger.error('Cannot copy stream "%s" to channel "%s": %s', self.stream, self.name, self._trouble)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RETRY_DELAYS_S[min(self._failures, len(RETRY_DELAYS_S)) - 1]):
+                await self._retry_now.wait()
 
-        Each attempt uses a new inbox, because JetStream keeps serving earlier pull requests.
-        """
-        consumer = await self._attach()
-        self.error_text, self._failures = "", 0
-        self._arrived, inbox = asyncio.Queue(), new_inbox()
-        sid = self.jetstream.link.listen_to_reads(inbox, self._arrived.put_nowait)
-        try:
-            while await self._fetch(consumer, inbox):
-                pass
-        finally:
-            self.jetstream.link.unsubscribe(sid)
+    def _detach(self, reason: str) -> None:
+        """Make the source attach again at once."""
+        self._retry_now.set()
+        if self._consumer is not None:
+            self._consumer.abandon(reason)
+            self._consumer, self._trouble = None, reason
 
-    async def _attach(self) -> str:
-        """Create an ephemeral consumer that starts after the last copied message, and return its name."""
-        found = await self.jetstream.request(f"STREAM.INFO.{self.stream}")
-        first, last = found["state"]["first_seq"], found["state"]["last_seq"]
-        self._identity = f"{self.stream} {found['created']}"
-        self.position, identity = self._stored_position()
-        if last < self.position or identity not in ("", self._identity):
-            raise JetStreamError(
-                f"the channel's position ({self.position}) belongs to a different or deleted stream. "
-                f'To copy this stream from its first message, delete channel "{POSITION_CHANNEL_PREFIX}{self.name}"'
-            )
-        self.position = self.position or await self._last_mirrored(first, last)
-        consumer = await self.jetstream.request(
-            f"CONSUMER.CREATE.{self.stream}",
-            stream_name=self.stream,
-            config={
-                "deliver_policy": "by_start_sequence",
-                "opt_start_seq": self.position + 1,
-                "ack_policy": "none",
-                "inactive_threshold": 2 * PULL_EXPIRY_NS,
-            },
+    # ---- finding the place
+
+    async def _attach(self) -> Position:
+        """Find the place at which to continue, commit it, and return it."""
+        info = await self.jetstream.request(f"STREAM.INFO.{self.stream}")
+        if self._state is None and info["config"]["retention"] == "interest":
+            logger.warning(
+                'Stream "%s" has the retention policy "interest", so it keeps no messages for channel "%s" while the '
+                'source is detached: use "limits"', self.stream, self.name,
+            )  # fmt: skip
+        self._state = state = stream_search.state_of(info)
+        self._created, self._record = info["created"], self._stored_record()
+        self._position = self._read_record() or self._position or await self._read_position_channel()
+        step = Step(await self._locate(self._position or beginning(self.stream, state, Losses()), state))
+        step.pass_missing(step.position.passed + 1, state.removed_to)
+        passed = step.position.passed
+        may_end_with_hole = state.holes and state.last > passed
+        if may_end_with_hole and not await stream_search.has_messages_after(self.jetstream, self.stream, passed):
+            step.pass_missing(passed + 1, state.last)
+        await self._commit(step)
+        return step.position
+
+    async def _locate(self, position: Position, state: StreamState) -> Position:
+        """Return `position` if the stream has its anchor, and otherwise the position before the first new message."""
+        stream, anchor = self.stream, await stream_search.anchor_in(self.jetstream, self.stream, state, position.anchor)
+        if NO_ANCHOR != anchor == position.anchor and state.last >= position.passed:
+            return replace(position, stream=stream)
+        if position.stream != stream:
+            logger.warning(
+                'The source of channel "%s" has changed from stream "%s" to "%s", which is copied from its beginning',
+                self.name, position.stream, stream,
+            )  # fmt: skip
+            position = beginning(stream, state, position.losses)
+        is_old = partial(self._is_old, position)
+        last_old, first_new = await stream_search.find_boundary(self.jetstream, stream, state, is_old)
+        found = relocated(position, state, last_old, first_new)
+        if is_renumbered(position, state, first_new):
+            logger.warning(
+                'Stream "%s" has lost its last messages or was recreated: channel "%s" was at its sequence %d, and '
+                "continues with the new messages after %d", stream, self.name, position.passed, found.passed,
+            )  # fmt: skip
+        elif position.is_exact:
+            logger.info(
+                'Stream "%s" no longer has message %d, the last one copied to channel "%s": continuing after it',
+                stream, position.anchor[0], self.name,
+            )  # fmt: skip
+        return found
+
+    def _is_old(self, position: Position, message: StreamMessage) -> bool:
+        """Return whether the channel has had the message: the source took it, or the channel's mirror wrote it."""
+        store = self.port.store
+        channel = store.state.channels.get(self.name)
+        return position.has_taken(message) or (
+            channel is not None
+            and is_mirrored_from(store, channel, self.stream, message, has_copied=position.highest > 0)
         )
-        return str(consumer["name"])
 
-    def _stored_position(self) -> tuple[int, str]:
-        """Return the persisted sequence of the last stream message copied to the channel, and that stream's identity.
+    async def _check(self) -> bool:
+        """Return whether the stream still agrees with the position. If not, or if that is unknown, attach again."""
+        consumer, position = self._consumer, self._position
+        assert position is not None
+        try:
+            state = stream_search.state_of(await self.jetstream.request(f"STREAM.INFO.{self.stream}"))
+            found = await stream_search.anchor_in(self.jetstream, self.stream, state, position.anchor)
+        except JetStreamError as error:
+            reason = str(error)
+        else:
+            is_changed = is_renumbered(position, state, NO_ANCHOR if found == position.anchor else found)
+            reason = "the stream has lost its last messages or was recreated" if is_changed else ""
+            if self._consumer is consumer:
+                self._state = state
+        if reason and self._consumer is consumer:
+            self._detach(reason)
+        return not reason and self._consumer is not None
 
-        The identity is the stream's name and creation time. The result is (0, "") if no position is stored.
-        """
-        channel = self.port.store.state.channels.get(POSITION_CHANNEL_PREFIX + self.name)
-        if channel is None or not channel.count:
-            return 0, ""
-        _, (message,) = self.port.store.read_messages(channel, channel.last_seq, 1, 1)
-        proto = MsgProto.FromString(message)
-        return int(proto.data), proto.reply
+    # ---- copying
 
-    async def _last_mirrored(self, first: int, last: int) -> int:
-        """Return the sequence of the last stream message that came from this channel, so that it is not copied back.
-
-        If the stream used to be the channel's mirror, the mirrored messages precede all others, which allows a binary
-        search.
-        """
-        channel = self.port.store.state.channels.get(self.name)
-        if channel is None:
-            return 0
-        low, high = first - 1, min(last, channel.last_seq)
-        while low < high:  # invariant: messages up to `low` were mirrored, and messages after `high` were not
-            middle = (low + high + 1) // 2
-            if await is_mirrored_message(self.jetstream, self.stream, self.port.store, channel, middle):
-                low = middle
-            else:
-                high = middle - 1
-        return low
-
-    async def _fetch(self, consumer: str, inbox: str) -> bool:
-        """Send one pull request and store the messages that it returns. Return False if the connection was lost."""
-        request = b'{"batch":%d,"expires":%d}' % (BATCH_MAX, PULL_EXPIRY_NS)
-        subject = self.jetstream.subject(f"CONSUMER.MSG.NEXT.{self.stream}.{consumer}")
-        self.jetstream.link.publish(subject, request, inbox)
-        left = BATCH_MAX
-        while left > 0:
+    async def _follow(self, position: Position) -> None:
+        """Copy the messages of one consumer, until it fails."""
+        anchor = position.anchor
+        async with open_consumer(self.jetstream, self.stream, anchor[0], attempt=self._consumers_lost) as consumer:
+            messages: list[StreamMessage] = []
+            if anchor != NO_ANCHOR:
+                messages = await consumer.read()
+                if not messages or anchor_of(messages.pop(0)) != anchor:
+                    raise ConsumerLostError(f"message {anchor[0]} of the stream changed while the source attached")
+            self._consumer = consumer
+            if not (self._logged and (messages or consumer.pending)):  # otherwise the error may lie in storing them
+                self._note_working()
             try:
-                async with asyncio.timeout(PULL_EXPIRY_NS / 1e9 + REQUEST_TIMEOUT_S):
-                    received = await self._arrived.get()
-            except TimeoutError as error:
-                raise JetStreamError("JetStream did not respond to a pull request") from error
-            if received is None:
-                return False
-            if received.no_responders:
-                raise JetStreamError("no responders: JetStream is disabled, or the consumer does not exist")
-            messages = [
-                (sequence_of(reply), payload)
-                for reply, payload in zip(received.replies, received.payloads, strict=False)
-                if reply
-            ]
-            if messages:
-                if messages[0][0] <= self.position:
-                    raise JetStreamError(
-                        f"stream message {messages[0][0]} arrived out of order: copying is already past it"
-                    )
-                await self._store(messages)
-            if len(messages) < len(received.payloads):
-                return True  # a status message, which ends the pull request
-            left -= len(messages)
-        return True
+                if messages:
+                    await self._store(messages)
+                while True:
+                    await self._store(await self._wait_for_messages(consumer))
+            finally:
+                self._consumer, self._storing = None, 0
+                self._trouble = self._trouble or NOT_ATTACHED
 
-    async def _store(self, messages: list[tuple[int, bytes]]) -> None:
-        """Append `messages` from the stream to the channel, and wait until they are applied.
+    async def _wait_for_messages(self, consumer: Consumer) -> list[StreamMessage]:
+        """Return the consumer's next messages. Meanwhile, make sure that it is idle because the stream is."""
+        heartbeats, was_behind = 0, False
+        while not (messages := await consumer.read()):
+            assert self._position is not None
+            assert self._state is not None
+            await self._commit(Step(self._position))
+            self._note_progress()
+            is_behind = self._state.last > self._position.passed
+            if is_behind and was_behind:  # the first heartbeat may have been sent before the messages were stored
+                raise ConsumerLostError("the consumer does not deliver the stream's last messages")
+            heartbeats, was_behind = heartbeats + 1, is_behind
+            if heartbeats % CHECK_HEARTBEATS == 0:
+                await self._check()
+        return messages
 
-        The same Raft log entry records how far the stream has been copied, so that the two cannot diverge.
+    async def _store(self, messages: list[StreamMessage]) -> None:
+        position, self._storing = self._position, len(messages)
+        assert position is not None
+        max_bytes = self.port.data_max_bytes(self.name, len(messages))
+        await self._commit(take(position, messages, max_bytes, partial(self._is_old, position)))
+        self._storing = 0
+        self._note_progress()
+
+    def _note_progress(self) -> None:
+        self._failures = self._consumers_lost = 0
+        if self._consumer is not None:
+            self._note_working()
+        if self._logged:
+            self._logged = ""
+            logger.info('Resumed copying stream "%s" to channel "%s"', self.stream, self.name)
+
+    def _note_working(self) -> None:
+        self._trouble = ""
+        self._attempted.set()
+
+    # ---- the stored position
+
+    def _stored_record(self) -> bytes | None:
+        channel = self.port.store.state.channels.get(self.name)
+        return None if channel is None else channel.extension_state.get(POSITION_KEY)
+
+    def _read_record(self) -> Position | None:
+        record = self._stored_record()
+        return None if record is None else decode(record)
+
+    async def _read_position_channel(self) -> Position | None:
+        if (channel := position_channel.find(self.port, self.name)) is None:
+            return None
+        lead_ns = await stream_search.clock_lead_ns(self.jetstream, self.stream, self.port.shell.wall_ns)
+        return position_channel.read(self.port, channel, self.stream, lead_ns)
+
+    async def _commit(self, step: Step) -> None:
+        """Store the step's messages and position in one log entry, unless that would change nothing."""
+        port, position, record = self.port, step.position, step.position.encode()
+        has_level = not port.claim_level(SetExtensionState.level)
+        if has_level and port.store.state.used_level < SetExtensionState.level:
+            await self._record_level()
+        self._require_channel()
+        former = position_channel.find(port, self.name)
+        is_stored = record == self._record if has_level else position == self._position and former and former.count
+        if step.payloads or not is_stored:
+            channel_id = port.check_append(self.name, "", b"")
+            if not has_level:
+                position_channel.check(port, self.name)
+            last = port.append(self.name, "", *step.payloads)[1] if step.payloads else 0
+            if has_level:
+                await self._apply(SetExtensionState(channel_id, POSITION_KEY, record, last))
+                self._record = record
+            else:
+                await self._apply(position_channel.append(port, self.name, position, self._created))
+        self._position = position
+        self._log_losses(step)
+        if has_level and former is not None and port.admin.is_open(former):  # the record now takes precedence
+            await port.shell.wait(partial(port.admin.delete_channel, former, None))
+
+    def _require_channel(self) -> None:
+        if not self.is_served or self._stored_record() != self._record:
+            raise ConsumerLostError("the channel has moved")
+
+    async def _record_level(self) -> None:
+        """Record the use of the feature level, and wait until the store has it on disk.
+
+        An earlier release refuses the store from then on. It would replay a journal without noticing the position.
         """
-        port, payloads, position = self.port, [payload for _, payload in messages], messages[-1][0]
-        record = (POSITION_CHANNEL_PREFIX + self.name, self._identity, b"%d" % position)
-        port.check_append(self.name, "", max(payloads, key=len))
-        port.check_append(*record)
-        port.append(self.name, "", *payloads)
-        result = await port.commit(Expire(*port.append(*record)))  # keeps only the newest position
-        if isinstance(result, Refusal):
+        self._require_channel()
+        store = self.port.store
+        await self._apply(SetExtensionState(self.port.check_append(self.name, "", b""), POSITION_KEY, b""))
+        index, _ = store.last_applied()
+        while store.durable_index() < index:  # noqa: ASYNC110  it happens once in the life of a cluster
+            await asyncio.sleep(DURABLE_POLL_S)
+
+    async def _apply(self, operation: Operation) -> None:
+        if isinstance(result := await self.port.commit(operation), Refusal):
             raise JetStreamError(result.text)
-        self.position = position
+
+    def _log_losses(self, step: Step) -> None:
+        if step.removed:
+            logger.warning(
+                'Channel "%s" is missing messages of stream "%s" that were removed before they could be copied: %s',
+                self.name, self.stream, ", ".join(f"{first} to {last}" for first, last in step.removed),
+            )  # fmt: skip
+        if step.too_large:
+            logger.warning(
+                'Channel "%s" is missing messages of stream "%s" that exceed max_payload as STAN messages: %s',
+                self.name, self.stream, ", ".join(map(str, step.too_large)),
+            )  # fmt: skip

@@ -98,8 +98,11 @@ class Donor(Side):
         """
         if (name, recipient) in self._refusals:
             raise RequestError(self._refusals.pop((name, recipient)), field="channel", value=name)
+        channel, feed = self.state.channels[name], self.port.feeds.get(name)
+        if feed is not None and feed.position_key not in channel.extension_state:
+            text = f"{feed.setting} has not stored its position with the channel yet: upgrade all nodes, and let it run"
+            raise RequestError(text, field="channel", value=name)
         self._begin(name, recipient, is_new=True)
-        channel = self.state.channels[name]
         known = {"state": "moving", "first": channel.first_seq, "last": channel.last_seq}
         return known | self._progress.get(name, {})
 
@@ -162,9 +165,11 @@ class Donor(Side):
                 await self.port.commit(OfferChannel(channel.channel_id, recipient))  # refused if it is being deleted
             try:
                 level = channel_moves.required_level(channel)
+                feed = self.port.feeds.get(name)
                 answer = await self.request(
-                    recipient, "offer", channel=name, origin=self.group, first=channel.first_seq, required_level=level
-                )
+                    recipient, "offer", channel=name, origin=self.group, first=channel.first_seq, required_level=level,
+                    feed=feed and feed.setting,
+                )  # fmt: skip
             except (NoResponseError, RequestError) as error:
                 text = error.wire_text if isinstance(error, RequestError) else str(error)
                 may_be_electing = isinstance(error, NoResponseError) and self.now() < grace_ends_at

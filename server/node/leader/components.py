@@ -146,7 +146,7 @@ class Components:
             limits_of=self.channels.limits_of,
             find=self.channels.get,
             delete=self.channels.delete,
-            has_subscribers=self.unapplied.has_online,
+            is_in_use=lambda channel: channel.name in self.channels.feeds or self.unapplied.has_online(channel),
         )
         prefixes = [one.publish_prefix for one in self.served]
         self.gate = PublishGate(state, core, self.channels, prefixes, self.unapplied, self.refused, ports.refusal)

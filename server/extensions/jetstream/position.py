@@ -1,0 +1,189 @@
+"""A source's position in its stream, and the decisions that move it. Pure.
+
+A sequence alone does not identify a message: JetStream reuses sequences after it has lost the end of a stream, and a
+recreated stream starts again at 1. A position therefore has an *anchor*, the sequence and timestamp of a message that
+needs no copying. If the stream still has the anchor, the source continues after it. Otherwise timestamps separate the
+old messages from the new ones.
+"""
+
+import struct
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final, TypeAlias
+
+from server.extensions.jetstream.reading import StreamMessage
+from server.extensions.jetstream.status import Losses
+from server.nats.reader import header_value
+
+Anchor: TypeAlias = tuple[int, int]
+"""The sequence and the timestamp of a message, which together identify it."""
+
+NO_ANCHOR: Final = (0, 0)
+
+_FIXED: Final = struct.Struct("<8q?B")
+"""The start of an encoded position. Its last field counts the `_RANGE`s that follow; the rest is the stream's name."""
+
+_RANGE: Final = struct.Struct("<2q")
+
+
+@dataclass(frozen=True, slots=True)
+class StreamState:
+    """What JetStream reports about a stream."""
+
+    first: int = 0
+    last: int = 0
+    count: int = 0
+    last_ns: int = 0
+    """The timestamp of the message `last`, which may have been removed."""
+    created_ns: int = 0
+    """The creation time. NATS before 2.15 also changes it after an edit and a restart, so it is only a hint."""
+
+    @property
+    def removed_to(self) -> int:
+        """The sequence before the first message that the stream has, or will have."""
+        return self.first - 1 if self.count else self.last
+
+    @property
+    def holes(self) -> int:
+        """The number of messages that were removed after the first remaining one."""
+        return self.last - self.removed_to - self.count
+
+    def count_after(self, sequence: int) -> int:
+        """Return a lower bound for the number of messages after `sequence`, but at least 1 if the stream is longer."""
+        return max(self.last - max(sequence, self.removed_to) - self.holes, int(self.last > sequence))
+
+
+@dataclass(frozen=True, slots=True)
+class Position:
+    """How far a stream has been copied into a channel. It is committed together with the messages."""
+
+    stream: str
+    anchor: Anchor = NO_ANCHOR
+    """The message after which copying continues."""
+    passed: int = 0
+    """The sequence up to which every message is copied, skipped or counted as lost."""
+    highest: int = 0
+    """The highest sequence ever taken from the stream."""
+    newest_ns: int = 0
+    """The highest timestamp ever taken from the stream, or the stream's creation time before that."""
+    is_exact: bool = False
+    """Whether the anchor is the last message taken. Otherwise it was searched for, and old messages may follow it."""
+    holes: int = 0
+    """The number of missing messages ahead that are not lost, because they were gone at the first attachment."""
+    holes_to: int = 0
+    """The stream's last sequence at the first attachment."""
+    losses: Losses = field(default_factory=Losses)
+
+    def has_taken(self, message: StreamMessage) -> bool:
+        """Return whether the message is older than the position. Only needed if the anchor cannot decide that."""
+        return message.sequence <= self.highest and message.timestamp_ns <= self.newest_ns
+
+    def encode(self) -> bytes:
+        numbers = (*self.anchor, self.passed, self.highest, self.newest_ns, self.holes, self.holes_to)
+        fixed = _FIXED.pack(*numbers, self.losses.count, self.is_exact, len(self.losses.ranges))
+        return b"".join((fixed, *(_RANGE.pack(*one) for one in self.losses.ranges), self.stream.encode()))
+
+
+def decode(record: bytes) -> Position:
+    sequence, time_ns, passed, highest, newest_ns, holes, holes_to, lost, is_exact, count = _FIXED.unpack_from(record)
+    end = _FIXED.size + count * _RANGE.size
+    stream, losses = record[end:].decode(), Losses(lost, tuple(_RANGE.iter_unpack(record[_FIXED.size : end])))
+    return Position(stream, (sequence, time_ns), passed, highest, newest_ns, is_exact, holes, holes_to, losses)
+
+
+def anchor_of(message: StreamMessage | None) -> Anchor:
+    return NO_ANCHOR if message is None else (message.sequence, message.timestamp_ns)
+
+
+# ---- finding the place
+
+
+def beginning(stream: str, state: StreamState, losses: Losses) -> Position:
+    """Return the position of a source that sees a stream for the first time. Nothing that is already gone is lost."""
+    return Position(
+        stream,
+        passed=state.removed_to,
+        newest_ns=state.created_ns,
+        holes=state.holes,
+        holes_to=state.last,
+        losses=losses,
+    )
+
+
+def is_renumbered(position: Position, state: StreamState, new: Anchor) -> bool:
+    """Return whether the stream has lost its end or was recreated. `new` is a message that was not taken, if any."""
+    return state.last < position.passed or 0 < new[0] <= position.passed
+
+
+def relocated(position: Position, state: StreamState, last_old: Anchor, first_new: Anchor) -> Position:
+    """Return the position in a stream that lacks the anchor, given its last old and its first new message, if any."""
+    found = replace(position, anchor=last_old, is_exact=False)
+    if not is_renumbered(position, state, first_new):
+        return replace(found, passed=max(position.passed, last_old[0]))
+    if last_old == NO_ANCHOR and state.created_ns > position.newest_ns:
+        passed = 0  # the stream was recreated, so whatever it has already removed is lost
+    elif first_new == NO_ANCHOR and state.last_ns <= position.newest_ns:
+        passed = state.last
+    else:
+        passed = max(last_old[0], state.removed_to)
+    return replace(found, passed=passed, holes=0)
+
+
+# ---- moving forward
+
+
+@dataclass(slots=True)
+class Step:
+    """The messages to append to the channel, and the position to commit with them."""
+
+    position: Position
+    payloads: list[bytes] = field(default_factory=list)
+    removed: list[tuple[int, int]] = field(default_factory=list)
+    """The ranges of sequences that were removed from the stream before they could be read."""
+    too_large: list[int] = field(default_factory=list)
+
+    def pass_missing(self, first: int, last: int) -> None:
+        """Move the position past messages that the stream no longer has, if `first` to `last` is not empty."""
+        if first > last:
+            return
+        position = self.position
+        excused = min(position.holes, max(min(last, position.holes_to) - first + 1, 0))
+        losses = position.losses
+        if first + excused <= last:
+            self.removed.append((first + excused, last))
+            losses = losses.plus(first + excused, last)
+        self.position = replace(position, passed=last, holes=position.holes - excused, losses=losses)
+
+
+def take(
+    position: Position, messages: Sequence[StreamMessage], max_bytes: int, is_old: Callable[[StreamMessage], bool]
+) -> Step:
+    """Return the step for a consumer's next messages. `max_bytes` is the largest payload that the channel accepts."""
+    step, is_exact = Step(position), position.is_exact
+    passed, highest, newest_ns = position.passed, position.highest, position.newest_ns
+    for message in messages:
+        sequence, timestamp_ns, _, headers, payload = message
+        if not is_exact and is_old(message):
+            passed = max(passed, sequence)
+            continue
+        step.pass_missing(passed + 1, sequence - 1)
+        passed, highest, newest_ns = sequence, max(highest, sequence), max(newest_ns, timestamp_ns)
+        if not payload and _is_delete_marker(headers):
+            continue  # a mirror may have written more after it, so it does not end the old messages
+        is_exact = True
+        if len(payload) <= max_bytes:
+            step.payloads.append(payload)
+        else:
+            step.too_large.append(sequence)
+            step.position = replace(step.position, losses=step.position.losses.plus(sequence, sequence))
+    anchor = anchor_of(messages[-1])
+    step.position = replace(
+        step.position, anchor=anchor, passed=passed, highest=highest, newest_ns=newest_ns, is_exact=is_exact
+    )
+    return step
+
+
+def _is_delete_marker(headers: bytes) -> bool:
+    """Return whether an empty message only records that a subject's messages, or a key of a bucket, were removed."""
+    is_key_removed = header_value(headers, b"KV-Operation") in (b"DEL", b"PURGE")
+    return is_key_removed or header_value(headers, b"Nats-Marker-Reason") is not None

@@ -1,0 +1,269 @@
+"""Sources, which copy JetStream streams into channels, while NATS and the streams change under them."""
+
+import asyncio
+import json
+import shutil
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from server.admin.connection_options import ClusterAddress
+from server.admin.stored_messages import fetch
+from server.protocol.stan_pb2 import MsgProto
+from tests.support.admin_process import Done, in_process
+from tests.support.nats_process import NatsProcess
+from tests.support.ports import HOST, free_port
+from tests.support.processes import WaitError, wait_until
+from tests.support.raw_client import RawClient
+from tests.support.raw_nats import RawNats
+from tests.support.server_process import ServerProcess
+from tests.support.tcp_line import TcpLine
+
+TIMEOUT_S = 60
+
+
+@dataclass
+class Application:
+    """Uses JetStream and the channels through one NATS server. Each stream's subject is its name."""
+
+    url: str
+
+    def request(self, subject: str, *payloads: bytes) -> Any:
+        """Send one request for each payload, and return the last reply."""
+
+        async def send() -> Any:
+            async with await RawNats.connect(self.url) as nats:
+                replies = [json.loads((await nats.request(subject, one, timeout_s=TIMEOUT_S)).data) for one in payloads]
+            assert not any("error" in one for one in replies), replies
+            return replies[-1]
+
+        return asyncio.run(send())
+
+    def api(self, verb: str, **fields: object) -> Any:
+        return self.request(f"$JS.API.{verb}", json.dumps(fields).encode() if fields else b"")
+
+    def create(self, stream: str, *texts: str, **config: object) -> None:
+        self.api(f"STREAM.CREATE.{stream}", name=stream, subjects=[stream], **config)
+        if texts:
+            self.write(stream, *texts)
+
+    def write(self, stream: str, *texts: str) -> None:
+        self.request(stream, *map(str.encode, texts))
+
+    def publish(self, channel: str, *texts: str, reply: str = "") -> str:
+        """Publish to a channel as a STAN client, and return the last error."""
+
+        async def send() -> str:
+            async with await RawClient.connect(self.url, "app", timeout_s=TIMEOUT_S) as client:
+                acks = [await client.publish(channel, one.encode(), reply=reply, timeout_s=TIMEOUT_S) for one in texts]
+            return str(acks[-1].error)
+
+        return asyncio.run(send())
+
+    def admin(self, *words: str) -> Done:
+        return in_process(*words, "--server", self.url)
+
+    def statuses(self) -> dict[str, dict[str, Any]]:
+        return {one["channel"]: one for one in json.loads(self.admin("jetstream", "status", "--json").out or "[]")}
+
+    def settled(self, channel: str, last: int) -> dict[str, Any]:
+        """Wait until the channel's status is clean at the stream sequence `last`, and return it."""
+        found: dict[str, Any] = {}
+
+        def is_settled() -> bool:
+            found.update(self.statuses().get(channel, {}))
+            return [found.get(key) for key in ("last_sequence", "lag", "trouble")] == [last, 0, ""]
+
+        try:
+            wait_until(is_settled, f"{channel} at {last}", timeout_s=TIMEOUT_S)
+        except WaitError as error:
+            error.add_note(f"its status: {found}")
+            raise
+        return found
+
+    def copied(self, channel: str, last: int) -> tuple[list[str], list[list[int]]]:
+        """Return the channel's messages and the lost ranges, once its source has reached the sequence `last`."""
+        lost = self.settled(channel, last).get("lost_sequences", [])
+        messages = fetch(ClusterAddress(server=self.url), channel, count=None)
+        return [one.data.decode() for one in messages if isinstance(one, MsgProto)], lost
+
+
+def configure(path: Path, sources: Sequence[str], *, jetstream: str = "", streaming: str = "") -> tuple[str, ...]:
+    """Write a configuration file, and return the options that use it. A source without `=` has its channel's name."""
+    entries = json.dumps([one if "=" in one else f"{one}={one}" for one in sources])
+    path.write_text(
+        f"streaming {{\n allow_data_requests: true\n {streaming}\n jetstream {{ source: {entries}\n {jetstream} }} }}"
+    )
+    return ("-c", str(path))
+
+
+def test_behind_a_leaf_node(tmp_path: Path) -> None:
+    """O730, O731, O732: the server's own connection stays up while the link breaks and the hub loses data."""
+    port, data, saved = free_port(), tmp_path / "hub", tmp_path / "saved"
+    hub = NatsProcess(
+        configuration=f"""
+            jetstream {{ store_dir: "{data}", domain: hub, limits {{ max_request_batch: 2 }} }}
+            leafnodes {{ listen: "{HOST}:{port}", compression: off }}"""
+    )
+    names = ["gap", "reused", "shorter", "recreated", "holes", "large", "queue"]
+    options = configure(tmp_path / "stan.conf", names, jetstream="domain: hub")
+    with hub, TcpLine(port) as line:
+        remotes = f'leafnodes {{ remotes: [{{ url: "nats://{HOST}:{line.entrance}", compression: off }}] }}'
+        new = Application(hub.url)
+        for name in ("gap", "reused", "shorter", "recreated"):
+            new.create(name, "1", "2", "3")
+        new.create("holes", "1", "2", "3", "4", "5", storage="file")
+        for seq in (1, 3):
+            new.api("STREAM.MSG.DELETE.holes", seq=seq)
+        new.create("large", "x" * (2**20 - 20), "2", *["y" * 900_000] * 3, "x" * (2**20 - 20))
+        new.create("queue", "1", retention="workqueue")
+        hub.stop()
+        shutil.copytree(data, saved)
+        hub.start()
+        with NatsProcess(configuration=remotes) as leaf, ServerProcess(nats_url=leaf.url, options=options) as server:
+            old = Application(leaf.url)
+            assert old.copied("holes", 5) == (["2", "4", "5"], [])
+            assert old.copied("large", 6) == (["2", *["y" * 900_000] * 3], [[1, 1], [6, 6]])
+            server.wait_for_log('the stream has the retention policy "workqueue"')
+            old.settled("gap", 3)
+            line.lose()
+            new.write("gap", "in transit")
+            line.cut()
+            new.write("gap", "5")
+            assert old.copied("gap", 5) == (["1", "2", "3", "in transit", "5"], [])
+            for name in ("reused", "shorter"):
+                new.write(name, "4", "5")
+                old.settled(name, 5)
+            old.settled("recreated", 3)
+
+            hub.stop()
+            wait_until(lambda: old.statuses().get("shorter", {}).get("trouble"), "trouble", timeout_s=TIMEOUT_S)
+            shutil.rmtree(data)
+            shutil.copytree(saved, data)
+            with NatsProcess(configuration=f'jetstream {{ store_dir: "{data}" }}') as unlinked:
+                alone = Application(unlinked.url)
+                alone.write("reused", "new 4", "new 5", "new 6")
+                alone.api("STREAM.DELETE.recreated")
+                alone.create("recreated", "new 1", "new 2", "new 3", "new 4", max_msgs=3)
+                alone.write("holes", "6", "7", "8")
+                for seq in (5, 6, 8):
+                    alone.api("STREAM.MSG.DELETE.holes", seq=seq)
+            hub.start()
+            server.wait_for_log('channel "shorter" was at its sequence 5, and continues with the new messages after 3')
+            new.write("shorter", "new 4")
+            assert old.copied("shorter", 4) == (["1", "2", "3", "4", "5", "new 4"], [])
+            assert old.copied("reused", 6) == (["1", "2", "3", "4", "5", "new 4", "new 5", "new 6"], [])
+            assert old.copied("recreated", 4) == (["1", "2", "3", "new 2", "new 3", "new 4"], [[1, 1]])
+            assert old.copied("holes", 8) == (["2", "4", "5", "7"], [[6, 6], [8, 8]])
+            assert 'of stream "holes" that were removed before they could be copied: 6 to 6' in server.log
+
+
+def test_through_an_account_import(tmp_path: Path) -> None:
+    """O730: a backlog is copied once and in order, although the connection breaks and the server is killed."""
+    configuration = f"""
+        jetstream {{ store_dir: "{tmp_path}/jetstream" }}
+        accounts {{
+            NEW {{
+                jetstream: enabled, users: [{{ user: new, password: n }}]
+                exports: [{{ service: "$JS.API.>", response_type: stream }}, {{ service: load }}]
+            }}
+            STAN {{
+                users: [{{ user: stan, password: s }}]
+                imports: [
+                    {{ service: {{ account: NEW, subject: "$JS.API.>" }}, to: "$JS.hub.API.>" }}
+                    {{ service: {{ account: NEW, subject: load }} }}
+                ]
+            }}
+        }}
+        no_auth_user: stan"""
+    texts = [str(number) for number in range(6000)]
+    with NatsProcess(configuration=configuration) as nats, TcpLine(nats.port) as line:
+        app = Application(nats.url)
+        app.request("$JS.hub.API.STREAM.CREATE.load", b'{"name": "load", "subjects": ["load"]}')
+        app.write("load", *texts[:2000])
+        jetstream = f'domain: hub, url: "nats://{HOST}:{line.entrance}"'
+        options = configure(tmp_path / "stan.conf", ["load"], jetstream=jetstream)
+        with ServerProcess(nats_url=nats.url, options=options) as server:
+            app.settled("load", 2000)
+            line.lose()
+            app.write("load", *texts[2000:4000])
+            line.cut()
+            server.wait_for_log('"_NSS-jetstream" reconnected')
+            app.write("load", *texts[4000:])
+            server.restart()
+            assert app.copied("load", len(texts)) == (texts, [])
+
+
+def test_across_restarts(tmp_path: Path) -> None:
+    """O730, O733, O734, O735: positions come from an earlier release or a mirror, and outlive the channel's limits."""
+    conf, limits = tmp_path / "stan.conf", 'store_limits { channels { quiet { max_age: "1s", max_inactivity: "1s" } } }'
+    with NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/jetstream" }}') as nats:
+        app = Application(nats.url)
+        for name in ("released", "quiet", "first"):
+            app.create(name, "1", "2", "3")
+        app.create("second", "a", "b")
+        options = configure(conf, ["quiet", "changed=first"], jetstream='mirror: ["bills", "gone"]', streaming=limits)
+        with ServerProcess(nats_url=nats.url, options=options) as server:
+            app.publish("released", "1", "2")
+            app.publish("_STAN.source.released", "2", reply="released 2020-01-01T00:00:00Z")
+            app.publish("bills", "earlier channel")
+            app.settled("bills", 1)
+            assert app.admin("channels", "delete", "bills", "--yes").status == 0
+            for name, last in (("bills", 4), ("gone", 3)):
+                app.publish(name, "1", "2", "3")
+                app.settled(name, last)
+            app.settled("changed", 3)
+            wait_until(lambda: app.copied("quiet", 3) == ([], []), "expiry", timeout_s=TIMEOUT_S)
+            server.kill()
+
+            app.api("STREAM.MSG.DELETE.bills", seq=3)
+            app.api("STREAM.PURGE.gone")
+            app.write("quiet", "4", "5")
+            app.api("STREAM.PURGE.quiet")
+            for name in ("bills", "gone"):
+                app.write(name, "new")
+            sources = ["released", "quiet", "changed=second", "bills", "gone", "other=bills"]
+            configure(conf, sources, jetstream="refuse_publishes: true", streaming=limits)
+            server.start()
+            assert app.copied("released", 3) == (["1", "2", "3"], [])
+            server.wait_for_log('Channel "_STAN.source.released" has been deleted')
+            assert app.copied("quiet", 5) == ([], [[4, 5]])
+            assert app.copied("changed", 2) == (["1", "2", "3", "a", "b"], [])
+            assert app.copied("bills", 5) == app.copied("gone", 4) == (["1", "2", "3", "new"], [])
+            assert app.copied("other", 5) == (["earlier channel", "1", "3", "new"], [])
+            assert 'Channel "quiet" has been deleted' not in server.log
+
+            wanted = 'stan: publish refused, the channel is filled only by jetstream source "gone=gone"'
+            assert (app.publish("gone", "x"), app.publish("free", "copy")) == (wanted, "")
+            assert (
+                'holds the position of jetstream source "gone=gone"'
+                in app.admin("channels", "delete", "gone", "--yes").err
+            )
+            assert app.admin("messages", "copy", "free", "gone", "--yes").status == 0
+            app.write("gone", "last")
+            assert app.copied("gone", 5) == (["1", "2", "3", "new", "copy", "last"], [])
+
+
+def test_channel_moves(tmp_path: Path) -> None:
+    """O736: the position moves with the channel, and only to a cluster group that has the same source."""
+
+    def group(name: str, channels: str, sources: list[str]) -> ServerProcess:
+        streaming = f"partitioning: true, store_limits {{ channels {{ {channels} }} }}"
+        options = configure(tmp_path / f"{name}.conf", sources, streaming=streaming)
+        cluster = ("-clustered", "-cluster_bootstrap", "-cluster_node_id", name, "-cluster_group", name)
+        return ServerProcess(nats_url=nats.url, options=(*options, *cluster, "-cluster_log_path", f"{tmp_path}/{name}"))
+
+    with NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/jetstream" }}') as nats:
+        app = Application(nats.url)
+        for name in ("moves", "stays"):
+            app.create(name, "1")
+        with group("eu", "moves {}, stays {}", ["moves", "stays"]), group("us", "other {}", ["moves"]):
+            app.settled("stays", 1)
+            refused = app.admin("channels", "move", "stays", "--to", "us")
+            assert 'group "us" lacks jetstream source "stays=stays"' in refused.err
+            for last, to in enumerate(("us", "eu"), 1):
+                app.settled("moves", last)
+                assert app.admin("channels", "move", "moves", "--to", to).status == 0
+                app.write("moves", to)
+            assert app.copied("moves", 3) == (["1", "us", "eu"], [])

@@ -1,0 +1,106 @@
+"""Where a source continues in its stream, and what it copies, skips and counts as lost."""
+
+from dataclasses import replace
+
+import pytest
+
+from server.extensions.jetstream.position import (
+    NO_ANCHOR,
+    Anchor,
+    Position,
+    StreamState,
+    beginning,
+    decode,
+    relocated,
+    take,
+)
+from server.extensions.jetstream.reading import StreamMessage
+from server.extensions.jetstream.status import SHOWN_RANGES_MAX, Losses
+from server.extensions.jetstream.stream_search import time_ns
+from store.machine.extension_state import VALUE_MAX_BYTES
+
+AT_TEN = Position("S", (10, 110), passed=10, highest=10, newest_ns=110, is_exact=True)
+"""A source that has taken the messages 1 to 10, which JetStream stored at the times 101 to 110."""
+
+MARKER = b"NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\n\r\n"
+
+
+def message(sequence: int, timestamp_ns: int = 0, payload: bytes | None = None, headers: bytes = b"") -> StreamMessage:
+    data = b"%d" % sequence if payload is None else payload
+    return StreamMessage(sequence, timestamp_ns or 100 + sequence, b"s", headers, data)
+
+
+PLACES = {
+    "the anchor was deleted": (StreamState(1, 12, 11, 112), (9, 109), (11, 111), 10),
+    "the anchor has expired": (StreamState(15, 20, 6, 120), NO_ANCHOR, (15, 115), 10),
+    "purged": (StreamState(11, 10, 0, 110), NO_ANCHOR, NO_ANCHOR, 10),
+    "purged, edited and restarted": (StreamState(11, 10, 0, 110, created_ns=200), NO_ANCHOR, NO_ANCHOR, 10),
+    "the end was lost": (StreamState(1, 5, 5, 105), (5, 105), NO_ANCHOR, 5),
+    "the end was lost, and the rest has expired": (StreamState(6, 5, 0, 105), NO_ANCHOR, NO_ANCHOR, 5),
+    "the end was lost, and the new last message is deleted": (StreamState(1, 5, 4, 105), (4, 104), NO_ANCHOR, 5),
+    "sequences were reused": (StreamState(1, 12, 12, 212), (5, 105), (6, 206), 5),
+    "sequences were reused and deleted": (StreamState(1, 12, 10, 212), (5, 105), (8, 208), 5),
+    "recreated, empty": (StreamState(created_ns=200), NO_ANCHOR, NO_ANCHOR, 0),
+    "recreated, longer": (StreamState(1, 12, 12, 212, created_ns=200), NO_ANCHOR, (1, 201), 0),
+    "recreated, partly expired": (StreamState(4, 12, 9, 212, created_ns=200), NO_ANCHOR, (4, 204), 0),
+}
+
+
+@pytest.mark.parametrize(("state", "last_old", "first_new", "passed"), PLACES.values(), ids=PLACES)
+def test_place_in_a_stream_without_the_anchor(
+    state: StreamState, last_old: Anchor, first_new: Anchor, passed: int
+) -> None:
+    """O731: the source has passed the messages that it took, unless their sequences are reused."""
+    assert relocated(AT_TEN, state, last_old, first_new) == replace(
+        AT_TEN, anchor=last_old, passed=passed, is_exact=False
+    )
+
+
+def test_timestamps_decide_only_until_the_first_new_message() -> None:
+    """O731: afterwards the sequence decides, because JetStream's clock can go back."""
+    position = relocated(AT_TEN, StreamState(1, 5, 5, 105), (3, 103), NO_ANCHOR)
+    step = take(position, [message(4), message(5), message(6, 206), message(7, 50)], 9, position.has_taken)
+    assert (step.payloads, step.removed) == ([b"6", b"7"], [])
+    assert step.position == replace(AT_TEN, anchor=(7, 50), passed=7, newest_ns=206)
+    assert not AT_TEN.has_taken(message(11, 50))
+
+
+def test_losses_and_markers() -> None:
+    """O732: only an empty message can be a delete marker."""
+    key = b"NATS/1.0\r\nKV-Operation: DEL\r\n\r\n"
+    messages = [message(13, 0, b"", MARKER), message(14, 0, b"", key), message(15, 0, b""), message(16, 0, b"large")]
+    step = take(AT_TEN, [*messages, message(19, 0, b"data", key)], 4, AT_TEN.has_taken)
+    assert (step.payloads, step.removed, step.too_large) == ([b"", b"data"], [(11, 12), (17, 18)], [16])
+    assert (step.position.losses, step.position.passed) == (Losses(5, ((11, 12), (16, 18))), 19)
+
+
+def test_a_marker_does_not_end_the_mirrored_messages() -> None:
+    messages = [message(1, 0, b"", MARKER), message(2), message(3)]
+    assert take(Position("S"), messages, 9, lambda one: one.sequence == 2).payloads == [b"3"]
+
+
+def test_history_is_not_lost() -> None:
+    """O732: the stream has 5, 7 and 10 at first. Then 7 is removed, and 11 before it is read."""
+    position = beginning("S", StreamState(5, 10, 3), Losses())
+    step = take(position, [message(5), message(10), message(12)], 9, position.has_taken)
+    assert (step.payloads, step.position.losses.count) == ([b"5", b"10", b"12"], 2)
+
+
+def test_the_largest_record_fits() -> None:
+    losses = Losses(2**62, ((2**61, 2**62),) * SHOWN_RANGES_MAX)
+    position = Position("é" * 127, (1, 2), 3, 4, 5, is_exact=True, holes=6, holes_to=7, losses=losses)
+    assert decode(position.encode()) == position
+    assert len(position.encode()) <= VALUE_MAX_BYTES
+
+
+@pytest.mark.parametrize(
+    ("text", "wanted"),
+    [
+        ("1970-01-01T00:00:01.000000002Z", 1_000_000_002),
+        ("1970-01-01T01:00:01.25+01:00", 1_250_000_000),
+        ("1970-01-01T00:00:01Z", 10**9),
+        ("0001-01-01T00:00:00Z", 0),
+    ],
+)
+def test_times(text: str, wanted: int) -> None:
+    assert time_ns(text) == wanted

@@ -1,0 +1,82 @@
+"""What a source reads from the store: the position channel of earlier releases, and the channel's own messages."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+import pytest
+
+from server.errors import RequestError
+from server.extensions.jetstream import position_channel
+from server.extensions.jetstream.mirrored import is_mirrored_from
+from server.extensions.jetstream.position import Position
+from server.extensions.jetstream.reading import StreamMessage
+from server.extensions.port import BrokerPort, Extension
+from server.protocol.stan_pb2 import MsgProto
+from store.entries.operations import Expire
+from tests.support import leader_harness
+from tests.support.leader_harness import Leader, leading
+
+POSITIONS = "_STAN.source.foo"
+
+
+@pytest.fixture
+def parts(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Leader, BrokerPort]]:
+    ports: list[BrokerPort] = []
+
+    def build(port: BrokerPort) -> list[Extension]:
+        ports.append(port)
+        return []
+
+    monkeypatch.setattr(leader_harness, "build_extensions", build)
+    with leading() as leader:
+        leader.client().publish("foo", 3)
+        yield leader, ports[0]
+
+
+def test_position_channel(parts: tuple[Leader, BrokerPort]) -> None:
+    """O733: this release and the earlier ones continue at each other's position."""
+    leader, port = parts
+    ours = Position("S", (7, 77), passed=8, highest=7, newest_ns=77, is_exact=True)
+    for position in (replace(ours, passed=7), ours):
+        port.propose(position_channel.append(port, "foo", position, "CREATED"))
+        leader.loop.run()
+    channel = leader.channel(POSITIONS)
+    last = MsgProto.FromString(port.store.read_messages(channel, channel.last_seq, 1, 1)[1][0])
+    assert (channel.count, last.data, last.reply) == (2, b"8", "S CREATED")
+    assert position_channel.read(port, channel, "other", 5) == ours
+
+    port.propose(Expire(*port.append(POSITIONS, "S CREATED", b"9")))  # as an earlier release writes it
+    leader.loop.run()
+    theirs = Position("S", passed=9, highest=9, newest_ns=channel.last_timestamp_ns + 5)
+    assert position_channel.read(port, channel, "other", 5) == theirs
+
+    port.propose(Expire(channel.channel_id, channel.last_seq + 1))
+    leader.loop.run()
+    assert position_channel.read(port, channel, "S", 5) == replace(theirs, passed=3, highest=3)
+
+
+def test_mirror_without_a_binding(parts: tuple[Leader, BrokerPort]) -> None:
+    """O734: the channel's message decides if it still exists, and otherwise the subject."""
+    leader, port = parts
+    channel = leader.channel("foo")
+    port.propose(Expire(channel.channel_id, 2))
+    leader.loop.run()
+
+    def is_mirrored(seq: int, timestamp_ns: int, subject: bytes = b"js.foo", *, has_copied: bool = False) -> bool:
+        headers = b"NATS/1.0\r\nStan-Sequence: %d\r\nStan-Timestamp: %d\r\n\r\n" % (seq, timestamp_ns)
+        message = StreamMessage(seq, 1, subject, headers, b"")
+        return is_mirrored_from(port.store, channel, "S", message, has_copied=has_copied)
+
+    stored_ns = channel.last_timestamp_ns
+    assert [is_mirrored(3, stored_ns), is_mirrored(1, 5), is_mirrored(2, 0)] == [True] * 3
+    others = [is_mirrored(3, 5), is_mirrored(4, stored_ns), is_mirrored(1, 5, b"bar")]
+    assert [*others, is_mirrored(1, 5, has_copied=True)] == [False] * 4
+
+
+def test_largest_payload(parts: tuple[Leader, BrokerPort]) -> None:
+    """O732: only a message that the channel would refuse counts as too large."""
+    _, port = parts
+    size = port.data_max_bytes("foo", 1)
+    assert port.check_append("foo", "", bytes(size))
+    with pytest.raises(RequestError, match="payload"):
+        port.check_append("foo", "", bytes(size + 1))
