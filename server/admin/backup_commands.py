@@ -19,15 +19,17 @@ from raft.errors import RaftError
 from server.admin.application import app
 from server.admin.confirmation import DryRun, IgnoredYes, Yes, finish_dry_run
 from server.admin.encryption_key import KeyOption, operator_key
-from server.admin.output import AsJson, fail, progress, show
+from server.admin.output import AsJson, clean, fail, progress, show
 from server.config.sql import SOURCE_VARIABLE, SqlOptions
 from server.errors import BackupError, ServerError
+from server.storage.streams.layout import SUBDIRECTORY, location_of, streams
 from store.errors import StoreError
 from store.files.temporary import TemporaryDirectory
 from store.sql.source import Driver
 
 if TYPE_CHECKING:
     from server.storage.backup.report import Report
+    from server.storage.backup.restore import Restored
 
 STANDARD_STREAM: Final = Path("-")
 """The file name that means standard input or standard output."""
@@ -38,6 +40,11 @@ TEMPORARY_PREFIX: Final = "stan-backup-"
 UNCERTAIN_TEXT: Final = (
     "log entries that are not known to be committed: {0.uncertain_entries:,}, with {0.uncertain_messages:,} messages,"
     " from index {0.uncertain_from_index:,} on; they are in the backup, whether they were acknowledged or not"
+)
+
+OMITTED_TEXT: Final = (
+    "warning: the backup does not contain the embedded JetStream's streams ({0.omitted_streams:,}) and consumers"
+    " ({0.omitted_consumers:,}): back up and restore the JetStream directory separately"
 )
 
 
@@ -90,8 +97,11 @@ def backup(  # noqa: PLR0913, PLR0917  options of a command
             made = back_up_survivor(directory, target, log_path=log_path, operator_key=operator_key(key))
             if made.uncertain_entries:
                 typer.echo(UNCERTAIN_TEXT.format(made), err=True)
+            _warn_of_streams(made)
             return made
-        return make_backup(directory, target, wait_s=wait, monitoring_urls=monitoring or ())
+        report = make_backup(directory, target, wait_s=wait, monitoring_urls=monitoring or ())
+        _warn_of_streams(report)
+        return report
 
     with _exit_on_error():
         if dry_run:
@@ -159,6 +169,7 @@ def restore(  # noqa: PLR0913, PLR0917  options of a command
     node = Clustered(node_id=node_id, log_path=log_path) if clustered else None
     with _exit_on_error(), _seekable(file) as source_path:
         done = restore_file(source_path, directory, node, operator_key(key), dry_run=dry_run)
+    _warn_of_streams(done)
     if dry_run:
         effect = f'Restoring creates "{done.path}" with the data that cluster "{done.cluster_id}" had at {done.created}'
         planned = dataclasses.asdict(done) | ({} if clustered else {"node_id": None})  # a single server's ID is random
@@ -185,6 +196,9 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
     cipher: Annotated[
         str, typer.Option(metavar="NAME", help="AES or CHACHA. The default depends on the CPU architecture.")
     ] = "",
+    store_dir: Annotated[
+        Path | None, typer.Option(help="Directory of the embedded JetStream, if it is not `jetstream` in --dir.")
+    ] = None,
     off: Annotated[bool, typer.Option("--off", help="Decrypt all data instead of encrypting it.")] = False,
     yes: IgnoredYes = False,  # noqa: ARG001
     dry_run: DryRun = False,
@@ -200,10 +214,15 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
         if given is None:
             fail("encryption key required")
         if directory is not None:
-            run = partial(reencrypt, directory, given)
+            elsewhere = location_of(directory)
+            if store_dir is None and elsewhere != directory / SUBDIRECTORY and streams(elsewhere):
+                text = f'warning: the JetStream streams in "{elsewhere}" are left unchanged: pass --store-dir for them'
+                typer.echo(clean(text), err=True)
+            run = partial(reencrypt, directory, given, store_dir=store_dir)
         else:
             source = SecretStr(sql_source or os.environ.get(SOURCE_VARIABLE, ""))
-            run = partial(reencrypt_database, SqlOptions(driver=sql_driver or "", source=source), given)
+            sql = SqlOptions(driver=sql_driver or "", source=source)
+            run = partial(reencrypt_database, sql, given, store_dir=store_dir)
         if dry_run:
             planned = run(dry_run=True)
             form = "unencrypted" if planned.cipher is None else f"encrypted with {planned.cipher}"
@@ -212,6 +231,11 @@ def encrypt(  # noqa: PLR0913, PLR0917  options of a command
         with progress() as report:
             done = run(report)
     _show(done, as_json=as_json)
+
+
+def _warn_of_streams(result: "Report | Restored") -> None:
+    if result.omitted_streams:
+        typer.echo(OMITTED_TEXT.format(result), err=True)
 
 
 @contextmanager

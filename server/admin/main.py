@@ -11,6 +11,7 @@ import server.admin.durable_commands
 import server.admin.jetstream_commands
 import server.admin.jetstream_move_commands
 import server.admin.message_commands
+import server.admin.stream_key_command
 import server.admin.view_commands  # noqa: F401  these imports register the commands
 from server.admin.application import app
 from server.runtime.standard_streams import prepare_streams

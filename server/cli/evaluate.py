@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from server.config import nats_jetstream
 from server.config.client_tls import ClientTls
 from server.config.cluster import ClusterOptions
 from server.config.encryption import EncryptionOptions
@@ -158,6 +159,7 @@ def _build_options(
         *(options.sql.warnings() if options.store == "SQL" else ()),
         *((files.misplaced,) if files.misplaced and not options.jetstream.is_used else ()),
         *options.jetstream.warnings(),
+        *nats_jetstream.warnings(options),
         *client_tls.warnings(),
         *encryption.warnings(),
         *secret_warnings,

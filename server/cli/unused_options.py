@@ -7,6 +7,7 @@ The original Go server ignores such options silently (O40, O67). This server war
 from collections.abc import Collection
 
 from server.config.model import Options
+from server.config.nats_jetstream import NatsJetStream
 
 from .flag_table import FLAGS
 
@@ -22,7 +23,9 @@ def warnings(targets: Collection[str], options: Options) -> tuple[str, ...]:
         unused.append("file.")
     if options.store != "SQL":
         unused.append("sql.")
-    if options.store == "MEMORY" or (options.store == "SQL" and not is_clustered):
+    nats = NatsJetStream.of(options)
+    holds_streams = options.jetstream.is_used and nats.is_enabled and not nats.store_dir
+    if (options.store == "MEMORY" or (options.store == "SQL" and not is_clustered)) and not holds_streams:
         unused.append("dir")
     store = "MEMORY, which loses all data on exit" if options.store == "MEMORY" else options.store
     reasons = (

@@ -96,3 +96,6 @@ CHILD_KEYS: Final = frozenset(
     ]
 )
 """The top-level keys that are passed to the embedded NATS server: those in O113 that this server does not interpret."""
+
+JETSTREAM_KEY_NAMES: Final = ("key", "ek", "encryption_key")
+"""The names of the encryption key in the NATS server's `jetstream` section."""

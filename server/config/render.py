@@ -31,6 +31,12 @@ _INVALID_KEY_CHARACTER: Final = re.compile(r"[\x00\ud800-\udfff]")
 _ESCAPES: Final = {"\t": "\\t", "\n": "\\n", "\r": "\\r", '"': '\\"', "\\": "\\\\"}
 
 
+class Reference(str):
+    """The name of an environment variable, from which nats-server takes a value that must not be in the file."""
+
+    __slots__ = ()
+
+
 def render(tree: Mapping[str, Renderable]) -> str:
     """Return the text of a configuration file for `tree`.
 
@@ -122,7 +128,7 @@ def _scalar(value: Scalar) -> str:
             text = format(Decimal(repr(value)), "f")
             return text if "." in text else f"{text}.0"
         case str():
-            return quoted(value)
+            return f"${value}" if isinstance(value, Reference) else quoted(value)
         case datetime():
             if value.tzinfo is None or value.microsecond:
                 raise ValueError(

@@ -37,6 +37,7 @@ from server.storage.database_watch import DatabaseWatch
 from server.storage.lock import StoreLock
 from server.storage.opening import Data, is_synced, open_data
 from server.storage.shared_storage import check_shared_storage
+from server.storage.streams.layout import record_location
 from store.errors import StoreError
 
 logger = logging.getLogger(__name__)
@@ -179,6 +180,8 @@ class Server:
         )
         self._source.data = data = await asyncio.wrap_future(start_in_thread(opening))
         self._stops.callback(self._close, data)
+        if data.directory is not None and (streams := self._reloader.stream_storage.directory) is not None:
+            record_location(data.directory, streams)
         if self._ft_group is not None:
             self._stops.callback(self._ft_group.stop_heartbeats)
         if data.archiving is not None:

@@ -1,11 +1,11 @@
 """Derives the settings of individual components from the server's options. Pure."""
 
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Final, cast
 
 from server.config.grammar import PlainValue
 from server.config.model import Options
+from server.config.nats_jetstream import NatsJetStream
 from server.config.nats_urls import PORT_RANDOM
 from server.nats.address import Login
 from server.nats.dial import Security
@@ -13,6 +13,7 @@ from server.nats.embedded.command import PORT_OFF, ChildConfig
 from server.nats.lobby import Lobby
 from server.nats.security import build_security
 from server.nats.tls import own_server
+from server.node.stream_storage import StreamStorage
 from server.runtime.logs.output import LogOptions
 
 _ROUTE_SETTINGS: Final = frozenset(("cluster", "gateway", "leaf", "leafnodes"))
@@ -29,18 +30,24 @@ all connections before the streaming server connects.
 """
 
 
-def child_config(options: Options) -> ChildConfig:
+def child_config(options: Options, storage: StreamStorage | None = None) -> ChildConfig:
     """Return the configuration of the embedded NATS server.
 
-    Its monitoring port is internal, because this server listens on the public one (O303).
+    Its monitoring port is internal, because this server listens on the public one (O303). `storage` is the result of
+    `stream_storage.prepare`, which only a NATS server that is not going to run JetStream can do without.
     """
+    nats = NatsJetStream.of(options)
+    if storage is None or not nats.is_enabled:
+        storage = StreamStorage()
     demands = options.demands_login
     settings = dict(options.nats_settings)
     if options.jetstream.is_used and not options.jetstream.url:
-        settings.setdefault("jetstream", {"store_dir": str(Path(options.dir, "jetstream"))} if options.dir else True)
+        settings.setdefault("jetstream", True)
         if options.cluster is not None and options.cluster.node_id:
             # JetStream identifies the servers of a NATS cluster by name.
             settings.setdefault("server_name", options.cluster.node_id)
+    if storage.directory is not None and not nats.store_dir:
+        settings["store_dir"] = str(storage.directory)
     return ChildConfig(
         host=options.host,
         port=options.port,
@@ -53,6 +60,8 @@ def child_config(options: Options) -> ChildConfig:
         trace=options.nats_trace,
         cluster_name=options.cluster_id,
         settings=cast("Mapping[str, PlainValue]", settings),  # `evaluate` produces only plain values
+        has_temporary_streams=storage.is_temporary and not nats.store_dir,
+        jetstream_key=storage.key,
     )
 
 

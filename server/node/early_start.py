@@ -5,6 +5,8 @@ import logging
 import secrets
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from functools import partial
+from typing import Any
 
 from server.clock import now_ns
 from server.config.model import Options
@@ -13,7 +15,7 @@ from server.nats.address import parse
 from server.nats.dial import Security
 from server.nats.embedded import binary
 from server.nats.embedded.command import join
-from server.node import banner
+from server.node import banner, stream_storage
 from server.node.component_options import child_config, lobby
 from server.node.listeners import HOLD_MAX_S, Listeners
 from server.node.nats_access import NatsAccess
@@ -22,6 +24,7 @@ from server.node.reloader import ConfigReader, Reloader
 from server.node.shutdown import Shutdown
 from server.protocol.tokens import new_token
 from server.runtime import signals
+from server.runtime.background import start_in_thread
 from server.runtime.logs import output
 from server.runtime.notifications import Notifications
 from server.version import COMMIT
@@ -36,7 +39,7 @@ class EarlyStart:
     """
 
     listeners: Listeners
-    """The client port and the monitoring port. Set by `open`."""
+    """The client port and the monitoring port. Set by `open`, unless a shutdown interrupts it."""
 
     def __init__(self, options: Options, read_config: ConfigReader, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -65,6 +68,8 @@ class EarlyStart:
         self.stops.push_async_exit(self.slow_stops)
         for line in banner.opening_lines(options.cluster_id, self.server_id, COMMIT):
             logger.info("%s", line)
+        if head_start is None and not await self._prepare_streams(options):
+            return
         self.listeners = listeners = head_start or Listeners(lobby(options), await _bind_monitoring(options))
         self.stops.push_async_callback(listeners.stop)
         listeners.attach(self.shutdown.status, self.shutdown.fail)
@@ -72,11 +77,25 @@ class EarlyStart:
             if options.nats_urls:
                 listeners.use_external(secrets.choice([parse(url) for url in options.nats_urls]))
             else:
-                listeners.start_child(child_config(self.reloader.options), binary.find(options.nats_server_binary))
+                config = child_config(self.reloader.options, self.reloader.stream_storage)
+                listeners.start_child(config, binary.find(options.nats_server_binary))
         self.nats.child = listeners.child
         if head_start is None:
             await listeners.opened(HOLD_MAX_S)  # JetStream may recover for minutes before the port opens
         listeners.report()
+
+    async def _prepare_streams(self, options: Options) -> bool:
+        """Prepare the embedded JetStream's files. Return False if a shutdown is requested before that is done."""
+        if not options.encryption.key:
+            self.reloader.stream_storage = stream_storage.prepare(options)
+            return True
+        # Encrypting the streams may take minutes, and is safe to interrupt.
+        preparing = asyncio.wrap_future(start_in_thread(partial(stream_storage.prepare, options)))
+        first: list[asyncio.Future[Any]] = [preparing, self.shutdown.status]
+        await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
+        if preparing.done():
+            self.reloader.stream_storage = preparing.result()
+        return preparing.done()
 
     async def nats_started(self) -> None:
         """Wait until NATS accepts connections or a shutdown has been requested. Raises ChildStartError."""

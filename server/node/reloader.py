@@ -6,7 +6,7 @@ Only one reload runs at a time. If a reload fails, all components keep their old
 import asyncio
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from server.config.model import Evaluation, Options
@@ -16,6 +16,7 @@ from server.nats.dial import Security
 from server.nats.embedded.supervisor import Supervisor
 from server.node.component_options import child_config, log_options, security
 from server.node.reload_plan import ReloadPlan, plan
+from server.node.stream_storage import StreamStorage, check_reload
 from server.runtime.logs import output
 from server.runtime.notifications import Notifications
 
@@ -43,6 +44,8 @@ class Reloader:
     """The options currently in effect."""
     apply: Callable[[ReloadPlan, Security | None], None]
     notifications: Notifications
+    stream_storage: StreamStorage = field(default_factory=StreamStorage)
+    """The directory and the key with which the embedded JetStream was started."""
     _task: asyncio.Task[None] | None = None
     _is_queued: bool = False
 
@@ -76,6 +79,7 @@ class Reloader:
             new = self.read()
             _refuse_empty(new.empty_file)
             changes = plan(old, new.options)
+            check_reload(old, changes.options, self.stream_storage)
             identity = security(changes.options) if changes.changes_child else None
         except ConfigError as error:
             logger.error("Reload: %s", error)  # noqa: TRY400  a configuration error needs no traceback
@@ -87,7 +91,7 @@ class Reloader:
         if changes.ignored:
             logger.warning("Reload: changes that need a restart are ignored: %s", ", ".join(changes.ignored))
         if child is not None and changes.changes_child:
-            reason = await child.reload(child_config(changes.options))
+            reason = await child.reload(child_config(changes.options, self.stream_storage))
             if reason:
                 logger.error("Reload: %s", reason)
                 return

@@ -146,6 +146,16 @@ def open_clustered(options: Options, on_lost: Callable[[BaseException], None]) -
     return ClusteredDatabase(options, database, keeper, stored, keys, directory)
 
 
+def read_keys(options: SqlOptions) -> bytes | None:
+    """Return the wrapped encryption keys in the database, or None if there are none. The database is not locked."""
+    database = connect(options)
+    try:
+        found = find(database)
+        return None if found is None else wrapped_keys(found.info)
+    finally:
+        database.close()
+
+
 def open_locked(
     options: SqlOptions, on_lost: Callable[[BaseException], None]
 ) -> tuple[Database, LockKeeper, StoredInfo | None]:

@@ -24,7 +24,7 @@ from server.errors import DataError
 from server.storage.archiving import Archiving
 from server.storage.cluster_record import read_record, write_record
 from server.storage.file_access import check_files, explain_access_errors, explain_os_error
-from server.storage.location import NOT_STANDALONE_TEXT, DataLocation, find_location, random_node_id
+from server.storage.location import JOURNAL_DIRECTORY, NOT_STANDALONE_TEXT, DataLocation, find_location, random_node_id
 from server.storage.lock import FileLock, StoreLock
 from server.storage.repair import Repair
 from store.encryption.key_file import open_key_file, read_key_file
@@ -174,7 +174,7 @@ def _open_files(
             undo.callback(tables.close)
             options = tables.options
         data_path = Path(options.dir) if tables is None else tables.directory
-        _create_directory(data_path)
+        create_directory(data_path)
         directory = DataDirectory(data_path, lock)
         undo.callback(directory.unlock)
         check_files(directory.store_path)
@@ -191,7 +191,7 @@ def _open_files(
             store_keys = read_meta(directory.store_path, layout.KEYS_KEY) if location.has_store else None
         repair.repair_keys(location.journal_directory)
         _check_key(operator_key, store_keys, read_key_file(location.journal_directory))
-        _create_directory(location.journal_directory)
+        create_directory(location.journal_directory)
         keyring = open_key_file(location.journal_directory, operator_key)
         repair.repair_journal(location.journal_directory, keyring)
         journal = open_journal(
@@ -264,6 +264,22 @@ def _log_empty_directory(data: Data, *, is_new: bool, had_store: bool) -> None:
         )
 
 
+def check_stored_key(options: Options, operator_key: OperatorKey | None) -> None:
+    """Check the encryption key against the node's data without locking or opening it, as `_check_key` does.
+
+    Raises EncryptionKeyError, and any error from reading the files or the database.
+    """
+    wrapped = None
+    if options.store == "SQL":
+        from server.storage.database import read_keys  # noqa: PLC0415  only the SQL store needs it
+
+        wrapped = read_keys(options.sql)
+    elif options.store == "FILE":
+        record = read_record(Path(options.dir))
+        wrapped = read_key_file(Path(options.dir, JOURNAL_DIRECTORY) if record is None else record.journal_directory)
+    _check_key(operator_key, wrapped)
+
+
 def _check_key(operator_key: OperatorKey | None, *stored: bytes | None) -> None:
     """Raise EncryptionKeyError if the encryption key is wrong or missing, before anything is modified.
 
@@ -302,7 +318,7 @@ def _is_only_member(data: Data) -> bool:
     return bool(current) and decode_configuration(current).members == (Member(data.node_id, data.incarnation),)
 
 
-def _create_directory(directory: Path) -> None:
+def create_directory(directory: Path) -> None:
     """Create `directory` and its missing parents, and fsync them to survive a power failure. Raises DataError."""
     missing = [one for one in (directory, *directory.parents) if not one.is_dir()]
     for one in reversed(missing):

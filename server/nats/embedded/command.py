@@ -8,14 +8,16 @@ this server needs.
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final
 
 from server.config.grammar import PlainValue
 from server.config.nats_adapted import WRITE_DEADLINE_S
 from server.config.nats_checks import MAX_PENDING_BYTES
+from server.config.nats_keys import JETSTREAM_KEY_NAMES
 from server.config.nats_section import CREDENTIAL_KEYS, without
 from server.config.nats_urls import ANY_HOST
-from server.config.render import INDENT, render
+from server.config.render import INDENT, Reference, render
 
 PORT_OFF: Final = 0
 
@@ -35,6 +37,9 @@ ROUTE_PINGS_MAX: Final = 2
 
 CONFIG_NAME: Final = "nats-server.conf"
 """Name of the generated configuration file."""
+
+KEY_VARIABLE: Final = "NATS_STREAMING_JETSTREAM_KEY"
+"""The variable in nats-server's environment that holds JetStream's key, which must never be written to a disk."""
 
 _ENTRY: Final = re.compile(r"""( *)(?:(?:"([^"]+)"|'([^']+)'|([^\s:"'{}\[\],]+))(?=: | \{))?""")
 """Matches the indentation and key of a line in the generated nats-server.conf. Array items and closing braces have no
@@ -73,6 +78,10 @@ class ChildConfig:
     """
     settings: Mapping[str, PlainValue] = field(default_factory=dict, repr=False)
     """The other NATS settings from the operator's configuration file, by key. They can contain secrets."""
+    has_temporary_streams: bool = False
+    """Whether JetStream stores its streams next to the generated file, so that they are removed at exit."""
+    jetstream_key: str = field(default="", repr=False)
+    """The key with which JetStream encrypts its files. If it is set, `settings` must enable JetStream."""
 
     @property
     def address(self) -> str:
@@ -88,6 +97,11 @@ class ChildConfig:
 def arguments(config_path: str) -> list[str]:
     """Return the command-line arguments for nats-server, without the program name."""
     return ["-c", config_path]
+
+
+def environment(config: ChildConfig) -> dict[str, str]:
+    """Return the variables that nats-server needs in addition to those of this process."""
+    return {KEY_VARIABLE: config.jetstream_key} if config.jetstream_key else {}
 
 
 def config_text(config: ChildConfig, ports_file_dir: str) -> str:
@@ -111,6 +125,12 @@ def config_text(config: ChildConfig, ports_file_dir: str) -> str:
         settings["trace"] = True
     if config.token or config.user:
         settings["authorization"] = _authorization(config)
+    if config.has_temporary_streams:
+        settings["store_dir"] = str(Path(ports_file_dir, "streams"))
+    if config.jetstream_key:
+        section = settings["jetstream"]
+        kept = without(section, (*JETSTREAM_KEY_NAMES, "cipher")) if isinstance(section, dict) else {}
+        settings["jetstream"] = kept | {"key": Reference(KEY_VARIABLE)}
     cluster = config.settings.get("cluster")
     if isinstance(cluster, dict):
         settings["cluster"] = _cluster(config, cluster)

@@ -7,7 +7,7 @@ the guarantee.
 import asyncio
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 if sys.platform == "win32":
@@ -30,10 +30,11 @@ if sys.platform == "win32":
             ("rest", ctypes.c_byte * (144 - 20)),
         )
 
-    async def spawn(program: Sequence[str]) -> tuple[asyncio.subprocess.Process, int]:
+    async def spawn(program: Sequence[str], variables: Mapping[str, str]) -> tuple[asyncio.subprocess.Process, int]:
         """Start the command `program`, with stdout and stderr in one pipe. Return the process and a guard handle.
 
-        Closing the handle kills the process. Pass it to `release` after the process has exited.
+        `variables` are added to the environment. Closing the handle kills the process. Pass it to `release` after the
+        process has exited.
         """
         kernel = ctypes.WinDLL("kernel32", use_last_error=True)
         kernel.CreateJobObjectW.restype = kernel.OpenProcess.restype = wintypes.HANDLE
@@ -47,6 +48,7 @@ if sys.platform == "win32":
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
+            env={**os.environ, **variables},
             creationflags=subprocess.CREATE_NEW_PROCESS_GROUP,  # Ctrl-C reaches only the parent (O119)
         )
         handle = kernel.OpenProcess(_SET_QUOTA_AND_TERMINATE, False, process.pid)
@@ -64,10 +66,11 @@ else:
     _LAUNCHER: Final = Path(__file__).with_name("launcher.py")
     """Path of the launcher script. Importing it would load ctypes and delay the opening of the client port."""
 
-    async def spawn(program: Sequence[str]) -> tuple[asyncio.subprocess.Process, int]:
+    async def spawn(program: Sequence[str], variables: Mapping[str, str]) -> tuple[asyncio.subprocess.Process, int]:
         """Start the command `program`, with stdout and stderr in one pipe. Return the process and a guard handle.
 
-        Closing the handle kills the process. Pass it to `release` after the process has exited.
+        `variables` are added to the environment. Closing the handle kills the process. Pass it to `release` after the
+        process has exited.
         """
         read_end, write_end = os.pipe()
         try:
@@ -77,6 +80,7 @@ else:
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.STDOUT,
+                env={**os.environ, **variables},
                 pass_fds=(read_end,),
                 start_new_session=True,  # Ctrl-C in the terminal reaches only the parent (O119)
             )

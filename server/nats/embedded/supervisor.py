@@ -33,6 +33,7 @@ from .command import (
     ChildConfig,
     arguments,
     config_text,
+    environment,
     join,
     keys_by_line,
     replace_positions_with_keys,
@@ -330,7 +331,7 @@ class Supervisor:
             self._config = replace(self._config, http_port=self._ports.http)
 
     async def _spawn(self, options: list[str]) -> _Child:
-        process, guard_handle = await spawn([str(self._program), *options])
+        process, guard_handle = await spawn([str(self._program), *options], environment(self._config))
         assert process.stdout is not None
         relay = asyncio.get_running_loop().create_task(self._relay(process.stdout), name="nats-server output")
         return _Child(process, relay, guard_handle, monotonic_ns())

@@ -25,6 +25,7 @@ from server.storage.backup.directory import DataPaths, find_data_paths
 from server.storage.backup.file import seal
 from server.storage.backup.format import Manifest
 from server.storage.backup.report import Report, report
+from server.storage.streams.layout import consumers, location_of, streams
 from store.files.directory import is_in_use
 from store.files.system import sync_directory
 from store.files.temporary import TemporaryDirectory
@@ -61,7 +62,7 @@ def make_backup(directory: Path, file: Path, *, wait_s: float, monitoring_urls: 
         check_structure(paths.store / DATA_FILE)  # reading past the end of a truncated file would kill the process
     wanted = committed_index(monitoring_urls) if monitoring_urls else 0
     _await_entries(paths, wanted, wait_s)
-    return write_backup(paths.store, file, created)
+    return write_backup(paths.store, file, created, location_of(directory))
 
 
 def current_timestamp() -> str:
@@ -69,11 +70,13 @@ def current_timestamp() -> str:
     return datetime.fromtimestamp(now_ns() // SECOND_NS, tz=UTC).isoformat().replace("+00:00", "Z")
 
 
-def write_backup(store: Path, file: Path, created: str) -> Report:
+def write_backup(store: Path, file: Path, created: str, store_dir: Path) -> Report:
     """Copy the LMDB environment in `store`, verify the copy, and turn it into the backup `file`.
 
-    Raises the same exceptions as `make_backup`.
+    `store_dir` is the directory of the embedded JetStream, whose streams are only counted. Raises the same exceptions
+    as `make_backup`.
     """
+    stream_count = len(streams(store_dir)) or None
     with TemporaryDirectory(DIRECTORY_PREFIX, file.parent) as temporary:  # on the file system of `file`, for the rename
         copy = temporary / DATA_FILE
         copy_live(store, temporary)
@@ -87,11 +90,13 @@ def write_backup(store: Path, file: Path, created: str) -> Report:
             term=checked.term,
             created=created,
             data_bytes=copy.stat().st_size,
+            omitted_streams=stream_count,
+            omitted_consumers=stream_count and len(consumers(store_dir)),
         )
         seal(copy, manifest)
         copy.rename(file)
         sync_directory(file.parent)
-    return report(str(file), checked, created=created)
+    return report(str(file), checked, manifest)
 
 
 def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:

@@ -11,7 +11,7 @@ verified in place.
 
 import json
 import struct
-from dataclasses import asdict, dataclass, fields
+from dataclasses import MISSING, asdict, dataclass, fields
 from typing import Final
 
 from server.errors import BackupError
@@ -40,6 +40,9 @@ class Manifest:
     created: str
     """The time at which the backup started, in RFC 3339 format and UTC."""
     data_bytes: int
+    omitted_streams: int | None = None
+    """The number of streams in the node's embedded JetStream, which a backup omits. None if there were none."""
+    omitted_consumers: int | None = None
 
 
 def encode(manifest: Manifest) -> bytes:
@@ -68,9 +71,9 @@ def read_trailer(trailer: bytes, *, path: str, file_bytes: int) -> tuple[int, in
 
 def decode(text: bytes, *, path: str) -> Manifest:
     """Parse the manifest of the file `path`, whose checksum has already been verified. Raises BackupError."""
-    names = [field.name for field in fields(Manifest)]
+    names = [field.name for field in fields(Manifest) if field.default is MISSING]
     try:
         found = json.loads(text)
-        return Manifest(**{name: found[name] for name in names})
+        return Manifest(**{field.name: found[field.name] for field in fields(Manifest) if field.name in found})
     except (ValueError, TypeError, KeyError) as error:
         raise BackupError(path, f"a manifest with {', '.join(names)}", repr(text[:200])) from error

@@ -20,6 +20,8 @@ from server.config.sql import SqlOptions
 from server.errors import DataError
 from server.storage.backup.directory import find_data_paths
 from server.storage.database import close_locked, open_locked
+from server.storage.streams.encryption import check_streams, reencrypt_streams
+from server.storage.streams.layout import SUBDIRECTORY
 from store.encryption.key_file import read_key_file, write_key_file
 from store.encryption.keyring import Keyring, open_keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
@@ -51,6 +53,8 @@ class Reencrypted:
     """The name of the cipher that now encrypts all data, or None if the data is not encrypted."""
     store_bytes: int | None = None
     """The size of the LMDB data file afterwards, in bytes. None for a database or a dry run."""
+    jetstream_directory: str | None = None
+    """The directory of the embedded JetStream, if its streams are included."""
 
 
 def reencrypt(
@@ -58,11 +62,13 @@ def reencrypt(
     operator_key: OperatorKey,
     on_progress: Callable[[int, int], None] = lambda _done, _total: None,
     *,
+    store_dir: Path | None = None,
     dry_run: bool = False,
 ) -> Reencrypted:
     """Encrypt all data in `directory` with a new data key, or decrypt it if `operator_key.must_encrypt` is false.
 
-    `on_progress` is called with the bytes processed and the total. A dry run stops after the checks. Blocks.
+    `on_progress` is called with the bytes processed and the total. `store_dir` is the directory of the embedded
+    JetStream, if it is not in `directory`. A dry run stops after the checks. Blocks.
 
     Raises EncryptionKeyError before anything is modified. Also raises DataError, StoreError, RaftError, OSError.
     """
@@ -80,13 +86,18 @@ def reencrypt(
             )
         stored_keyring(read_meta(paths.store, layout.KEYS_KEY), operator_key)
         stored_keyring(read_key_file(paths.journal), operator_key)  # check both keys before modifying anything
+        if store_dir is None and (directory / SUBDIRECTORY).is_dir():
+            store_dir = directory / SUBDIRECTORY
+        result = _plan(str(directory), operator_key, store_dir)
         if dry_run:
-            return Reencrypted(path=str(directory), cipher=_cipher_name(operator_key))
+            return result
         _reencrypt_journal(paths.journal, operator_key, index, term)
         _reencrypt_store(paths.store, identity, operator_key, on_progress)
         if (directory / SNAPSHOT_DIRECTORY).exists():
             SnapshotFiles(directory / SNAPSHOT_DIRECTORY)  # deletes snapshots left by a killed server
-        return Reencrypted(path=str(directory), cipher=_cipher_name(operator_key), store_bytes=data_file.stat().st_size)
+        if store_dir is not None:
+            reencrypt_streams(store_dir, operator_key)
+        return replace(result, store_bytes=data_file.stat().st_size)
     finally:
         lock.unlock()
 
@@ -96,6 +107,7 @@ def reencrypt_database(
     operator_key: OperatorKey,
     on_progress: Callable[[int, int], None] = lambda _done, _total: None,
     *,
+    store_dir: Path | None = None,
     dry_run: bool = False,
 ) -> Reencrypted:
     """Encrypt or decrypt all messages in an SQL database.
@@ -114,15 +126,22 @@ def reencrypt_database(
                 f"{database.place} belongs to a clustered node, whose log is also encrypted, so it cannot be"
                 " decrypted in place: restart the node without a key, with empty tables and directories"
             )
+        result = _plan(database.place, operator_key, store_dir)
         if not dry_run:
             convert_tables(database, keeper.lock_row, operator_key, on_progress)
-        return Reencrypted(path=database.place, cipher=_cipher_name(operator_key))
+            if store_dir is not None:
+                reencrypt_streams(store_dir, operator_key)
+        return result
     finally:
         close_locked(database, keeper)
 
 
-def _cipher_name(operator_key: OperatorKey) -> str | None:
-    return None if operator_key.must_encrypt is False else operator_key.cipher.name
+def _plan(path: str, operator_key: OperatorKey, store_dir: Path | None) -> Reencrypted:
+    """Check that the key opens the streams in `store_dir`, and return the result to expect. Raises DataError."""
+    if store_dir is not None:
+        check_streams(store_dir, operator_key)
+    cipher = None if operator_key.must_encrypt is False else operator_key.cipher.name
+    return Reencrypted(path=path, cipher=cipher, jetstream_directory=None if store_dir is None else str(store_dir))
 
 
 def _reencrypt_store(

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from server.storage.backup.format import Manifest
 from store.lmdb.check import CheckedFile
 
 
@@ -25,9 +26,13 @@ class Report:
     """The number of subscriptions, including offline durables."""
     journal_last_index: int | None = None
     """The index of the last entry in the data directory's on-disk Raft log. None for a backup."""
+    omitted_streams: int | None = None
+    """The number of streams in the node's embedded JetStream, which a backup omits. None if there were none."""
+    omitted_consumers: int | None = None
 
 
-def report(path: str, checked: CheckedFile, *, created: str | None, journal_last_index: int | None = None) -> Report:
+def report(path: str, checked: CheckedFile, manifest: Manifest | None, journal_last_index: int | None = None) -> Report:
+    """Summarise a backup, which has a `manifest`, or a data directory, which has a journal."""
     state = checked.state
     return Report(
         path=path,
@@ -35,11 +40,13 @@ def report(path: str, checked: CheckedFile, *, created: str | None, journal_last
         node_id=checked.identity.node_id,
         index=checked.index,
         term=checked.term,
-        created=created,
+        created=None if manifest is None else manifest.created,
         channels=len(state.channels),
         messages=sum(channel.last_seq + 1 - channel.first_seq for channel in state.channels.values()),
         message_bytes=sum(channel.total_bytes for channel in state.channels.values()),
         clients=len(state.clients),
         subscriptions=len(state.subscriptions),
         journal_last_index=journal_last_index,
+        omitted_streams=None if manifest is None else manifest.omitted_streams,
+        omitted_consumers=None if manifest is None else manifest.omitted_consumers,
     )

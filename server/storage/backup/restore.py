@@ -30,6 +30,9 @@ class Restored:
     index: int
     created: str
     """The time at which the backup started, in RFC 3339 format and UTC."""
+    omitted_streams: int | None = None
+    """The number of streams in the node's embedded JetStream, which a backup omits. None if there were none."""
+    omitted_consumers: int | None = None
 
 
 def restore(
@@ -57,6 +60,8 @@ def restore(
         log_path=None if node.log_path is None else str(node.log_path),
         index=manifest.index,
         created=manifest.created,
+        omitted_streams=manifest.omitted_streams,
+        omitted_consumers=manifest.omitted_consumers,
     )
     if dry_run:
         return restored

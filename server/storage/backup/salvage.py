@@ -25,6 +25,7 @@ from server.errors import DataError
 from server.storage.backup.create import DIRECTORY_PREFIX, current_timestamp, write_backup
 from server.storage.backup.directory import DataPaths, find_data_paths
 from server.storage.backup.report import Report
+from server.storage.streams.layout import location_of
 from store.encryption.key_file import read_key_file
 from store.encryption.keyring import Keyring, stored_keyring
 from store.encryption.operator_key import OperatorKey
@@ -75,7 +76,7 @@ def back_up_survivor(
         index, term = applied
         entries = list(consistent_prefix(read_entries_after(paths.journal, index, keyring), term))
         messages = _apply(temporary, identity, entries, operator_key)
-        backup = write_backup(copy, file, created)
+        backup = write_backup(copy, file, created, location_of(directory))
     return SurvivorReport(
         **asdict(backup),
         uncertain_from_index=index + 1 if entries else None,

@@ -38,7 +38,7 @@ def _verify_backup(path: Path, operator_key: OperatorKey | None) -> Report:
     ):
         if expected != found:
             raise BackupError(str(path), f"{name} {expected}", str(found))
-    return report(str(path), checked, created=manifest.created)
+    return report(str(path), checked, manifest)
 
 
 def _verify_directory(path: Path, operator_key: OperatorKey | None) -> Report:
@@ -53,7 +53,7 @@ def _verify_directory(path: Path, operator_key: OperatorKey | None) -> Report:
         last_index = _verify_journal(paths.journal, checked, keyring)
     finally:
         lock.unlock()
-    return report(str(path), checked, created=None, journal_last_index=last_index)
+    return report(str(path), checked, None, last_index)
 
 
 def _verify_journal(directory: Path, checked: CheckedFile, keyring: Keyring | None) -> int:

@@ -13,6 +13,7 @@ READING = {
     "clients ls",
     "cluster peers",
     "dead-letters ls",
+    "jetstream key",
     "jetstream status",
     "jetstream verify",
     "messages get",

@@ -1,0 +1,151 @@
+"""Chooses the directory and the key of the embedded JetStream before nats-server starts (O757-O760)."""
+
+import logging
+import os
+import secrets
+import tempfile
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from hashlib import sha256
+from pathlib import Path
+
+from server.config.model import Options
+from server.config.nats_jetstream import NatsJetStream
+from server.config.option_error import OptionError
+from server.config.units import quote
+from server.errors import DataError
+from server.nats.embedded.supervisor import keep_private
+from server.storage.streams.layout import SUBDIRECTORY, has_key, streams
+from store.encryption.operator_key import OperatorKey
+from store.errors import DirectoryInUseError
+from store.files.system import is_owned_by_user
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class StreamStorage:
+    """The directory and the key that this server adds to the settings of the embedded JetStream."""
+
+    directory: Path | None = None
+    """None leaves the choice to nats-server, unless `is_temporary` is set."""
+    is_temporary: bool = False
+    """Whether the streams are kept in a private directory that is removed when the server exits."""
+    key: str = field(default="", repr=False)
+
+
+def prepare(options: Options) -> StreamStorage:
+    """Choose the directory of the streams, and encrypt them if necessary. Blocks.
+
+    Raises DataError if nats-server could not decrypt them, because it might then delete them. Also raises StoreError
+    and OSError.
+    """
+    nats = NatsJetStream.of(options)
+    operator_key = options.encryption.operator_key()
+    try:
+        if not nats.is_enabled:
+            _follow_rotation(Path(nats.store_dir) if nats.store_dir else _own_directory(options), operator_key)
+            return StreamStorage()
+        found = StreamStorage(Path(nats.store_dir)) if nats.store_dir else _choose_directory(options)
+        if found.directory is not None:
+            return StreamStorage(found.directory, key=_open(options, nats, found.directory, operator_key))
+        if found.is_temporary and options.encryption.is_on and not nats.has_own_key:
+            return StreamStorage(is_temporary=True, key=f"stan{secrets.token_hex(32)}")
+        return found
+    finally:
+        if operator_key is not None:
+            operator_key.forget()
+
+
+def check_reload(old: Options, new: Options, storage: StreamStorage) -> None:
+    """Raise OptionError if a reload would run JetStream with a directory or a key that `prepare` has not checked."""
+    nats = NatsJetStream.of(new)
+    if not nats.is_enabled or nats == NatsJetStream.of(old):
+        return
+    directory = Path(nats.store_dir) if nats.store_dir else _own_directory(new)
+    if storage.key or new.encryption.is_on or (directory is not None and has_key(directory)):
+        raise OptionError(
+            "with encryption, enabling JetStream or changing its directory or key needs a restart", option="jetstream"
+        )
+
+
+def _own_directory(options: Options) -> Path | None:
+    """Return the place for streams next to the node's other files, or None if it has no files."""
+    if options.dir:
+        return Path(options.dir, SUBDIRECTORY)
+    if options.cluster is not None and options.cluster.node_id:
+        return options.cluster.log_path_of(options.cluster_id, options.cluster.node_id) / SUBDIRECTORY
+    return None
+
+
+def _choose_directory(options: Options) -> StreamStorage:
+    """Choose the directory of a JetStream whose settings name none.
+
+    nats-server's own choice is a temporary directory that all its processes share. Releases up to 0.3.0 accepted that,
+    except with --dir and no `jetstream` in the NATS settings, so their streams may still be there.
+    """
+    own, shared = _own_directory(options), Path(tempfile.gettempdir(), "nats")
+    is_configured, is_used = "jetstream" in options.nats_settings, options.jetstream.is_used
+    is_temporary = own is None and options.store == "MEMORY" and is_used
+    directory = own or _lasting_temporary_directory(options)
+    exists = (directory / SUBDIRECTORY).exists() or has_key(directory)
+    if not (
+        is_used or exists or has_key(shared) or (options.encryption.key and options.encryption.encrypt is not False)
+    ):
+        return StreamStorage()
+    if (is_configured or not options.dir) and streams(shared) and is_owned_by_user(shared):
+        if not exists and (is_configured or options.store != "MEMORY"):
+            logger.warning(
+                "JetStream keeps using the streams in the shared temporary directory %s, where this server does not"
+                " encrypt them: stop the server, move that directory, and name the new one with --store_dir",
+                quote(str(shared)),
+            )
+            return StreamStorage(shared if has_key(shared) else None)
+        logger.info("JetStream does not use the streams in the shared temporary directory %s", quote(str(shared)))
+    if is_temporary:
+        return StreamStorage(is_temporary=True)
+    if own is None:
+        keep_private(directory)
+        logger.warning(
+            "JetStream stores its streams in the temporary directory %s, which the system may clear: use --store_dir",
+            quote(str(directory)),
+        )
+    return StreamStorage(directory)
+
+
+def _lasting_temporary_directory(options: Options) -> Path:
+    """Return a path that is the same at each start, but differs between users and between servers on one machine."""
+    identity = f"{getattr(os, 'getuid', int)()} {options.cluster_id} {options.port}"
+    return Path(tempfile.gettempdir(), f"stan-jetstream-{sha256(identity.encode()).hexdigest()[:16]}")
+
+
+def _open(options: Options, nats: NatsJetStream, directory: Path, operator_key: OperatorKey | None) -> str:
+    """Return the key of the streams in `directory`, or an empty string if this server does not encrypt them."""
+    if not has_key(directory) and (operator_key is None or nats.has_own_key):
+        return ""
+    from server.storage.opening import check_stored_key  # noqa: PLC0415  these would delay opening the client port
+    from server.storage.streams.encryption import open_streams  # noqa: PLC0415
+
+    if not has_key(directory):
+        check_stored_key(options, operator_key)  # a mistyped key must not become the key of the streams
+        if not (operator_key and operator_key.must_encrypt):
+            return ""
+    return open_streams(directory, operator_key, nats, partial(_check_stopped, options, directory))
+
+
+def _check_stopped(options: Options, directory: Path) -> None:
+    from store.files.directory import is_in_use  # noqa: PLC0415  as above
+
+    is_shared = not options.ft_group or directory.is_relative_to(options.dir)
+    if options.dir and is_shared and is_in_use(Path(options.dir)):
+        raise DirectoryInUseError(options.dir)
+
+
+def _follow_rotation(directory: Path | None, operator_key: OperatorKey | None) -> None:
+    """Keep streams that are not in use readable after the operator has replaced the key."""
+    if directory is not None and operator_key is not None and has_key(directory):
+        from server.storage.streams.encryption import rotate_key  # noqa: PLC0415  as above
+
+        with suppress(DataError):  # it is reported when the streams are used again
+            rotate_key(directory, operator_key)

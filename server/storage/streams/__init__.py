@@ -1,0 +1,1 @@
+"""The files of the embedded NATS server's JetStream, and their encryption."""

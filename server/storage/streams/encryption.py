@@ -1,0 +1,143 @@
+"""Keeps the key with which the embedded JetStream encrypts its streams, and brings all streams to that key.
+
+The key is derived from a data key in the JetStream directory, which the operator's key protects like that of a journal.
+Rotating the operator's key therefore leaves the streams unchanged, and a wrong key is detected before nats-server runs.
+A data key is stored before any stream uses it, and is deleted only when none does.
+"""
+
+import hmac
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from server.config.nats_jetstream import NatsJetStream
+from server.config.units import quote
+from server.errors import DataError
+from server.storage.opening import create_directory
+from store.encryption.key_file import open_key_file, read_key_file, write_key_file
+from store.encryption.keyring import Keyring, open_keyring, stored_keyring
+from store.encryption.operator_key import OperatorKey
+from store.errors import DirectoryInUseError, EncryptionKeyError
+from store.files.directory import DirectoryLock
+
+from .conversion import clean_up, convert, current_keys
+from .layout import KEY_DIRECTORY, has_key
+
+logger = logging.getLogger(__name__)
+
+
+def open_streams(
+    directory: Path, operator_key: OperatorKey | None, nats: NatsJetStream, check_stopped: Callable[[], None]
+) -> str:
+    """Bring the streams to the key with which nats-server will run, and return it if it is this server's. Blocks.
+
+    A key in the operator's NATS settings takes precedence, and then only the streams that have this server's key are
+    changed. `check_stopped` must raise an error if another server may be using the streams.
+
+    Raises DataError if nats-server would be unable to decrypt a stream. Also raises StoreError and OSError.
+    """
+    with _locked(directory):
+        ours = _nats_keys(open_key_file(directory / KEY_DIRECTORY, operator_key))
+        found = current_keys(directory, (*ours, nats.previous_key))
+        is_ours = bool(ours) and not nats.has_own_key
+        wanted = ours[0] if is_ours else nats.key
+        for store, key in found.items():
+            if key == wanted or not (is_ours or key in ours):
+                continue
+            if key is None:
+                raise DataError(
+                    f"{quote(str(store))} is encrypted with an unknown key: set that key in the jetstream section of"
+                    " the NATS settings, or move the stream out of the directory"
+                )
+            if not wanted:
+                raise DataError(
+                    f"{quote(str(store))} is encrypted with this server's key, so JetStream cannot use a key from a"
+                    " TPM: run stan-admin encrypt --off first"
+                )
+            check_stopped()
+            logger.info("Encrypting %s", quote(str(store)))
+            convert(directory, store, key, wanted)
+        return wanted if is_ours else ""
+
+
+def check_streams(directory: Path, operator_key: OperatorKey) -> None:
+    """Raise DataError unless `directory` exists and `operator_key` opens its key, if it has one."""
+    if not directory.is_dir():
+        raise DataError(f"JetStream directory {quote(str(directory))} does not exist")
+    with _explained(directory):
+        stored_keyring(read_key_file(directory / KEY_DIRECTORY), operator_key)
+
+
+def reencrypt_streams(directory: Path, operator_key: OperatorKey) -> None:
+    """Encrypt all streams with a new key, or decrypt them if `operator_key.must_encrypt` is false. Blocks.
+
+    Streams with a key from the operator's NATS settings are left alone. nats-server must be stopped.
+    Raises DataError, StoreError and OSError.
+    """
+    keys_path = directory / KEY_DIRECTORY
+    with _locked(directory):
+        keyring = open_keyring(read_key_file(keys_path), operator_key)
+        renewed = keyring.renewed() if keyring is not None and keyring.is_sealing else None
+        if renewed is not None:
+            write_key_file(keys_path, renewed)
+        keys = _nats_keys(renewed or keyring)
+        wanted = "" if renewed is None else keys[0]
+        for store, key in current_keys(directory, keys).items():
+            if key is not None and key != wanted:
+                convert(directory, store, key, wanted)
+        write_key_file(keys_path, None if renewed is None else renewed.reduced())
+
+
+def rotate_key(directory: Path, operator_key: OperatorKey) -> None:
+    """Protect the streams' key with the operator's current key, if an older one still protects it. Raises DataError."""
+    if has_key(directory):
+        with _locked(directory):
+            open_key_file(directory / KEY_DIRECTORY, operator_key)
+
+
+def read_key(directory: Path, operator_key: OperatorKey | None) -> str:
+    """Return the value of nats-server's `key` for the streams in `directory`, without modifying anything.
+
+    Raises DataError, StoreError and OSError.
+    """
+    if not has_key(directory):
+        raise DataError(
+            f"{quote(str(directory))} has no streams that this server has encrypted: expected a JetStream directory,"
+            " such as the subdirectory jetstream of the server's --dir"
+        )
+    with _explained(directory):
+        keys = _nats_keys(open_keyring(read_key_file(directory / KEY_DIRECTORY), operator_key))
+    if not set(current_keys(directory, keys).values()).isdisjoint(keys[1:]):
+        raise DataError(f"the key of {quote(str(directory))} is being replaced: run stan-admin encrypt to finish that")
+    return keys[0]
+
+
+def _nats_keys(keyring: Keyring | None) -> list[str]:
+    """Return nats-server's key for each data key, newest first. The prefix keeps it from being read as a number."""
+    data_keys = () if keyring is None else keyring.data_keys().values()
+    return [f"stan{hmac.digest(key, b'JetStream', 'sha256').hex()}" for key in data_keys]
+
+
+@contextmanager
+def _locked(directory: Path) -> Iterator[None]:
+    """Wait until no other process is changing the keys or the streams, and undo an interrupted conversion."""
+    create_directory(directory / KEY_DIRECTORY)
+    lock = None
+    while lock is None:
+        with suppress(DirectoryInUseError):  # each attempt waits for a while
+            lock = DirectoryLock(directory / KEY_DIRECTORY)
+    try:
+        clean_up(directory)
+        with _explained(directory):
+            yield
+    finally:
+        lock.release()
+
+
+@contextmanager
+def _explained(directory: Path) -> Iterator[None]:
+    try:
+        yield
+    except EncryptionKeyError as error:
+        raise DataError(f"JetStream directory {quote(str(directory))}: {error}") from error

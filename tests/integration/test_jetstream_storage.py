@@ -1,0 +1,155 @@
+"""Where the embedded JetStream keeps its streams, how they are encrypted, and what a backup says about them."""
+
+import asyncio
+import json
+import os
+import signal
+from base64 import b64decode
+from pathlib import Path
+from typing import Any
+
+from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
+from tests.support.admin_process import in_process
+from tests.support.nats_process import NatsProcess
+from tests.support.pages import page
+from tests.support.raw_nats import NatsMessage, RawNats
+from tests.support.server_process import ServerProcess
+
+SECRET = b"a very private order"
+COUNT = 40
+MIRROR = 'streaming { jetstream { mirror: ["orders"] } }\n'
+
+
+def ask(url: str, *requests: tuple[str, object]) -> Any:
+    """Send requests with bytes or JSON as the payload, and return the last reply."""
+
+    async def run() -> bytes:
+        async with await RawNats.connect(url) as nats:
+            for subject, body in requests:
+                payload = body if isinstance(body, bytes) else json.dumps(body).encode()
+                reply = (await nats.request(subject, payload)).data
+                assert b'"error"' not in reply
+            return reply
+
+    return json.loads(asyncio.run(run()))
+
+
+def fill(url: str) -> None:
+    """Create a stream of several blocks, and a consumer that has acknowledged two of its messages."""
+    consumer = {"stream_name": "s", "config": {"durable_name": "c", "ack_policy": "explicit"}}
+    ask(
+        url,
+        ("$JS.API.STREAM.CREATE.s", {"name": "s", "subjects": ["s"], "max_bytes": 120_000}),
+        *(("s", b'"%b"' % (SECRET * 100)) for _ in range(COUNT)),
+        ("$JS.API.CONSUMER.CREATE.s.c", consumer),
+    )
+
+    async def receive() -> None:
+        async with await RawNats.connect(url) as nats, asyncio.timeout(60):
+            arrived: asyncio.Queue[NatsMessage] = asyncio.Queue()
+            nats.subscribe("pulled", arrived.put_nowait)
+            nats.publish("$JS.API.CONSUMER.MSG.NEXT.s.c", b"2", reply="pulled")
+            for _ in range(2):
+                await nats.request((await arrived.get()).reply, b"+ACK")
+
+    asyncio.run(receive())
+
+
+def assert_complete(url: str) -> None:
+    assert ask(url, ("$JS.API.STREAM.INFO.s", b""))["state"]["messages"] == COUNT
+    for seq in (1, COUNT // 2, COUNT):
+        assert SECRET in b64decode(ask(url, ("$JS.API.STREAM.MSG.GET.s", {"seq": seq}))["message"]["data"])
+    assert ask(url, ("$JS.API.CONSUMER.INFO.s.c", b""))["ack_floor"]["stream_seq"] == 2
+
+
+def contents(directory: Path) -> dict[Path, bytes]:
+    return {file: file.read_bytes() for file in directory.rglob("*") if file.is_file() and file.suffix != ".lock"}
+
+
+def files_with(text: bytes, directory: Path) -> list[Path]:
+    return [file for file, content in contents(directory).items() if text in content]
+
+
+def configured(directory: Path, text: str, *options: str, store: Any = "FILE", **variables: str) -> ServerProcess:
+    """Return a server whose files, including the temporary ones, are all in `directory`."""
+    (directory / "stan.conf").write_text(text)
+    (directory / "tmp").mkdir(exist_ok=True)
+    return ServerProcess(
+        store=store,
+        directory=directory / "data",
+        monitoring=True,
+        options=("-c", str(directory / "stan.conf"), *options),
+        environment={**os.environ, "TMPDIR": str(directory / "tmp"), **variables},
+    )
+
+
+def test_streams_are_encrypted_and_stay_readable(tmp_path: Path) -> None:
+    """O757, O758, O761: from plain text through a rotation and a new data key to another NATS server, and back."""
+    data, streams = tmp_path / "data", tmp_path / "data" / "jetstream"
+    with configured(tmp_path, MIRROR) as server:
+        fill(server.url)
+    assert len(files_with(SECRET, streams)) > 2
+
+    with configured(tmp_path, MIRROR, "--encrypt", **{KEY_VARIABLE: "one"}) as server:
+        assert files_with(SECRET, tmp_path) == []
+        assert_complete(server.url)
+        key = in_process("jetstream", "key", str(streams), **{KEY_VARIABLE: "one"}).out.strip()
+        (tmp_path / "stan.conf").write_text(MIRROR + "max_connections: 100")
+        os.kill(server.pid, signal.SIGHUP)
+        server.wait_for_log("Reloaded: NATS server")
+        (tmp_path / "stan.conf").write_text(MIRROR + "jetstream { key: other }")
+        os.kill(server.pid, signal.SIGHUP)
+        server.wait_for_log("needs a restart")
+        monitoring = [page(f"{server.monitoring_url}/{name}") for name in ("varz", "jsz")]
+        assert key not in server.log + str(monitoring)
+        assert files_with(key.encode(), tmp_path) == []
+
+    before = contents(streams)
+    refused = configured(tmp_path, MIRROR, "--encrypt", **{KEY_VARIABLE: "wrong"})
+    refused.spawn()
+    assert refused.wait_end() == 1
+    assert "encryption key does not match" in refused.log
+    assert "Starting nats-server" not in refused.log
+    assert contents(streams) == before
+
+    with configured(tmp_path, "jetstream: enabled", **{KEY_VARIABLE: "two", OLD_KEYS_VARIABLE: "one"}) as server:
+        assert_complete(server.url)
+
+    two = {KEY_VARIABLE: "two"}
+    assert in_process("encrypt", "--dir", str(data), "--json", **two).document["jetstream_directory"] == str(streams)
+    new_key = in_process("jetstream", "key", str(streams), "--json", **two).document["key"]
+    assert new_key != key
+    with NatsProcess(configuration=f'jetstream {{ store_dir: "{streams}", key: "{new_key}" }}') as nats:
+        assert_complete(nats.url)
+    assert files_with(SECRET, tmp_path) == []
+
+    assert in_process("encrypt", "--off", "--dir", str(data), **two).status == 0
+    with NatsProcess(configuration=f'jetstream {{ store_dir: "{streams}" }}') as nats:
+        assert_complete(nats.url)
+        assert "[WRN]" not in nats.log
+
+
+def test_backup_reports_the_streams(tmp_path: Path) -> None:
+    """O762: also if the NATS settings put them elsewhere. A restore never writes next to existing streams."""
+    data, file = str(tmp_path / "data"), str(tmp_path / "backup")
+    with configured(tmp_path, MIRROR, "-sd", str(tmp_path / "kept" / "jetstream")) as server:
+        assert in_process("backup", file, "--dir", data).err == ""
+        fill(server.url)
+        made = in_process("backup", file, "--dir", data, "--yes", "--json")
+    restored = in_process("restore", file, "--dir", str(tmp_path / "new"), "--json")
+    for done in (made, restored):
+        assert "does not contain the embedded JetStream's streams (1) and consumers (1)" in done.err
+        assert (done.document["omitted_streams"], done.document["omitted_consumers"]) == (1, 1)
+    assert "found jetstream" in in_process("restore", file, "--dir", str(tmp_path / "kept")).err
+    assert "pass --store-dir" in in_process("encrypt", "--dir", data, "--dry-run", **{KEY_VARIABLE: "one"}).err
+
+
+def test_streams_of_the_memory_store_are_removed(tmp_path: Path) -> None:
+    """O759: until then they are private, and encrypted if the messages are."""
+    with configured(tmp_path, MIRROR, "--encrypt", store="MEMORY", **{KEY_VARIABLE: "one"}) as server:
+        fill(server.url)
+        (private,) = (tmp_path / "tmp").glob("*/streams")
+        assert private.parent.stat().st_mode & 0o077 == 0
+        assert list(private.rglob("*.blk"))
+        assert files_with(SECRET, private) == []
+    assert list((tmp_path / "tmp").iterdir()) == []

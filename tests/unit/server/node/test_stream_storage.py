@@ -1,0 +1,180 @@
+"""The choice of the embedded JetStream's directory and key, and conversions that are interrupted."""
+
+import os
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from server.cli.evaluate import evaluate
+from server.cli.flag_table import FLAGS
+from server.cli.flags import parse
+from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
+from server.config.model import Evaluation
+from server.errors import DataError
+from server.node.component_options import child_config
+from server.node.stream_storage import StreamStorage, prepare
+from server.storage.streams import conversion
+from server.storage.streams.file_format import is_encrypted_with
+from server.storage.streams.layout import has_key
+from store.encryption.ciphers import Cipher
+from store.encryption.key_file import open_key_file
+from store.encryption.operator_key import OperatorKey
+from store.errors import DirectoryInUseError, EncryptionKeyError
+from store.files.directory import DirectoryLock
+
+MIRROR = 'streaming { jetstream { mirror: ["orders"] } }\n'
+FILE = "-st FILE -dir data"
+SQL = "-st SQL -sql_driver postgres -sql_source dbname=stan"
+STREAMS = Path("data/jetstream")
+
+
+@pytest.fixture(autouse=True)
+def _isolated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+
+
+def evaluated(words: str, text: str = MIRROR, key: str = "", old_key: str = "") -> Evaluation:
+    Path("stan.conf").write_text(text)
+    return evaluate(
+        parse(["-c", "stan.conf", *words.split()], FLAGS).given, {KEY_VARIABLE: key, OLD_KEYS_VARIABLE: old_key}
+    )
+
+
+def prepared(words: str, text: str = MIRROR, key: str = "", old_key: str = "") -> StreamStorage:
+    return prepare(evaluated(words, text, key, old_key).options)
+
+
+def make_stream(directory: Path) -> Path:
+    stream = directory / "jetstream" / "$G" / "streams" / "s"
+    (stream / "msgs").mkdir(parents=True)
+    (stream / "meta.inf").write_text("{}")
+    (stream / "msgs" / "1.blk").write_text("payload")
+    return stream
+
+
+@pytest.mark.parametrize(
+    ("words", "text", "directory"),
+    [
+        (FILE, MIRROR, STREAMS),
+        ("-dir data", MIRROR, STREAMS),
+        (FILE, MIRROR + "jetstream { max_file: 1GB }", STREAMS),
+        (FILE, MIRROR + "jetstream { Store: js }", Path("js")),
+        (f"{FILE} -sd js", MIRROR, Path("js")),
+        (f"{SQL} -clustered -cluster_node_id a -cluster_log_path log", MIRROR, Path("log/jetstream")),
+        (f"{FILE} -js", "streaming {}", None),
+        (FILE, MIRROR + "jetstream { enabled: false }", None),
+    ],
+)
+def test_directory(words: str, text: str, directory: Path | None) -> None:
+    """O759: nats-server rejects a second `store_dir`."""
+    options = evaluated(words, text).options
+    storage = prepare(options)
+    assert storage == StreamStorage(directory)
+    assert str(child_config(options, storage).settings).lower().count("store") == (directory is not None)
+
+
+def test_an_sql_store_without_a_directory(caplog: pytest.LogCaptureFixture) -> None:
+    """O759: the streams outlive the process, as the channels do."""
+    directory = prepared(SQL).directory
+    assert directory is not None
+    assert directory.stat().st_mode & 0o077 == 0
+    assert prepared(SQL).directory == directory != prepared(f"{SQL} -cid other").directory
+    assert f'temporary directory "{directory}"' in caplog.text
+
+
+def test_streams_of_an_earlier_release_are_found(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """O760: only by the configurations that put them into the shared directory."""
+    make_stream(tmp_path / "nats")
+    assert prepared(FILE) == StreamStorage(STREAMS)
+    assert prepared("") == StreamStorage(is_temporary=True)
+    assert prepared(SQL) == prepared(f"{FILE} -js") == StreamStorage()
+    assert f'keeps using the streams in the shared temporary directory "{tmp_path}/nats"' in caplog.text
+
+
+def test_a_wrong_key_does_not_become_the_key_of_the_streams() -> None:
+    """O757: the store of an earlier release is encrypted, and its streams are not."""
+    stream = make_stream(STREAMS)
+    Path("data/journal").mkdir()
+    open_key_file(Path("data/journal"), OperatorKey(b"right", cipher=Cipher.AES))
+    with pytest.raises(EncryptionKeyError):
+        prepared(f"{FILE} -encrypt", key="wrong")
+    assert not has_key(STREAMS)
+    lock = DirectoryLock(Path("data"))
+    with pytest.raises(DirectoryInUseError):
+        prepared(FILE, key="right")
+    lock.release()
+    key = prepared(FILE, key="right").key
+    assert key
+    assert is_encrypted_with(stream, key)
+    assert prepared(f"{FILE} -encrypt=false", key="right").key == key
+    with pytest.raises(DataError, match="key required"):
+        prepared(FILE)
+
+
+def test_the_key_is_rotated_while_jetstream_is_off() -> None:
+    """O758: the operator will not have the old key any more when the streams are needed."""
+    key = prepared(f"{FILE} -encrypt", key="one").key
+    assert prepared(FILE, "streaming {}", key="two", old_key="one") == StreamStorage()
+    assert prepared(FILE, key="two").key == key
+
+
+def test_the_operators_own_key_takes_precedence() -> None:
+    """O758: nats-server never gets a key that does not open the streams."""
+    stream, words = make_stream(STREAMS), f"{FILE} -encrypt"
+    ours = prepared(words, key="one").key
+    with pytest.raises(DataError, match="TPM"):
+        prepared(words, MIRROR + "jetstream { tpm { keys_file: keys } }", key="one")
+    assert prepared(words, MIRROR + "jetstream { key: theirs }", key="one") == StreamStorage(STREAMS)
+    assert is_encrypted_with(stream, "theirs")
+    with pytest.raises(DataError, match="encrypted with an unknown key"):
+        prepared(words, key="one")
+    assert prepared(words, MIRROR + "jetstream { prev_key: theirs }", key="one").key == ours
+    assert is_encrypted_with(stream, ours)
+
+
+def test_a_conversion_may_be_killed_at_any_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    """O757: each step is followed by an fsync, and a killed process does not clean up."""
+    stream = make_stream(STREAMS)
+    remaining = 0
+
+    def fsync(_descriptor: int) -> None:
+        nonlocal remaining
+        remaining -= 1
+        if remaining == 0:
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr(os, "fsync", fsync)
+    for steps in range(1, 100):
+        remaining = steps
+        with monkeypatch.context() as patch, suppress(KeyboardInterrupt):
+            patch.setattr(conversion, "clean_up", lambda _directory: None)
+            conversion.convert(STREAMS, stream, "", "key")
+        is_finished, remaining = remaining > 0, 0
+        conversion.clean_up(STREAMS)
+        key = conversion.current_keys(STREAMS, ["key"])[stream]
+        assert key is not None
+        conversion.convert(STREAMS, stream, key, "")
+        assert (stream / "msgs" / "1.blk").read_text() == "payload"
+        if is_finished:
+            break
+    assert (key, [entry.name for entry in STREAMS.iterdir()]) == ("key", ["jetstream"])
+
+
+@pytest.mark.parametrize(
+    ("words", "text", "is_external"),
+    [
+        ("", MIRROR, False),
+        ("-ns nats://127.0.0.1:7", MIRROR, True),
+        ("", 'streaming { jetstream { mirror: [a], url: "nats://127.0.0.1:7" } }', True),
+        ("", "streaming { jetstream { mirror: [a], domain: hub } }", True),
+        ("", "jetstream { domain: hub }, streaming { jetstream { mirror: [a], domain: hub } }", False),
+    ],
+)
+def test_warning_about_an_external_jetstream(words: str, text: str, is_external: bool) -> None:
+    """O757: `-t` prints the same warnings as a start."""
+    assert ["external JetStream" in one for one in evaluated(f"-encrypt {words}", text, "one").warnings] == (
+        [True] if is_external else []
+    )
