@@ -1,5 +1,6 @@
 """Sends data API requests, which read or change stored data, to a cluster's leader or a standalone server."""
 
+import asyncio
 import getpass
 import json
 import socket
@@ -10,7 +11,7 @@ from server.admin.cluster_requests import request_once, run_connected
 from server.admin.connection_options import ClusterAddress
 from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, Retries
 from server.errors import NatsUnavailableError, ServerError
-from server.nats.link import Link
+from server.nats.link import Link, new_inbox
 from server.protocol import responses
 from server.protocol.data_api import Request, Result, UnknownRequestError, subject
 from server.protocol.data_requests import ReadLeader
@@ -63,6 +64,19 @@ class DataLink:
             return None
         return None if found.get("error") in responses.LOST else _result_of(request, found)
 
+    async def gather(self, request: Request[Result], duration_s: float) -> list[Result]:
+        """Send a request once, and return the results of all servers that reply within `duration_s`."""
+        replies: list[bytes] = []
+        inbox = new_inbox()
+        sid = self._link.listen(inbox, lambda payload, _reply: replies.append(payload))
+        try:
+            self._link.publish(subject(self._cluster_id, request.verb), self._encode(request), inbox)
+            await asyncio.sleep(duration_s)
+            await self._link.connection.barrier()  # replies may be unread if this process was stalled
+        finally:
+            self._link.unsubscribe(sid)
+        return [_result_of(request, json.loads(reply)) for reply in replies]
+
     async def _probe(self, channel: object) -> object:
         """Request the identity of the leader that serves `channel`, so that a leader change can be detected.
 
@@ -78,11 +92,13 @@ class DataLink:
         return found.get("result")
 
     async def _exchange(self, request: Request[Any], timeout_s: float = REQUEST_TIMEOUT_S) -> dict[str, Any]:
-        payload = json.dumps(request.document() | {"from": f"{self._operator} {self._link.connection.client}"}).encode()
         found: dict[str, Any] = json.loads(
-            await request_once(self._link, subject(self._cluster_id, request.verb), payload, timeout_s)
+            await request_once(self._link, subject(self._cluster_id, request.verb), self._encode(request), timeout_s)
         )
         return found
+
+    def _encode(self, request: Request[Any]) -> bytes:
+        return json.dumps(request.document() | {"from": f"{self._operator} {self._link.connection.client}"}).encode()
 
 
 def send_request(address: ClusterAddress, request: Request[Result]) -> Result:

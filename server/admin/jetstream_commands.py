@@ -1,58 +1,73 @@
 """The `stan-admin jetstream` commands, which inspect mirrors and sources."""
 
-from typing import TYPE_CHECKING
+from typing import Annotated
 
 import typer
 
 from server.admin.application import command_group
 from server.admin.connection_options import ClusterAddress, with_connection_options
 from server.admin.durable_commands import Channel
-from server.admin.output import AsJson, clean, show
-
-if TYPE_CHECKING:
-    from server.admin.columns import Columns
+from server.admin.output import AsJson, clean, progress, show, warn
 
 jetstream_app = command_group("jetstream", "Monitor and complete a migration to JetStream.")
 
 
 @jetstream_app.command()
 @with_connection_options
-def status(address: ClusterAddress, as_json: AsJson = False) -> None:
-    """List the channels that have a mirror or a source.
+def status(
+    address: ClusterAddress,
+    groups: Annotated[
+        str,
+        typer.Option(
+            "--groups",
+            metavar="NAME[,NAME]",
+            help="Cluster groups that must respond. Defaults to all that the servers know of.",
+        ),
+    ] = "",
+    as_json: AsJson = False,
+) -> None:
+    """Check each mirror and source against JetStream.
 
     A mirror copies a channel to a stream, and a source copies a stream to a channel. LAG is the number of messages that
-    have not reached the stream yet. The exit status is 1 if any row has an error.
+    have not been copied yet. The exit status is 1 if a row has an error or a cluster group does not respond. Messages
+    that were lost in the past are listed on stderr, but do not change the exit status.
     """
-    from server.admin.columns import Column, Columns  # noqa: PLC0415  only when a command runs
-    from server.admin.data_requests import send_request  # noqa: PLC0415
-    from server.admin.numbers import short  # noqa: PLC0415
-    from server.protocol.data_requests import ReadJetStream  # noqa: PLC0415
+    from server.admin.data_requests import run_requests  # noqa: PLC0415  only when a command runs
+    from server.admin.jetstream_status import collect, table  # noqa: PLC0415
 
-    mirrors = send_request(address, ReadJetStream())
-
-    def render() -> "Columns":
-        lags = ["-" if one.lag is None else short(one.lag) for one in mirrors]
-        rows = [
-            (one.channel, f"{one.direction} {one.stream}", lag, one.trouble)
-            for one, lag in zip(mirrors, lags, strict=True)
-        ]
-        return Columns((Column("CHANNEL"), Column("STREAM"), Column("LAG", is_number=True), Column("ERROR")), rows)
-
-    show([one.document() for one in mirrors], as_json=as_json, render=render)
-    if any(one.trouble for one in mirrors):
+    report = run_requests(address, lambda data: collect(data, groups.replace(",", " ").split()))
+    show([row.document() for row in report.rows], as_json=as_json, render=lambda: table(report.rows))
+    for line in (*(f"warning: {one}" for one in report.warnings), *report.errors):
+        warn(line)
+    if not report.is_clean:
         raise typer.Exit(1)
 
 
 @jetstream_app.command()
 @with_connection_options
-def verify(address: ClusterAddress, channel: Channel, as_json: AsJson = False) -> None:
-    """Compare a channel with its stream, message by message. The exit status is 1 if they differ."""
+def verify(
+    address: ClusterAddress,
+    channel: Channel,
+    first: Annotated[
+        int | None,
+        typer.Option("--from", min=1, metavar="SEQ", help="First message to compare. Defaults to the oldest."),
+    ] = None,
+    as_json: AsJson = False,
+) -> None:
+    """Compare a channel with its stream, message by message.
+
+    The comparison ends at the message that is the channel's last when the command starts. The exit status is 0 if both
+    sides are equal up to that sequence, apart from older messages that the limits of either side have removed.
+    """
     from rich.text import Text  # noqa: PLC0415  only when a command runs
 
+    from server.admin.data_requests import run_requests  # noqa: PLC0415
     from server.admin.stream_comparison import compare  # noqa: PLC0415
 
-    found = compare(address, channel)
-    text = f"{found['equal']} messages are equal" + "".join(f"\n{one}" for one in found["differences"])
-    show(found, as_json=as_json, render=lambda: Text(clean(text) if not found["differences"] else text))
-    if found["differences"]:
+    with progress() as report:
+        summary = run_requests(address, lambda data: compare(data, channel, first, report))
+    show(summary.document(), as_json=as_json, render=lambda: Text("\n".join(map(clean, summary.lines()))))
+    for line in summary.warnings():
+        warn(f"warning: {line}")
+    if summary.differences:
         raise typer.Exit(1)

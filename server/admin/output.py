@@ -58,9 +58,14 @@ def show_result(value: object, text: str, *, as_json: bool) -> None:
     show(value, as_json=as_json, render=lambda: Text(clean(text)))
 
 
+def warn(text: str) -> None:
+    """Print one line on stderr."""
+    print(f"stan-admin: {clean(text)}", file=sys.stderr)
+
+
 def fail(text: str, status: int = 1) -> NoReturn:
     """Print a one-line error on stderr and exit with `status`."""
-    print(f"stan-admin: {clean(text)}", file=sys.stderr)
+    warn(text)
     raise typer.Exit(status)
 
 

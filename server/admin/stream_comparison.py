@@ -1,52 +1,150 @@
-"""Verifies that a channel has been copied correctly to its JetStream stream, by comparing their messages."""
+"""Drives the server's comparison of a channel with its JetStream stream, and sums it up (`jetstream verify`)."""
 
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import Any, Final
 
-from server.admin.cluster_requests import run_connected
-from server.admin.connection_options import ClusterAddress
-from server.admin.data_requests import send_request
-from server.admin.output import fail
-from server.admin.stored_messages import Gap, fetch
-from server.extensions.jetstream.api import JetStream
-from server.extensions.jetstream.reading import read_stream
-from server.nats.link import Link
-from server.protocol.data_requests import ReadJetStream
+from server.admin.confirmation import counted, counted_range
+from server.admin.data_requests import DataLink
+from server.admin.jetstream_status import describe_losses
+from server.config.units import quote
+from server.errors import ServerError
+from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import BeginComparison, CompareMessages, ComparisonStart
 
-SHOWN_MAX: Final = 20
-"""Maximum number of differences between a channel and its JetStream stream that a comparison reports."""
+DIFFERENCES_MAX: Final = 100
+"""Number of differing ranges at which a comparison stops."""
+
+AGREEMENTS: Final = {
+    "removed": "removed from both during the comparison",
+    "stream_only": "only in the stream, because the channel has removed them",
+    "channel_only": "only in the channel, because the stream's limits have removed them",
+    "equal": "equal",
+}
+"""The description of each finding that is not a difference."""
+
+DIFFERENCES: Final = {
+    "missing": "missing in the stream",
+    "not_copied": "missing at the end of the stream",
+    "purged": "missing at the start of the stream, which its current limits do not explain",
+    "placeholder": "lost, the stream has only a placeholder (Stan-Lost)",
+    "foreign": "written to the stream by another publisher",
+    "misplaced": "the stream has another message of the channel in this place",
+    "shifted": "not compared, because other messages follow in the stream and changed the offset",
+    "payload": "the payload differs in the stream",
+    "timestamp": "the timestamp differs in the stream",
+    "unreadable": "corrupted in the channel",
+    "extra": "in the stream only, beyond the end of the channel",
+}
+"""The description of each finding that is a difference."""
 
 
-def compare(address: ClusterAddress, channel: str) -> dict[str, Any]:
-    """Compare a channel with its stream. Return the number of `equal` messages, and the first `differences`.
+@dataclass(slots=True)
+class Summary:
+    """The findings for the channel sequences from `start.first` to just before `next`."""
 
-    Messages after the last one in the stream are ignored, so the channel may receive messages during the comparison.
-    """
-    mirrors = {one.channel: one for one in send_request(address, ReadJetStream()) if one.direction == "to"}
-    if channel not in mirrors:
-        fail(f'channel "{channel}" is not mirrored to a JetStream stream, so there is nothing to compare')
-    stored = run_connected(address, lambda link: _stored(link, mirrors[channel].stream))
-    equal = 0
-    differences: list[str] = []
-    end = max(stored, default=0)
-    begin = end + 1  # stream messages older than the channel's oldest are ignored too
-    for message in fetch(address, channel, count=None):
-        if isinstance(message, Gap):
-            differences.append(str(message))
-            continue
-        if message.sequence > end:
-            break
-        begin = min(begin, message.sequence)
-        other = stored.pop(message.sequence, None)
-        if other == message.data:
-            equal += 1
+    start: ComparisonStart
+    next: int
+    agreements: dict[str, dict[str, int]] = field(default_factory=dict)
+    """The `count` of messages and their `first` and `last` sequence, for each finding that is not a difference."""
+    differences: list[tuple[str, int, int]] = field(default_factory=list)
+
+    @property
+    def first(self) -> int:
+        """The sequence from which both sides were compared: it follows all messages that limits have removed."""
+        removed = (total["last"] + 1 for finding, total in self.agreements.items() if finding != "equal")
+        return max(removed, default=self.start.first)
+
+    def add(self, finding: str, first: int, last: int) -> None:
+        """Record a range that follows all earlier ones. A finding that only a newer server knows is a difference."""
+        if finding in AGREEMENTS:
+            total = self.agreements.setdefault(finding, {"count": 0, "first": first})
+            total |= {"count": total["count"] + last + 1 - first, "last": last}
+        elif self.differences and self.differences[-1][::2] == (finding, first - 1):
+            self.differences[-1] = (finding, self.differences[-1][1], last)
         else:
-            differences.append(
-                f"message {message.sequence} {'is missing' if other is None else 'differs'} in the stream"
-            )
-    differences += [f"message {seq} is in the stream only" for seq in stored if seq >= begin]
-    return {"channel": channel, "equal": equal, "differences": differences[:SHOWN_MAX]}
+            self.differences.append((finding, first, last))
+
+    def document(self) -> dict[str, Any]:
+        """Return the result as `--json` prints it."""
+        mirror = self.start.mirror
+        return {
+            "channel": mirror.channel,
+            "equal": self.agreements.get("equal", {}).get("count", 0),
+            "differences": [self._describe(*one) for one in self.differences],
+            "stream": mirror.stream,
+            "offset": mirror.offset,
+            "first": self.first,
+            "last": self.next - 1,
+            "is_complete": self.next > self.start.last,
+            "ranges": [{"finding": finding, "first": first, "last": last} for finding, first, last in self.differences],
+            "not_compared": {finding: total for finding, total in self.agreements.items() if finding != "equal"},
+        }
+
+    def lines(self) -> Iterator[str]:
+        """Yield the result as text, with the verdict last."""
+        mirror = self.start.mirror
+        if mirror.offset:
+            yield f"Sequences are those of the channel. Add {mirror.offset} for those of the stream."
+        for finding, total in self.agreements.items():
+            count, first, last = total["count"], total["first"], total["last"]
+            between = f"{counted(count, 'message')} between sequences {first} and {last}"
+            yield f"{counted_range(first, last) if count == last + 1 - first else between}: {AGREEMENTS[finding]}"
+        yield from (self._describe(*one) for one in self.differences)
+        if self.next <= self.start.last:
+            yield f"Stopped after {len(self.differences)} differences. To compare the rest, pass --from {self.next}."
+        both = f"Channel {quote(mirror.channel)} and stream {quote(mirror.stream)}"
+        if self.differences:
+            yield f"{both} differ."
+        elif self.first < self.next:
+            yield f"{both} are equal from sequence {self.first} up to sequence {self.next - 1}."
+        else:
+            yield f"{both} do not differ up to sequence {self.next - 1}, but have no messages in common."
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the mirror's error and losses, which may explain a difference or lie outside the compared range."""
+        mirror = self.start.mirror
+        if mirror.trouble:
+            yield f"the mirror has an error: {mirror.trouble}"
+        if mirror.lost:
+            yield describe_losses(mirror)
+
+    @staticmethod
+    def _describe(finding: str, first: int, last: int) -> str:
+        which = f"message {first}" if first == last else f"messages {first} to {last}"
+        return f"{which}: {DIFFERENCES.get(finding, finding)}"
 
 
-async def _stored(link: Link, stream: str) -> dict[int, bytes]:
-    """Return the payloads in a stream, by sequence."""
-    return {seq: payload async for seq, payload in read_stream(JetStream(link), stream)}
+async def compare(data: DataLink, channel: str, first: int | None, report: Callable[[int, int], None]) -> Summary:
+    """Compare a channel with its stream, from the sequence `first` or the oldest message to the channel's current end.
+
+    `report` is called with the number of sequences that are done, and their total.
+    """
+    try:
+        start = await data.request(BeginComparison(channel=channel, first=first))
+        summary = Summary(start, start.first)
+        while summary.next <= start.last and len(summary.differences) < DIFFERENCES_MAX:
+            report(summary.next - start.first, start.last + 1 - start.first)
+            await _continue(data, summary)
+    except UnknownRequestError as error:
+        raise ServerError("the server is older than release 0.4.0 and cannot compare: upgrade it first") from error
+    if start.extra:
+        summary.add("extra", *start.extra)
+    return summary
+
+
+async def _continue(data: DataLink, summary: Summary) -> None:
+    start, mirror = summary.start, summary.start.mirror
+    request = CompareMessages(
+        channel=mirror.channel, id=start.id, offset=mirror.offset, first=summary.next, last=start.last
+    )
+    try:
+        ranges = await data.request(request)
+    except ServerError as error:
+        if isinstance(error, UnknownRequestError) or summary.next == start.first:
+            raise
+        found = counted(len(summary.differences), "difference")
+        raise ServerError(f"{error}; found {found} before sequence {summary.next}, continue with --from") from error
+    for finding, first, last in ranges:
+        summary.add(finding, first, last)
+        summary.next = last + 1

@@ -11,7 +11,7 @@ from raft.errors import RaftError
 from server.clock import SystemClock
 from server.cluster.ft.group import FtGroup
 from server.cluster.node import ClusterNode
-from server.cluster.partitioning.exchange import Exchange
+from server.cluster.partitioning.exchange import CLUSTER_GROUP, Exchange
 from server.cluster.partitioning.ownership import Ownership
 from server.config.cluster import ClusterOptions
 from server.config.model import Options
@@ -142,7 +142,7 @@ class Server:
             auto_sync.start()
         cluster = None if options.cluster is None else await self._join_cluster(options, options.cluster, nats, data)
         jetstream = None if not options.jetstream.is_used else self._connect_jetstream(options, nats)
-        extensions = partial(build_extensions, jetstream=jetstream)
+        extensions = partial(build_extensions, jetstream=jetstream, heard_groups=exchange.groups if exchange else ())
         self._role = role = RaftRole(
             lambda: self._reloader.options, data, cluster, self._ft_group, router, self.shutdown, extensions, exchange
         )
@@ -211,7 +211,7 @@ class Server:
         """Check that no other server owns this server's channels. Raises PartitioningError (O467)."""
         server_id = f"group {options.ft_group}" if options.ft_group else self._server_id
         if options.cluster is not None:
-            server_id = f"cluster group {options.cluster.group}"
+            server_id = CLUSTER_GROUP + options.cluster.group
         exchange = Exchange(
             Ownership(options.limits.channels, options.cluster_group, lambda: data.store.state.homes),
             cluster_id=options.cluster_id,

@@ -1,11 +1,15 @@
 """Chooses the extensions that a leader runs, according to the options."""
 
+from collections.abc import Collection
+
 from server.extensions.jetstream.mirrors import JetStreamConnection, Mirrors
 from server.extensions.moves.service import Moves
 from server.extensions.port import BrokerPort, Extension
 
 
-def build_extensions(port: BrokerPort, jetstream: JetStreamConnection | None = None) -> list[Extension]:
+def build_extensions(
+    port: BrokerPort, jetstream: JetStreamConnection | None = None, heard_groups: Collection[str] = ()
+) -> list[Extension]:
     """Return the extensions for one leadership. The data API comes last, because it has requests for the others."""
     extensions: list[Extension] = []
     if jetstream is not None:
@@ -15,5 +19,5 @@ def build_extensions(port: BrokerPort, jetstream: JetStreamConnection | None = N
     if port.options.allow_data_requests:
         from server.extensions.data_api.service import DataApi  # noqa: PLC0415  its models would slow every start
 
-        extensions.append(DataApi(port, extensions))
+        extensions.append(DataApi(port, extensions, heard_groups))
     return extensions

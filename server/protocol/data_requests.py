@@ -24,6 +24,26 @@ class ReadLeader(Request[str | None]):
     channel: object = None
 
 
+class ServerInfo(Reply):
+    """A leader or standalone server."""
+
+    name: str
+    """The value by which a request's `server` field selects it. For a cluster group, it outlasts a leader change."""
+    is_partitioned: bool
+    group: str
+    """Its cluster group, or ""."""
+    known_groups: list[str]
+    """The cluster groups that this node has heard from since it started, or that channels have moved to."""
+    has_jetstream: bool
+    """Whether any mirror or source is configured."""
+
+
+class ReadServer(Request[ServerInfo]):
+    """Requests a description of the server. With partitioning, every leader and standalone server replies."""
+
+    verb = "read.server"
+
+
 class ReadLogTime(Request[list[StrictInt]]):
     """Requests the Unix times, in seconds, that a timestamp in the server's text log can denote (O651).
 
@@ -344,13 +364,81 @@ class CopyInfo(Reply):
     offset: int = 0
     lost: int = 0
     lost_sequences: Annotated[tuple[Annotated[tuple[int, int], Strict(False)], ...], Strict(False)] = ()
+    group: str = ""
+    """The cluster group that has the channel. Only `stan-admin` sets it."""
 
 
 class ReadJetStream(Request[list[CopyInfo]]):
-    """Requests the status of all mirrors and sources."""
+    """Requests the status of all mirrors and sources in one reply, as `stan-admin` did up to release 0.3.0."""
 
     verb = "read.jetstream"
     model_config = ConfigDict(extra="ignore")
+
+
+class CopyPage(Reply):
+    """Mirrors and sources in the order of their channels' names. If `is_cut` is set, more follow."""
+
+    copies: list[CopyInfo]
+    unmatched: list[str]
+    """The entries of the `mirror` option, in the same range of names, that match no channel."""
+    is_cut: bool
+    is_stalled: bool
+    """Whether JetStream responds so slowly that it is pointless to check further pages."""
+
+
+class ReadCopies(Request[CopyPage]):
+    """Requests the status of the mirrors and sources whose channels' names are above `after`."""
+
+    verb = "read.jetstream.status"
+    server: Text | None = None
+    """With partitioning, the name of the only server that replies. See `ServerInfo`."""
+    after: Text | None = None
+    check: Flag = True
+    """Whether to ask JetStream. Otherwise every row has an error, because it was not checked."""
+
+
+class ComparisonStart(Reply):
+    """The channel sequences `first` to `last` that a comparison covers, and the channel's `id`."""
+
+    id: int
+    mirror: CopyInfo
+    first: int
+    last: int
+    extra: Annotated[tuple[int, int], Strict(False)] | None = None
+    """The first and last sequence that the stream has used beyond the end of the channel."""
+
+
+class BeginComparison(Request[ComparisonStart]):
+    """Fixes the range in which to compare a channel with its stream, and waits briefly for the mirror to reach its end.
+
+    The range starts at `first`, or at the oldest message on either side.
+    """
+
+    verb = "read.jetstream.range"
+    channel: Text
+    first: Number | None = None
+
+
+Finding = Literal[
+    "equal", "stream_only", "channel_only", "removed", "missing", "not_copied", "purged",
+    "placeholder", "foreign", "misplaced", "shifted", "payload", "timestamp", "unreadable",
+]  # fmt: skip
+"""What a comparison found for a message. `server/admin/stream_comparison.py` describes the values."""
+
+
+class CompareMessages(Request[list[Annotated[tuple[str, int, int], Strict(False)]]]):
+    """Compares the messages `first` to `last` of a channel with its stream, for a limited time.
+
+    The result holds the `Finding` and the first and last sequence of consecutive ranges, which start at `first`. The
+    request is refused unless `id` and `offset` are still as they were at the start of the comparison.
+    """
+
+    verb = "read.jetstream.compare"
+    channel: Text
+    id: Number
+    offset: Annotated[int, allowed("an integer")]
+    first: Number
+    last: Number
 
 
 class ConsumerInfo(Reply):

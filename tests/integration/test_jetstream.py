@@ -138,11 +138,8 @@ def test_durable_goes_along(server: ServerProcess) -> None:
         client.publish("orders.eu", "m7")
         assert sorted(asyncio.run(fetch(server.url, "orders-eu.d", 4))) == [2, 4, 5, 6]  # as many as before
         assert 'has no durable "d"' in admin(server, "move-durable", "orders.eu", "d", "--yes", status=1)
-        assert json.loads(admin(server, "verify", "orders.eu")) == {
-            "channel": "orders.eu",
-            "equal": 7,
-            "differences": [],
-        }
+        found = json.loads(admin(server, "verify", "orders.eu"))
+        assert (found["channel"], found["equal"], found["differences"]) == ("orders.eu", 7, [])
         (mirror,) = json.loads(admin(server, "status"))
         assert (mirror["channel"], mirror["last_sequence"], mirror["lag"], mirror["trouble"]) == ("orders.eu", 7, 0, "")
         labels = '{channel="orders.eu",stream="orders-eu",direction="to"}'

@@ -42,6 +42,12 @@ The list may then still name channels that have moved to another Raft cluster. T
 and when the list is split over several messages.
 """
 
+CLUSTER_GROUP: Final = "cluster group "
+"""Prefix of the server ID of a cluster node. The name of its cluster group follows."""
+
+GROUPS_MAX: Final = 256
+"""Maximum number of other cluster groups that a server remembers."""
+
 SHOWN_MAX: Final = 255
 """Maximum number of characters of a received name that are logged. No valid name is longer."""
 
@@ -90,6 +96,8 @@ class Exchange:
         if clients is not None:
             self._link.listen(clients.connect, self.missed.connect)
             self._link.listen(clients.close, self.missed.close)
+        self.groups: set[str] = set()
+        """The names of the other cluster groups that have sent a list or a reply."""
         self._is_started = False
         """Whether the channel list has been sent and the exchange is not closed."""
         self._startup_failure: asyncio.Future[None] | None = None
@@ -181,6 +189,8 @@ class Exchange:
             server_id, data = lists.decode(payload)
             if server_id.removesuffix(STARTING) == self._server_id:
                 return
+            if server_id.startswith(CLUSTER_GROUP) and len(self.groups) < GROUPS_MAX:
+                self.groups.add(server_id.removeprefix(CLUSTER_GROUP).removesuffix(STARTING)[:SHOWN_MAX])
             if is_request:
                 self._answer(server_id, lists.decode_channels(data), reply)
             elif data:

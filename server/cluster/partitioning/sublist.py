@@ -33,11 +33,11 @@ class Sublist:
 
     def entry_of(self, channel: str) -> str | None:
         """Return a name or pattern that matches `channel`, or None. If several match, the choice is deterministic."""
-        return next(self._covering_entries(channel), None)
+        return next(self.entries_of(channel), None)
 
     def widest(self) -> "Sublist":
         """Return an equivalent list without the names and patterns that a wider pattern already covers."""
-        return Sublist(one for one in self.entries if all(wider == one for wider in self._covering_entries(one)))
+        return Sublist(one for one in self.entries if all(wider == one for wider in self.entries_of(one)))
 
     def common_with(self, other: "Sublist") -> str | None:
         """Return a name or pattern of `other` that shares a channel with this list, or None if there is none."""
@@ -66,7 +66,7 @@ class Sublist:
                 ]
         return None
 
-    def _covering_entries(self, name: str) -> Iterator[str]:
+    def entries_of(self, name: str) -> Iterator[str]:
         """Yield the names and patterns that match every channel that `name` matches, including `name` if listed."""
         tokens = name.split(".")
         stack = [(self._root, 0)]

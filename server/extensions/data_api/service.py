@@ -2,7 +2,7 @@
 
 import json
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import Any, Final, TypeGuard
 
@@ -15,12 +15,17 @@ from server.extensions.port import BrokerPort, Extension, Handlers, Respond
 from server.nats.message import Message
 from server.protocol.data_api import Request, UnknownRequestError, format_value, subject
 from server.protocol.data_requests import (
+    BeginComparison,
+    CompareMessages,
     MoveChannel,
     MoveDurable,
     MoveStatus,
+    ReadCopies,
     ReadJetStream,
     ReadLeader,
     ReadLogTime,
+    ReadServer,
+    ServerInfo,
 )
 from server.protocol.tokens import new_token
 from server.runtime.logs.output import RateLimit
@@ -45,20 +50,29 @@ _NO_JETSTREAM: Final = "no JetStream mirror or source is configured: see `jetstr
 UNAVAILABLE: Final[dict[type[Request[Any]], str]] = {
     MoveChannel: "channel moves require partitioning with cluster groups",
     ReadJetStream: _NO_JETSTREAM,
+    ReadCopies: _NO_JETSTREAM,
+    BeginComparison: _NO_JETSTREAM,
+    CompareMessages: _NO_JETSTREAM,
     MoveDurable: _NO_JETSTREAM,
 }
 """The refusal of each request that another extension handles, for a server that does not run that extension."""
 
 
 class DataApi(Extension):
-    """Serves `stan-admin`'s requests to read or change stored data, including those for the `others` extensions."""
+    """Serves `stan-admin`'s requests to read or change stored data, including those for the `others` extensions.
 
-    def __init__(self, port: BrokerPort, others: Iterable[Extension]) -> None:
+    `heard_groups` holds the other cluster groups that this node has heard from.
+    """
+
+    def __init__(self, port: BrokerPort, others: Iterable[Extension], heard_groups: Collection[str] = ()) -> None:
         self._port = port
         self._token = new_token()
+        self._name = port.options.cluster_group or self._token
+        self._heard_groups = heard_groups
         self._move_log_limit = RateLimit(MOVE_LOG_INTERVAL_NS)
         handlers: Handlers = {
             ReadLeader: self._read_leader,
+            ReadServer: self._read_server,
             ReadLogTime: self._read_log_time,
             **{kind: partial(_refuse, text) for kind, text in UNAVAILABLE.items()},
         }
@@ -93,7 +107,8 @@ class DataApi(Extension):
                 raise _bad_request(f"{UnknownRequestError.PREFIX}{quote(verb)}, allowed: {', '.join(self.verbs)}")
             kind, handler = self.verbs[verb]
             request = kind.parse(fields)
-            handler(request, done)
+            if not port.options.partitioning or getattr(request, "server", None) in (None, self._name):
+                handler(request, done)
         except RequestError as error:
             done(Refusal(error.wire_text))
 
@@ -106,6 +121,17 @@ class DataApi(Extension):
 
     def _read_leader(self, request: ReadLeader, done: Respond[str | None]) -> None:
         done(self._token if not self._port.options.partitioning or _is_one_channel(request.channel) else None)
+
+    def _read_server(self, _request: ReadServer, done: Respond[ServerInfo]) -> None:
+        options = self._port.options
+        info = ServerInfo(
+            name=self._name,
+            is_partitioned=options.partitioning,
+            group=options.cluster_group,
+            known_groups=sorted({*self._heard_groups, *self._port.store.state.homes.values()} - {""}),
+            has_jetstream=options.jetstream.is_used,
+        )
+        done(info)
 
     def _read_log_time(self, request: ReadLogTime, done: Respond[list[int]]) -> None:
         done([request.reading] if self._port.options.logtime_utc else local_to_unix_times(request.reading))

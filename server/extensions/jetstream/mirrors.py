@@ -110,7 +110,14 @@ class Mirrors(Extension):
     def data_handlers(self) -> Handlers:
         from server.extensions.jetstream import commands, durable_moves  # noqa: PLC0415  their models slow the start
 
-        return commands.handlers(self) | durable_moves.handlers(self._port, self._jetstream, self.mirror_of)
+        return commands.handlers(self._port, self._jetstream, self) | durable_moves.handlers(
+            self._port, self._jetstream, self.mirror_of
+        )
+
+    async def complete(self) -> None:
+        """Start the mirrors that are still missing: those of channels without messages, and of a new leader."""
+        missing = self._port.store.state.channels_by_id.keys() - self._by_channel.keys()
+        await self._port.shell.run_in_slices(map(self._note, missing))
 
     def mirrors_and_sources(self) -> list[MirrorOrSource]:
         """Return the running mirrors of existing channels, and the sources of the channels served here."""

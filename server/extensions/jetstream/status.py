@@ -51,3 +51,7 @@ class MirrorOrSource(Protocol):
     def copy_status(self) -> CopyStatus:
         """Return the progress and any current error of this copy between a channel and a JetStream stream."""
         ...
+
+    async def refresh(self) -> None:
+        """Ask JetStream for the stream's state, and return once `copy_status` reflects it. It may be cancelled."""
+        ...

@@ -53,3 +53,47 @@ def test_invalid_values_are_reported_on_one_line(server, words, error):
     server.results = {"read.durables": [DURABLE | {"id": "7", "refused": ""}], "read.jetstream": [{}]}
     done = CliRunner().invoke(app, words)
     assert (done.exit_code, done.stderr) == (1, f"stan-admin: {error}\n")
+
+
+MIRROR = {"channel": "a", "stream": "A\x1b", "direction": "to", "last_sequence": 9, "lag": 0, "trouble": ""}
+SERVER = {"name": "n", "is_partitioned": False, "group": "", "known_groups": [], "has_jetstream": True}
+
+
+def test_jetstream_commands_with_an_older_server(server):
+    """O750, O751: its status is shown, but is not clean, because that server does not ask JetStream."""
+    server.results = {"read.jetstream": [MIRROR]}
+    done = CliRunner().invoke(app, ["jetstream", "status", "--json"])
+    assert (done.exit_code, json.loads(done.stdout)) == (1, [MIRROR])
+    assert "older than release 0.4.0" in done.stderr
+    done = CliRunner().invoke(app, ["jetstream", "verify", "a"])
+    assert (done.exit_code, "older than release 0.4.0" in done.stderr) == (1, True)
+
+
+def test_past_losses_are_shown_but_do_not_fail_the_status(server):
+    """O750."""
+    row = MIRROR | {"offset": 4, "lost": 5, "lost_sequences": [[2, 2], [5, 7]]}
+    page = {"copies": [row], "unmatched": [], "is_cut": False, "is_stalled": False}
+    server.results = {"read.server": SERVER, "read.jetstream.status": page}
+    done = CliRunner().invoke(app, ["jetstream", "status"])
+    assert [line.split() for line in done.stdout.splitlines()] == [
+        ["CHANNEL", "STREAM", "LAG", "OFFSET", "LOST", "ERROR"],
+        ["a", "to", "A\\x1b", "0", "4", "5"],
+    ]
+    assert done.exit_code == 0
+    assert done.stderr == (
+        'stan-admin: warning: channel "a": 5 messages could not be copied to stream "A\\x1b";'
+        " stream sequences: 2, 5 to 7, and earlier ones in the log\n"
+    )
+
+
+def test_verify_stops_after_many_differences(server):
+    """O751: it says where, and never prints a sequence that it has not reached."""
+    ranges = [["missing" if seq % 2 else "equal", seq, seq] for seq in range(1, 201)]
+    start = {"id": 1, "mirror": MIRROR, "first": 1, "last": 1000}
+    server.results = {"read.jetstream.range": start, "read.jetstream.compare": ranges}
+    done = CliRunner().invoke(app, ["jetstream", "verify", "a"])
+    assert done.exit_code == 1
+    assert done.stdout.splitlines()[-2:] == [
+        "Stopped after 100 differences. To compare the rest, pass --from 201.",
+        'Channel "a" and stream "A\\x1b" differ.',
+    ]

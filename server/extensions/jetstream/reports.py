@@ -1,0 +1,151 @@
+"""Handles the data API's requests for the status of mirrors and sources.
+
+Each mirror and source is checked against JetStream for the request. One that could not be checked has an error.
+"""
+
+import asyncio
+import json
+from bisect import insort
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import asdict, dataclass, replace
+from operator import itemgetter
+from typing import Final
+
+from server.cluster.partitioning.sublist import Sublist
+from server.extensions.jetstream.status import CopyStatus, MirrorOrSource
+from server.extensions.port import BrokerPort
+from server.nats.link import Link
+from server.protocol.data_requests import CopyInfo, CopyPage, ReadCopies, ReadJetStream
+
+PAGE_MAX: Final = 250
+"""Maximum number of mirrors, sources and unmatched `mirror` entries in one reply."""
+
+CHECKING_MAX: Final = 16
+"""Maximum number of mirrors and sources that one request checks at the same time."""
+
+CHECK_TIMEOUT_S: Final = 7.0
+"""Time for all the checks of one request, in seconds.
+
+It is longer than the timeout of a JetStream request, whose error says more, and shorter than the time after which
+`stan-admin` repeats a request.
+"""
+
+ENVELOPE_MAX_BYTES: Final = 256
+"""Upper bound on the size of a reply without its rows, in bytes."""
+
+NOT_CONNECTED: Final = "not checked: the server is not connected to JetStream"
+TIMED_OUT: Final = f"not checked: JetStream did not respond within {CHECK_TIMEOUT_S:.0f} s"
+
+
+@dataclass(frozen=True, slots=True)
+class Reports:
+    """Reports the status of the mirrors and sources of one leadership."""
+
+    port: BrokerPort
+    link: Link
+    """The connection to JetStream."""
+    copies: Callable[[], Sequence[MirrorOrSource]]
+
+    async def page(self, request: ReadCopies) -> CopyPage:
+        """Check and return the mirrors and sources whose channels follow `request.after` by name."""
+        selected: list[tuple[str, MirrorOrSource | None]] = []
+        await self.port.shell.run_in_slices(self._select(request.after or "", selected))
+        names = [name for name, _ in selected[:PAGE_MAX]]
+        copies = [copy for _, copy in selected[:PAGE_MAX] if copy is not None]
+        found, is_stalled = await self._check(copies, CHECK_TIMEOUT_S if request.check else 0)
+        rows = {row.channel: row for row in found}
+        names = names[: _fitting((rows.get(name, name) for name in names), self.port.max_payload)]
+        return CopyPage(
+            copies=[rows[name] for name in names if name in rows],
+            unmatched=[name for name in names if name not in rows],
+            is_cut=len(names) < len(selected),
+            is_stalled=is_stalled,
+        )
+
+    async def everything(self, _request: ReadJetStream) -> list[CopyInfo]:
+        """Check all mirrors and sources. If they do not fit into one reply, an error takes the place of the rest."""
+        rows, _ = await self._check(self.copies(), CHECK_TIMEOUT_S)
+        if _fitting(rows, self.port.max_payload) == len(rows):
+            return rows
+        rows.sort(key=lambda row: (not row.trouble, not row.lag))
+        rest = CopyInfo(
+            channel="...",
+            stream="...",
+            direction="to",
+            last_sequence=0,
+            lag=None,
+            trouble=f"not all {len(rows)} mirrors and sources fit into one reply: upgrade stan-admin to see them",
+        )
+        return [*rows[: _fitting((rest, *rows), self.port.max_payload) - 1], rest]
+
+    def _select(self, after: str, selected: list[tuple[str, MirrorOrSource | None]]) -> Iterator[None]:
+        """Fill `selected` with the first names above `after`, one more than a page holds.
+
+        A name is the channel of a mirror or source, or it is a `mirror` entry that matches none, and has None.
+        """
+
+        def offer(name: str, copy: MirrorOrSource | None) -> None:
+            if name > after:
+                insort(selected, (name, copy), key=itemgetter(0))
+                del selected[PAGE_MAX + 1 :]
+
+        unmatched = dict.fromkeys(self.port.options.jetstream.mirror)
+        entries = Sublist(unmatched)
+        for copy in self.copies():
+            name = copy.copy_status().channel
+            offer(name, copy)
+            for entry in entries.entries_of(name):
+                unmatched.pop(entry, None)
+            yield
+        for entry in unmatched:
+            offer(entry, None)
+            yield
+
+    async def _check(self, copies: Sequence[MirrorOrSource], timeout_s: float) -> tuple[list[CopyInfo], bool]:
+        """Return the current status of each of `copies`, and whether the time ran out before all checks had begun."""
+        shell = self.port.shell
+        checked: dict[int, CopyInfo] = {}
+        waiting = enumerate(copies)
+        is_connected = self.link.connection.is_connected
+        finished = asyncio.Event()
+
+        async def check_next() -> None:
+            for index, copy in waiting:
+                await copy.refresh()
+                checked[index] = copy_info(copy.copy_status())
+                await asyncio.sleep(0)  # `refresh` need not yield
+            if len(checked) == len(copies):
+                finished.set()
+
+        if is_connected and timeout_s:
+            tasks = [shell.start(check_next, "Checking JetStream", retry_s=0) for _ in range(CHECKING_MAX)]
+            timer = shell.call_later(timeout_s, finished.set)
+            await finished.wait()
+            for one in (timer, *tasks):
+                one.cancel()
+        is_stalled = is_connected and next(waiting, None) is not None
+        reason = TIMED_OUT if is_connected else NOT_CONNECTED
+        rows: list[CopyInfo] = []
+        every = (checked.get(n) or copy_info(_unchecked(copy.copy_status(), reason)) for n, copy in enumerate(copies))
+        await shell.run_in_slices(map(rows.append, every))
+        return rows, is_stalled
+
+
+def copy_info(status: CopyStatus) -> CopyInfo:
+    return CopyInfo(**asdict(status))
+
+
+def _unchecked(status: CopyStatus, reason: str) -> CopyStatus:
+    """Return `status` with an error that begins with the `reason` why it could not be checked."""
+    return replace(status, trouble=f"{reason}; last error: {status.trouble}" if status.trouble else reason)
+
+
+def _fitting(rows: Iterable[CopyInfo | str], max_payload: int) -> int:
+    """Return how many of the first `rows` fit into one reply. The first always counts, so that paging advances."""
+    count, size = 0, ENVELOPE_MAX_BYTES
+    for row in rows:
+        size += len(json.dumps(row if isinstance(row, str) else row.document())) + len(", ")
+        if count and size > max_payload:
+            break
+        count += 1
+    return count

@@ -1,0 +1,163 @@
+"""Handles the data API's requests that compare a channel with the stream that mirrors it.
+
+A comparison is a series of requests, each of which reads both sides for a limited time. The server keeps nothing
+between them, so a new leader can continue it.
+"""
+
+import asyncio
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from operator import itemgetter
+from typing import Final
+
+from server.errors import RequestError
+from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.extensions.jetstream.comparison import Copy, Range, StreamState, compare, complete, merged
+from server.extensions.jetstream.mirror import Mirror
+from server.extensions.jetstream.reading import read_batches
+from server.extensions.jetstream.reports import copy_info
+from server.extensions.port import BrokerPort
+from server.protocol.data_api import InvalidValueError, allowed_sequences, format_value
+from server.protocol.data_requests import BeginComparison, CompareMessages, ComparisonStart
+from store.errors import CorruptionError, UnreadableError
+from store.machine.state import Channel
+
+CATCH_UP_TIMEOUT_S: Final = 6.0
+"""Time for which a comparison waits for the mirror, in seconds. `stan-admin` repeats a request after 10 s."""
+
+STEP_NS: Final = 1_000_000_000
+"""Time after which a request stops comparing and replies, in nanoseconds."""
+
+RANGES_MAX: Final = 32
+"""Maximum number of ranges in one reply."""
+
+READ_MAX: Final = 256
+READ_MAX_BYTES: Final = 256 * 1024
+"""READ_MAX and READ_MAX_BYTES limit the messages that are compared without a chance for other work to run."""
+
+
+@dataclass(frozen=True, slots=True)
+class Verification:
+    """Compares channels with their streams. Its methods raise RequestError, JetStreamError or CorruptionError."""
+
+    port: BrokerPort
+    jetstream: JetStream
+    mirror_of: Callable[[Channel], Mirror]
+    """Returns a channel's mirror. Raises RequestError if it has none."""
+
+    async def begin(self, request: BeginComparison) -> ComparisonStart:
+        channel, mirror = self._find(request.channel)
+        last = channel.deliverable_seq
+        if request.first is not None and not 1 <= request.first <= last:
+            raise InvalidValueError("first", request.first, allowed_sequences(channel.name, 1, last))
+        if not self.jetstream.link.connection.is_connected:
+            raise JetStreamError("the server is not connected to JetStream")
+        with suppress(TimeoutError, JetStreamError):  # what the stream still lacks afterwards is a difference
+            async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
+                await mirror.refresh()
+                if mirror.copy_status().lag and not mirror.copy_status().trouble:
+                    await mirror.wait_for_sequence(last)
+        status = mirror.copy_status()
+        try:
+            stream = await self._state(status.stream, status.offset)
+        except JetStreamError as error:
+            raise JetStreamError(status.trouble or str(error)) from error
+        return ComparisonStart(
+            id=channel.channel_id,
+            mirror=copy_info(status),
+            first=request.first or min(channel.first_seq, max(stream.first, mirror.start), last + 1),
+            last=last,
+            extra=(channel.last_seq + 1, stream.last) if stream.last > channel.last_seq else None,
+        )
+
+    async def step(self, request: CompareMessages) -> list[tuple[str, int, int]]:
+        channel, mirror = self._find(request.channel)
+        if mirror.offset != request.offset:
+            await mirror.refresh()  # a new leader may not have found the mirror's position yet
+        self._check_unchanged(request, mirror)
+        first, last, name = request.first, request.last, mirror.stream
+        if not 1 <= last <= channel.last_seq:
+            raise InvalidValueError("last", last, allowed_sequences(channel.name, 1, channel.last_seq))
+        if not 1 <= first <= last:
+            raise InvalidValueError("first", first, f"1 to {last}, the value of last")
+        stream = await self._state(name, request.offset)
+        if max(first, stream.first) < mirror.start:  # only the latest offset is known
+            return [Range("shifted", first, min(last, mirror.start - 1))]
+        found: list[Range] = []
+        if first <= stream.last:
+            found, last = await self._read(channel, name, request, min(last, stream.last))
+            stream = await self._state(name, request.offset)
+        self._check_unchanged(request, mirror)
+        is_limited = self._is_limited(channel, stream)
+        ranges = complete(found, first, last, channel_first=channel.first_seq, stream=stream, is_limited=is_limited)
+        return [*ranges[:RANGES_MAX]]
+
+    def _find(self, name: str) -> tuple[Channel, Mirror]:
+        if name in self.port.options.jetstream.sources():
+            text = f"channel {format_value(name)} has a source: only a mirrored channel can be compared with its stream"
+            raise RequestError(text, field="channel", value=name)
+        channel = self.port.admin.channel(name)
+        return channel, self.mirror_of(channel)
+
+    def _check_unchanged(self, request: CompareMessages, mirror: Mirror) -> None:
+        channel = self.port.store.state.channels_by_id.get(request.id)
+        if channel is None or channel.name != request.channel or mirror.offset != request.offset:
+            text = "the channel or its stream was deleted or moved during the comparison: run the command again"
+            raise RequestError(text, field="id", value=request.id)
+
+    async def _state(self, stream: str, offset: int) -> StreamState:
+        info = await self.jetstream.request(f"STREAM.INFO.{stream}")
+        if (retention := info["config"]["retention"]) != "limits":
+            raise JetStreamError(
+                f"stream {format_value(stream)} has the retention policy {format_value(retention)}, which removes "
+                'consumed messages: only a stream with the policy "limits" can be compared'
+            )
+        return StreamState.parse(info, offset)
+
+    async def _read(
+        self, channel: Channel, stream: str, request: CompareMessages, last: int
+    ) -> tuple[list[Range], int]:
+        """Compare the stream's messages up to `last`. Return their ranges, and the last sequence that was covered."""
+        shell, offset = self.port.shell, request.offset
+        end_ns = shell.monotonic_ns() + STEP_NS
+        found: list[Range] = []
+        async with aclosing(read_batches(self.jetstream, stream, request.first + offset)) as batches:
+            async for messages in batches:
+                copies = [(seq - offset, headers, payload) for seq, _, _, headers, payload in messages]
+                await shell.run_in_slices(self._compare(channel, [one for one in copies if one[0] <= last], found))
+                if copies[-1][0] >= last:
+                    return found, last
+                found = merged(found)
+                if len(found) >= RANGES_MAX or shell.monotonic_ns() >= end_ns:
+                    break
+        return found, found[-1].last if found else last
+
+    def _compare(self, channel: Channel, copies: list[Copy], found: list[Range]) -> Iterator[None]:
+        """Compare `copies` with the channel and add the result to `found`, in steps, unless it is deleted."""
+        while copies and channel.channel_id in self.port.store.state.channels_by_id:
+            seq = copies[0][0]
+            first, stored = (channel.first_seq, []) if seq < channel.first_seq else self._stored(channel, seq)
+            last = first - 1 if seq < first else first + len(stored) - 1
+            count = min(bisect_right(copies, last, key=itemgetter(0)), READ_MAX)
+            part, copies = copies[:count], copies[count:]
+            is_damaged = channel.first_seq <= seq < first
+            found += [Range("unreadable", seq, part[-1][0])] if is_damaged else compare(part, first, stored)
+            yield
+
+    def _stored(self, channel: Channel, seq: int) -> tuple[int, list[bytes]]:
+        """Return the channel's next messages and the first one's sequence, which is above a corrupted `seq`."""
+        try:
+            return self.port.store.read_messages(channel, seq, READ_MAX, READ_MAX_BYTES)
+        except UnreadableError:
+            raise
+        except CorruptionError:
+            return self.port.store.next_block(channel, seq), []
+
+    def _is_limited(self, channel: Channel, stream: StreamState) -> bool:
+        """Return whether the stream's limits explain why it starts later than the channel."""
+        if not channel.first_seq < stream.first <= channel.last_seq + 1:
+            return False
+        _, stored = self._stored(channel, stream.first - 1)
+        return any(stream.limits_exclude(one, self.port.shell.wall_ns()) for one in stored[:1])

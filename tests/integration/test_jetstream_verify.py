@@ -1,0 +1,170 @@
+"""`stan-admin jetstream status` and `verify`, with real JetStream servers."""
+
+import asyncio
+import json
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any
+
+from server.admin.connection_options import ClusterAddress
+from server.admin.data_requests import send_request
+from server.protocol.data_requests import BeginComparison, CompareMessages, ReadJetStream
+from tests.support.admin_process import Done, in_process
+from tests.support.nats_process import NatsProcess
+from tests.support.processes import wait_until
+from tests.support.raw_client import RawClient
+from tests.support.raw_nats import RawNats
+from tests.support.server_process import ServerProcess
+from tests.support.three_nodes import ThreeNodes
+
+TIMEOUT_S = 60
+
+
+def publish(url: str, channels: Iterable[str], count: int, cluster_id: str = "test-cluster") -> None:
+    async def run() -> None:
+        async with await RawClient.connect(url, "app", cluster_id=cluster_id, timeout_s=TIMEOUT_S) as client:
+            sent = [client.publish_nowait(name, b"m%d" % number) for name in channels for number in range(count)]
+            assert not any(ack.error for ack in await asyncio.wait_for(asyncio.gather(*sent), TIMEOUT_S))
+
+    asyncio.run(run())
+
+
+def request(url: str, subject: str, **fields: object) -> Any:
+    """Send a request to JetStream, as another application would."""
+
+    async def run() -> bytes:
+        async with await RawNats.connect(url) as nats:
+            return (await nats.request(subject, json.dumps(fields).encode(), timeout_s=TIMEOUT_S)).data
+
+    reply = json.loads(asyncio.run(run()))
+    assert "error" not in reply, reply
+    return reply
+
+
+def wait_mirrored(admin: Callable[..., Done], count: int) -> list[dict[str, Any]]:
+    """Wait until the status is clean and has `count` rows without lag, and return them."""
+    rows: list[dict[str, Any]] = []
+
+    def is_mirrored() -> bool:
+        done = admin("jetstream", "status", "--json")
+        rows[:] = json.loads(done.out or "[]")
+        return done.status == 0 and [row["lag"] for row in rows] == [0] * count
+
+    wait_until(is_mirrored, f"{count} mirrors and sources without lag", timeout_s=TIMEOUT_S)
+    return rows
+
+
+def differences(admin: Callable[..., Done], *words: str) -> list[tuple[str, int, int]]:
+    done = admin("jetstream", "verify", *words, "--json")
+    found = json.loads(done.out)
+    assert (done.status, len(found["differences"])) == (bool(found["ranges"]), len(found["ranges"])), done
+    return [(one["finding"], one["first"], one["last"]) for one in found["ranges"]]
+
+
+def check_verify(admin: Callable[..., Done], url: str) -> None:
+    """Change one side of the mirrors of the channels m.1 to m.7, which have 10 messages, and compare them."""
+    done = admin("jetstream", "verify", "m.1")
+    assert (done.status, done.err) == (0, "")
+    assert done.out.endswith('Channel "m.1" and stream "m-1" are equal from sequence 1 up to sequence 10.\n')
+
+    for seq in (4, 5, 10):
+        request(url, "$JS.API.STREAM.MSG.DELETE.m-2", seq=seq)
+    assert differences(admin, "m.2") == [("missing", 4, 5), ("missing", 10, 10)]
+    assert differences(admin, "m.2", "--from", "6") == [("missing", 10, 10)]
+
+    request(url, "$JS.API.STREAM.PURGE.m-3", seq=4)
+    assert differences(admin, "m.3") == [("purged", 1, 3)]
+
+    config = request(url, "$JS.API.STREAM.INFO.m-4")["config"]
+    request(url, "$JS.API.STREAM.UPDATE.m-4", **config | {"max_msgs": 6})
+    found = admin("jetstream", "verify", "m.4", "--json").document
+    assert (found["first"], found["not_compared"]) == (5, {"channel_only": {"count": 4, "first": 1, "last": 4}})
+
+    assert admin("channels", "purge", "m.5", "--keep", "3", "--yes").status == 0
+    found = admin("jetstream", "verify", "m.5", "--json").document
+    assert (found["equal"], found["not_compared"]) == (3, {"stream_only": {"count": 7, "first": 1, "last": 7}})
+
+    request(url, "m.6")
+    assert differences(admin, "m.6") == [("extra", 11, 11)]
+
+    for words, error in (
+        (["in"], 'channel "in" has a source: only a mirrored channel can be compared'),
+        (["other"], 'channel "other" is not mirrored'),
+        (["größe"], 'there is no channel "größe"'),
+        (["m.1", "--from", "11"], "cannot be 11, allowed: 1 to 10"),
+    ):
+        done = admin("jetstream", "verify", *words)
+        assert (done.status, error in done.err) == (1, True), done
+
+
+def test_jetstream_that_only_the_server_can_reach(tmp_path: Path) -> None:
+    """O750, O751: JetStream is on another NATS server, in a domain, and the status does not fit into one reply."""
+    names = [f"m.{number}" for number in range(1, 41)]
+    with (
+        NatsProcess(configuration="max_payload: 4096") as nats,
+        NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/js", domain: hub }}') as hub,
+    ):
+        request(hub.url, "$JS.API.STREAM.CREATE.IN", name="IN", subjects=["in"])
+        section = f'url: "{hub.url}", domain: hub, mirror: ["m.*", "typo"], source: ["in=IN"]'
+        (tmp_path / "stan.conf").write_text(f"streaming {{ allow_data_requests: true, jetstream {{ {section} }} }}")
+
+        def admin(*words: str) -> Done:
+            return in_process(*words, "--server", nats.url)
+
+        with ServerProcess(nats_url=nats.url, options=("-c", str(tmp_path / "stan.conf"))):
+            publish(nats.url, [*names, "other"], 10)
+            assert [row["channel"] for row in wait_mirrored(admin, 41)] == sorted([*names, "in"])
+            assert admin("jetstream", "status").err == 'stan-admin: warning: `mirror` entry "typo" matches no channel\n'
+            *shown, rest = send_request(ClusterAddress(server=nats.url), ReadJetStream())
+            assert shown
+            assert rest.trouble.startswith("not all 41 mirrors and sources fit into one reply")
+
+            check_verify(admin, hub.url)
+
+            request(hub.url, "m.7")  # nothing but the status request makes the idle mirror notice this
+            done = admin("jetstream", "status", "--json")
+            assert done.status == 1
+            assert {row["channel"] for row in json.loads(done.out) if row["trouble"]} >= {"m.6", "m.7"}
+
+            hub.stop()
+            done = admin("jetstream", "status", "--json")
+            assert (done.status, [bool(row["trouble"]) for row in json.loads(done.out)]) == (1, [True] * 41)
+            assert admin("jetstream", "verify", "m.1").status == 1
+
+
+def test_cluster_groups(tmp_path: Path) -> None:
+    """O750, O751: the commands reach every cluster group, and a new leader continues a comparison."""
+
+    def group(name: str) -> ThreeNodes:
+        (tmp_path / name).write_text(
+            f'streaming {{ partitioning: true, store_limits {{ channels {{ "{name}.>": {{}} }} }},'
+            ' jetstream { mirror: ["eu.>", "us.>"] } }'
+        )
+        options = ("-c", str(tmp_path / name), "-cluster_group", name, "-allow_data_requests")
+        return ThreeNodes(["a"], nats=nats, options=options)
+
+    def admin(*words: str) -> Done:
+        return in_process(*words, "--server", nats.url, "--cluster", eu.cluster_id)
+
+    with (
+        NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/js" }}') as nats,
+        group("eu") as eu,
+        group("us") as us,
+    ):
+        for one in (eu, us):
+            one.wait_leader().wait_ready()
+        publish(nats.url, ["eu.a", "us.a"], 5, eu.cluster_id)
+        assert [(row["channel"], row["group"]) for row in wait_mirrored(admin, 2)] == [("eu.a", "eu"), ("us.a", "us")]
+        assert admin("jetstream", "verify", "eu.a", "--json").document["equal"] == 5
+
+        address = ClusterAddress(server=nats.url, cluster_id=eu.cluster_id)
+        start = send_request(address, BeginComparison(channel="us.a"))
+        us.nodes["a"].restart()
+        step = CompareMessages(channel="us.a", id=start.id, offset=0, first=3, last=start.last)
+        assert send_request(address, step) == [("equal", 3, 5)]
+
+        us.nodes["a"].kill()
+        done = admin("jetstream", "status")
+        assert (done.status, "eu.a" in done.out) == (1, True)
+        assert 'stan-admin: cluster group "us" does not respond' in done.err
+        assert admin("jetstream", "status", "--groups", "eu").status == 0

@@ -1,0 +1,102 @@
+"""The comparison of a channel's messages with those of its stream."""
+
+from dataclasses import replace
+
+import pytest
+
+from server.extensions.jetstream.comparison import Range, StreamState, compare, complete
+from server.protocol.stan_pb2 import MsgProto
+
+SECOND = 1_000_000_000
+
+
+def stored(seq: int, data: bytes = b"data") -> bytes:
+    return MsgProto(sequence=seq, data=data, timestamp=seq * SECOND).SerializeToString()
+
+
+def headers(seq: int, timestamp: int | None = None) -> bytes:
+    return b"NATS/1.0\r\nStan-Sequence: %d\r\nStan-Timestamp: %d\r\n\r\n" % (seq, timestamp or seq * SECOND)
+
+
+@pytest.mark.parametrize(
+    ("block", "payload", "in_both", "in_stream_only"),
+    [
+        (headers(5), b"data", "equal", "stream_only"),
+        (headers(5), b"Data", "payload", "stream_only"),
+        (headers(5), b"", "payload", "stream_only"),
+        (headers(5, 50 * SECOND), b"data", "timestamp", "stream_only"),
+        (headers(55, 5 * SECOND), b"data", "misplaced", "misplaced"),
+        (b"NATS/1.0\r\nStan-Sequence: 5\r\nStan-Lost: true\r\n\r\n", b"", "placeholder", "placeholder"),
+        (headers(5)[:-2] + b"Stan-Reply: Stan-Lost: true\r\n\r\n", b"data", "equal", "stream_only"),
+        (b"NATS/1.0\r\nStan-Sequence: 5\r\n\r\n", b"data", "equal", "stream_only"),
+        (b"", b"data", "foreign", "foreign"),
+        (b"", b"other", "foreign", "foreign"),
+        (b"NATS/1.0\r\nOther: 1\r\n\r\n", b"other", "foreign", "foreign"),
+    ],
+)
+def test_one_message(block: bytes, payload: bytes, in_both: str, in_stream_only: str) -> None:
+    """O751."""
+    assert compare([(5, block, payload)], 5, [stored(5)]) == [(in_both, 5, 5)]
+    assert compare([(5, block, payload)], 6, [stored(6)]) == [(in_stream_only, 5, 5)]
+
+
+def test_reply_that_is_not_text() -> None:
+    message = MsgProto(sequence=5, reply="??", data=b"data", timestamp=5 * SECOND).SerializeToString()
+    assert compare([(5, headers(5), b"data")], 5, [message.replace(b"??", b"\xff\xfe")]) == [("equal", 5, 5)]
+
+
+def test_adjacent_messages_form_ranges() -> None:
+    copies = [(seq, headers(seq), b"x" if seq in (7, 8) else b"data") for seq in (1, 2, 3, 4, 6, 7, 8, 9)]
+    assert compare(copies, 3, [stored(seq) for seq in range(3, 10)]) == [
+        ("stream_only", 1, 2), ("equal", 3, 4), ("equal", 6, 6), ("payload", 7, 8), ("equal", 9, 9),
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("found", "channel_first", "stream", "is_limited", "gaps"),
+    [
+        ([(1, 10)], 1, (1, 10), False, []),
+        ([(1, 5)], 1, (1, 5), False, [("not_copied", 6, 10)]),
+        ([], 1, (1, 0), False, [("not_copied", 1, 10)]),
+        ([(1, 3), (6, 9)], 1, (1, 10), True, [("missing", 4, 5), ("missing", 10, 10)]),
+        ([(1, 3), (6, 10)], 8, (1, 10), True, [("missing", 4, 5)]),
+        ([(4, 10)], 1, (4, 10), True, [("channel_only", 1, 3)]),
+        ([(4, 10)], 1, (4, 10), False, [("purged", 1, 3)]),
+        ([], 1, (11, 10), False, [("purged", 1, 10)]),
+        ([], 1, (6, 5), False, [("purged", 1, 5), ("not_copied", 6, 10)]),
+        ([(1, 2), (8, 10)], 5, (8, 99), True, [("removed", 3, 4), ("channel_only", 5, 7)]),
+        ([(4, 10)], 6, (4, 10), False, [("removed", 1, 3)]),
+    ],
+)
+def test_gaps(found, channel_first, stream, is_limited, gaps) -> None:
+    """O751: every sequence of the range gets exactly one finding."""
+    equal = [Range("equal", *one) for one in found]
+    ranges = complete(equal, 1, 10, channel_first=channel_first, stream=StreamState(*stream), is_limited=is_limited)
+    assert ranges == sorted([*equal, *gaps], key=lambda one: one[1])
+
+
+@pytest.mark.parametrize(
+    ("limits", "is_explained"),
+    [
+        ({}, False),
+        ({"max_messages": 10}, True),
+        ({"max_messages": 11}, False),
+        ({"max_bytes": 104_000}, True),
+        ({"max_bytes": 110_000}, False),
+        ({"max_bytes": -1}, False),
+        ({"max_age_ns": 60 * SECOND}, True),
+        ({"max_age_ns": 70 * SECOND}, False),
+    ],
+)
+def test_limits_explain_the_start_of_a_stream(limits, is_explained) -> None:
+    """O751: the message before the stream's first has 5,000 bytes, and is a minute old."""
+    stream = replace(StreamState(first=6, last=15, messages=10, size=100_000), **limits)
+    assert stream.limits_exclude(stored(5, bytes(5000)), 65 * SECOND) == is_explained
+
+
+def test_state_is_in_channel_sequences() -> None:
+    config = {"max_msgs": -1, "max_msgs_per_subject": 7, "max_bytes": -1, "max_age": 0}
+    full = {"first_seq": 3, "last_seq": 9, "messages": 7, "bytes": 70}
+    assert StreamState.parse({"config": config, "state": full}, 4) == StreamState(-1, 5, 7, 70, 7, -1, 0)
+    new = StreamState.parse({"config": config, "state": dict.fromkeys(full, 0)}, 0)
+    assert (new.first, new.last) == (1, 0)

@@ -1,0 +1,104 @@
+"""The status requests, with mirrors whose checks the test controls."""
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import dataclass
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from server.config.jetstream import JetStreamOptions
+from server.extensions.data_api.service import DataApi
+from server.extensions.jetstream.commands import handlers
+from server.extensions.jetstream.reports import (
+    CHECK_TIMEOUT_S,
+    CHECKING_MAX,
+    NOT_CONNECTED,
+    PAGE_MAX,
+    TIMED_OUT,
+)
+from server.extensions.jetstream.status import CopyStatus
+from tests.support import leader_harness
+from tests.support.data_requests import answers, ask, send
+from tests.support.leader_harness import leading
+
+VERB = "read.jetstream.status"
+
+
+@dataclass
+class FakeMirror:
+    """A mirror whose lag becomes known when it is checked."""
+
+    name: str
+    hangs: bool = False
+    lag: int = 0
+
+    def copy_status(self) -> CopyStatus:
+        return CopyStatus(self.name, self.name, "to", 0, self.lag, "")
+
+    async def refresh(self) -> None:
+        if self.hangs:
+            await asyncio.Event().wait()
+        self.lag = 5
+
+
+@pytest.fixture
+def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    """A `leader` with the mirrors `copies` and a `connection` to JetStream. It replies once `started` is set."""
+    bridge: Any = SimpleNamespace(copies=[], connection=SimpleNamespace(is_connected=True), started=asyncio.Event())
+    bridge.started.set()
+
+    def build(port: Any) -> list[DataApi]:
+        jetstream: Any = SimpleNamespace(link=bridge)
+        mirrors: Any = SimpleNamespace(
+            complete=bridge.started.wait, mirrors_and_sources=lambda: bridge.copies, mirror_of=None
+        )
+        other: Any = SimpleNamespace(data_handlers=lambda: handlers(port, jetstream, mirrors))
+        return [DataApi(port, [other])]
+
+    monkeypatch.setattr(leader_harness, "build_extensions", build)
+    with leading(jetstream=JetStreamOptions(mirror=("m.*", "m.0001", "z.>"))) as bridge.leader:
+        yield bridge
+
+
+def test_pages(bridge: Any) -> None:
+    """O750: the pages cover every mirror once, after its check, and the entries that match none."""
+    names = [f"m.{number:04}" for number in range(PAGE_MAX + 2)]
+    bridge.copies += map(FakeMirror, reversed(names))
+    first = ask(bridge.leader, VERB)
+    second = ask(bridge.leader, VERB, after=first["copies"][-1]["channel"])
+    assert [(page["is_cut"], page["unmatched"]) for page in (first, second)] == [(True, []), (False, ["z.>"])]
+    assert [(row["channel"], row["lag"]) for row in first["copies"] + second["copies"]] == [(one, 5) for one in names]
+    assert len(ask(bridge.leader, "read.jetstream")) == len(names)
+
+
+@pytest.mark.parametrize("hanging", [1, CHECKING_MAX])
+def test_a_mirror_that_is_not_checked_in_time_is_not_clean(bridge: Any, hanging: int) -> None:
+    """O750: a few such mirrors do not keep the others from being checked."""
+    bridge.copies += (FakeMirror(f"m.{number:04}", hangs=number < hanging) for number in range(20))
+    send(bridge.leader, VERB)
+    assert answers(bridge.leader) == []
+    bridge.leader.loop.move(CHECK_TIMEOUT_S)
+    (answer,) = answers(bridge.leader)
+    troubles = [row["trouble"] for row in answer["result"]["copies"]]
+    assert troubles == ([TIMED_OUT] + [""] * 19 if hanging == 1 else [TIMED_OUT] * 20)
+    assert answer["result"]["is_stalled"] == (hanging == CHECKING_MAX)
+
+
+def test_no_waiting_without_a_check(bridge: Any) -> None:
+    """O750."""
+    bridge.copies.append(FakeMirror("m.1", hangs=True))
+    assert [row["trouble"] for row in ask(bridge.leader, VERB, check=False)["copies"]] == [TIMED_OUT]
+    bridge.connection.is_connected = False
+    assert [row["trouble"] for row in ask(bridge.leader, "read.jetstream")] == [NOT_CONNECTED]
+
+
+def test_a_new_leader_reports_only_when_it_has_all_mirrors(bridge: Any) -> None:
+    """O750."""
+    bridge.started.clear()
+    send(bridge.leader, VERB)
+    bridge.copies.append(FakeMirror("m.1"))
+    bridge.leader.loop.call_soon(bridge.started.set)
+    bridge.leader.loop.run()
+    assert [len(answer["result"]["copies"]) for answer in answers(bridge.leader)] == [1]
