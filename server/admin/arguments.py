@@ -44,6 +44,7 @@ _NUMBERS: Final = {
 _FORMS: Final = {
     "CHANNEL": "a channel name",
     "DURABLE": "a durable name",
+    "[DURABLE]": "a durable name",
     "DURATION": "a duration such as 30d",
     "FROM": "a channel name",
     "GROUP": "a group name",

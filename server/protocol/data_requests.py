@@ -6,7 +6,7 @@ Times are in Unix nanoseconds. With partitioning, only the server that has a req
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Literal, get_args
 
-from pydantic import ConfigDict, Strict, StrictInt
+from pydantic import ConfigDict, Field, Strict, StrictInt
 
 from server.protocol.data_api import INTEGER_MAX, Flag, Number, Reply, Request, Text, allowed
 
@@ -442,17 +442,62 @@ class CompareMessages(Request[list[Annotated[tuple[str, int, int], Strict(False)
 
 
 class ConsumerInfo(Reply):
-    """A JetStream consumer, and the sequence at which it resumes."""
+    """A JetStream consumer, and the stream sequence at which it resumes."""
 
     consumer: str
     stream: str
     next: int
+    existed: bool = False
+    """Whether an earlier move of the same durable created the consumer, which is then left unchanged."""
+    missing: int = 0
+    """The number of unacknowledged messages that the channel has, but that the stream's limits have removed."""
 
 
-class MoveDurable(Request[ConsumerInfo]):
+class ConsumerPlan(ConsumerInfo):
+    """The consumer that a move would create or accept, with its JetStream settings."""
+
+    unique_name: str
+    """The name that the consumer gets if another durable's consumer has the usual one."""
+    pending: int
+    """The number of messages that were delivered but not acknowledged."""
+    ack_wait_ns: int
+    max_ack_pending: int
+    max_deliver: int
+    """-1 means unlimited."""
+    backoff_ns: list[int]
+    deliver_subject: str = ""
+    """Empty for a pull consumer."""
+    deliver_group: str = ""
+    notes: list[str]
+    """The ways in which the consumer behaves differently from the durable."""
+
+
+PendingLimit = Annotated[int, Field(ge=1, le=2**31 - 1), allowed(f"1 to {2**31 - 1}")]
+
+
+class PlanDurableMove(Request[ConsumerPlan]):
+    """Previews MoveDurable, which describes the fields."""
+
+    verb = "read.jetstream.move"
+    channel: Text
+    id: Number
+    consumer: Text | None = None
+    deliver_subject: Text | None = None
+    max_ack_pending: PendingLimit | None = None
+
+
+class MoveDurable(Request[ConsumerInfo | None]):
     """Replaces an offline durable with a JetStream consumer at the same position. With `keep`, the durable stays."""
 
     verb = "change.jetstream.move"
+    is_idempotent = True
     channel: Text
     id: Number
     keep: Flag = False
+    consumer: Text | None = None
+    """The name of the consumer, instead of one derived from the durable's."""
+    deliver_subject: Text | None = None
+    """The subject of a push consumer, in which `{consumer}` stands for its name. The default is a pull consumer."""
+    max_ack_pending: PendingLimit | None = None
+    poll: Flag = False
+    """Whether a long move is answered with null after a few seconds. Repeating the request waits for it again."""

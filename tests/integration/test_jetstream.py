@@ -13,10 +13,9 @@ from pathlib import Path
 import pytest
 
 from server.extensions.jetstream.api import JetStream, JetStreamError
-from server.extensions.jetstream.reading import read_stream, sequence_of
+from server.extensions.jetstream.reading import read_stream
 from server.nats.dial import Security
-from server.nats.link import Link, new_inbox
-from server.nats.reader import Received
+from server.nats.link import Link
 from tests.support.client_builds import ClientProgram, ToolMissingError, c_client, example, jetstream_example
 from tests.support.client_worker import ClientWorker
 from tests.support.log_reader import LogReader
@@ -99,45 +98,12 @@ def admin(server: ServerProcess, *words: str, status: int = 0) -> str:
     return done.stdout or done.stderr
 
 
-async def fetch(url: str, consumer: str, count: int) -> list[int]:
-    """The next sequences of a consumer, in their order."""
-    async with jetstream_at(url) as jetstream:
-        arrived: asyncio.Queue[Received] = asyncio.Queue()
-        inbox = new_inbox()
-        jetstream.link.listen_to_reads(inbox, arrived.put_nowait)
-        jetstream.link.publish(f"$JS.API.CONSUMER.MSG.NEXT.{consumer}", b'{"batch":%d}' % count, inbox)
-        found: list[int] = []
-        async with asyncio.timeout(30):
-            while len(found) < count:
-                found += [sequence_of(one) for one in (await arrived.get()).replies]
-        return found
-
-
-def test_durable_goes_along(server: ServerProcess) -> None:
-    """Only unacknowledged messages are delivered again.
-
-    The durable is removed from this server, and the stream matches the channel.
-    """
+def test_status_and_metrics(server: ServerProcess) -> None:
     with server, ClientWorker(c_client(), "app") as client:
         client.connect(server.url, "app")
-        for number in range(1, 7):
+        for number in range(1, 8):
             client.publish("orders.eu", f"m{number}")
-        client.subscribe("worker", "orders.eu", "first", max_in_flight=4, durable="d", manual=True)
-        client.wait_messages("worker", 4)
-        for seq in (1, 3):
-            client.call("acked", "ack", "worker", seq)
-        client.wait_messages("worker", 6)
-        assert 'durable "d" is online: used by "app"' in admin(
-            server, "move-durable", "orders.eu", "d", "--yes", status=1
-        )
-        client.call("subscription_closed", "close_subscription", "worker")
-        planned = json.loads(admin(server, "move-durable", "orders.eu", "d", "--dry-run"))
-        moved = json.loads(admin(server, "move-durable", "orders.eu", "d", "--yes"))
-        assert (planned["dry_run"], planned["stream"]) == (True, moved["stream"])
-        assert moved == {"consumer": "d", "stream": "orders-eu", "next": 2}
-        client.publish("orders.eu", "m7")
-        assert sorted(asyncio.run(fetch(server.url, "orders-eu.d", 4))) == [2, 4, 5, 6]  # as many as before
-        assert 'has no durable "d"' in admin(server, "move-durable", "orders.eu", "d", "--yes", status=1)
+        asyncio.run(stream_of(server.url, "orders-eu", 7))
         found = json.loads(admin(server, "verify", "orders.eu"))
         assert (found["channel"], found["equal"], found["differences"]) == ("orders.eu", 7, [])
         (mirror,) = json.loads(admin(server, "status"))
@@ -146,30 +112,6 @@ def test_durable_goes_along(server: ServerProcess) -> None:
         metrics = fetch_page(f"{server.monitoring_url}/metrics").text
         assert f"stan_jetstream_lag_messages{labels} 0\n" in metrics
         assert f"stan_jetstream_up{labels} 1\n" in metrics
-
-
-def test_queue_group_goes_along(server: ServerProcess) -> None:
-    """An offline durable queue group is moved like a durable. With --keep it also stays on this server."""
-    with server, ClientWorker(c_client(), "app") as client:
-        client.connect(server.url, "app")
-        for number in range(1, 4):
-            client.publish("bills", f"m{number}")
-        client.subscribe("worker", "bills", "first", durable="d", group="g", manual=True)
-        client.wait_messages("worker", 3)
-        client.call("acked", "ack", "worker", 2)
-        client.call("subscription_closed", "close_subscription", "worker")
-        for words in (["--keep"], ["--yes"]):
-            moved = json.loads(admin(server, "move-durable", "bills", "d:g", *words))
-            assert moved == {"consumer": "d-g", "stream": "bills", "next": 1}
-            assert sorted(asyncio.run(fetch(server.url, "bills.d-g", 2))) == [1, 3]
-            asyncio.run(delete(server.url, "bills.d-g"))
-        assert 'has no durable "d:g"' in admin(server, "move-durable", "bills", "d:g", "--yes", status=1)
-
-
-async def delete(url: str, consumer: str) -> None:
-    """Remove a consumer."""
-    async with jetstream_at(url) as jetstream:
-        await jetstream.request(f"CONSUMER.DELETE.{consumer}")
 
 
 @pytest.mark.parametrize("language", ["node", "python", "go"])

@@ -20,6 +20,7 @@ from server.protocol.data_requests import (
     MoveChannel,
     MoveDurable,
     MoveStatus,
+    PlanDurableMove,
     ReadCopies,
     ReadJetStream,
     ReadLeader,
@@ -53,6 +54,7 @@ UNAVAILABLE: Final[dict[type[Request[Any]], str]] = {
     ReadCopies: _NO_JETSTREAM,
     BeginComparison: _NO_JETSTREAM,
     CompareMessages: _NO_JETSTREAM,
+    PlanDurableMove: _NO_JETSTREAM,
     MoveDurable: _NO_JETSTREAM,
 }
 """The refusal of each request that another extension handles, for a server that does not run that extension."""

@@ -1,109 +1,234 @@
-"""Creates a JetStream consumer that continues where a durable subscription stopped.
+"""Creates a JetStream consumer for which given messages are already acknowledged (O742).
 
-The subscription's channel must be mirrored to the consumer's stream.
-
-The consumer redelivers the durable's unacknowledged messages and does not repeat the acknowledged ones.
+JetStream cannot import acks. If a durable has acknowledged messages out of order, its consumer is therefore *prepared*:
+the server receives the messages up to the last acknowledged one, acknowledges those that the durable did, and hands the
+others back. Until that is confirmed, the metadata marks the consumer as unfinished, and nothing is redelivered.
 """
 
 import asyncio
-from collections.abc import Collection
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
 
+from server.config.units import quote
 from server.extensions.jetstream.api import REQUEST_TIMEOUT_S, JetStream, JetStreamError
-from server.extensions.jetstream.reading import sequence_of
+from server.extensions.jetstream.consumer_plans import STATE, Position
+from server.extensions.jetstream.reading import consumer_sequence_of, sequence_of
 from server.nats.link import new_inbox
 from server.nats.reader import Received
+from server.protocol.tokens import new_token
+from store.entries.ranges import Ranges
 
-FETCH_MAX: Final = 500
-"""Maximum number of messages in one pull request to JetStream."""
+Config = dict[str, Any]
+"""A consumer's configuration, with the keys of the JetStream API."""
+
+BATCH_MAX: Final = 500
+"""Maximum number of messages that a preparation receives or acknowledges at once."""
+
+PREPARING_ACK_WAIT_NS: Final = 365 * 24 * 3600 * 1_000_000_000
+
+POLL_INTERVAL_S: Final = 0.02
+"""Interval at which a preparation checks whether JetStream has noticed the end of its subscription, in seconds."""
+
+CONSUMER_NOT_FOUND: Final = 10014
+MAX_ACK_PENDING_EXCEEDS_LIMIT: Final = 10121
+
+_DISTURBED: Final = (
+    "its messages were lost in transit or taken by another client before it was finished:"
+    " stop any application that uses it, and run the command again"
+)
 
 
-@dataclass(frozen=True, slots=True)
-class Progress:
-    """A durable subscription's position in its channel.
+async def list_consumers(jetstream: JetStream, stream: str) -> dict[str, dict[str, Any]]:
+    """Return JetStream's description of each consumer of `stream`, by name. Raises JetStreamError."""
+    found: dict[str, dict[str, Any]] = {}
+    offset = 0
+    while True:
+        page = await jetstream.request(f"CONSUMER.LIST.{stream}", offset=offset)
+        consumers = page["consumers"] or ()
+        for name in page.get("missing", ()):  # its server is down, or it has just been deleted
+            try:
+                found[name] = await _describe(jetstream, stream, name)
+            except JetStreamError as error:
+                if error.code != CONSUMER_NOT_FOUND:
+                    raise JetStreamError(f"cannot read consumer {quote(name)}: {error}", error.code) from error
+        found |= {one["name"]: one for one in consumers}
+        offset += page["limit"]
+        if offset >= page["total"]:
+            return found
 
-    All messages up to `floor` are acknowledged, and none after `last` has been sent.
+
+async def _describe(jetstream: JetStream, stream: str, name: str) -> Any:
+    return await jetstream.request(f"CONSUMER.INFO.{stream}.{name}")
+
+
+async def create_consumer(jetstream: JetStream, stream: str, config: Config, position: Position) -> None:
+    """Create a consumer with `config` that delivers what is unacknowledged at `position`. Raises JetStreamError.
+
+    The stream must have reached `position.last_acked`. JetStream refuses the creation if the name is taken.
     """
-
-    floor: int
-    last: int
-    pending: Collection[int]
-    """The sequences that were sent to the durable but not acknowledged."""
-    ack_wait_s: int
-    max_in_flight: int
-
-
-async def create_consumer(jetstream: JetStream, stream: str, name: str, progress: Progress) -> None:
-    """Create the durable consumer `name` on `stream` with the given progress.
-
-    The stream must contain every message up to `progress.last`. Raises JetStreamError. If a step after the creation
-    fails, the consumer is deleted.
-    """
-    sent = progress.last - progress.floor
-    config = {
-        "durable_name": name,
-        "deliver_policy": "by_start_sequence",
-        "opt_start_seq": progress.floor + 1,
-        "ack_policy": "explicit",
-        "ack_wait": progress.ack_wait_s * 1_000_000_000,
-        "max_ack_pending": max(progress.max_in_flight, sent),  # a lower limit would stall `_acknowledge`
-    }
-    await jetstream.request(f"CONSUMER.CREATE.{stream}.{name}", stream_name=stream, config=config, action="create")
     try:
-        if sent > len(progress.pending):
-            await _acknowledge(jetstream, f"{stream}.{name}", progress)
-        if sent > progress.max_in_flight:
-            config["max_ack_pending"] = progress.max_in_flight
-            await jetstream.request(
-                f"CONSUMER.CREATE.{stream}.{name}", stream_name=stream, config=config, action="update"
-            )
-    except BaseException:
-        await jetstream.request(f"CONSUMER.DELETE.{stream}.{name}")
-        raise
+        if position.acked:
+            await _Preparation(jetstream, stream, config, position).run()
+        else:
+            await _put(jetstream, stream, config, "create")
+    except JetStreamError as error:
+        is_limited = error.code == MAX_ACK_PENDING_EXCEEDS_LIMIT
+        advice = ": raise that limit, or pass a lower --max-ack-pending" if is_limited else ""
+        text = f"cannot create consumer {quote(config['durable_name'])}: {error}{advice}"
+        raise JetStreamError(text, error.code) from error
 
 
-async def _acknowledge(jetstream: JetStream, consumer: str, progress: Progress) -> None:
-    """Copy the durable's ack state to the new JetStream consumer.
+async def _put(jetstream: JetStream, stream: str, config: Config, action: str) -> Any:
+    verb = f"CONSUMER.CREATE.{stream}.{config['durable_name']}"
+    return await jetstream.request(verb, stream_name=stream, config=config, action=action)
 
-    This pulls every message that the durable was sent, acks those that it acknowledged, and naks the rest.
+
+class _Preparation:
+    """One attempt to create a consumer and copy a durable's acks to it.
+
+    A pull consumer cannot become a push consumer, so the latter is prepared with a private deliver subject. Its
+    `max_ack_pending` then determines how many messages arrive.
     """
-    link, inbox = jetstream.link, new_inbox()
-    arrived: asyncio.Queue[Received] = asyncio.Queue()
-    sid = link.listen_to_reads(inbox, arrived.put_nowait)
-    to_redeliver: list[bytes] = []
-    left = progress.last - progress.floor
-    try:
-        while left > 0:
-            expected = min(left, FETCH_MAX)
-            link.publish(
-                jetstream.subject(f"CONSUMER.MSG.NEXT.{consumer}"),
-                b'{"batch":%d,"expires":5000000000}' % expected,
-                inbox,
-            )
-            while expected > 0:
-                try:
-                    async with asyncio.timeout(REQUEST_TIMEOUT_S + 1):
-                        received = await arrived.get()
-                except TimeoutError as error:
-                    raise JetStreamError(
-                        f"timed out waiting for {left} messages from the new JetStream consumer "
-                        "while copying the durable subscription's acks to it"
-                    ) from error
-                for reply in received.replies:
-                    if not reply:
-                        continue
-                    seq = sequence_of(reply)
-                    expected -= 1
-                    left -= 1
-                    if seq in progress.pending:
-                        to_redeliver.append(reply)
-                    elif seq <= progress.last:
-                        link.publish(reply, b"+ACK")
-                    if seq >= progress.last:  # messages removed by limits never arrive
-                        expected = left = 0
-        for reply in to_redeliver:  # nak last, or the pulls above would receive these messages again
-            link.publish(reply, b"-NAK")
-        await link.connection.barrier()
-    finally:
-        link.unsubscribe(sid)
+
+    def __init__(self, jetstream: JetStream, stream: str, config: Config, position: Position) -> None:
+        self._jetstream, self._stream, self._final, self._position = jetstream, stream, config, position
+        self._name: str = config["durable_name"]
+        self._is_push = "deliver_subject" in config
+        self._inbox = new_inbox()
+        self._state = f"preparing {new_token()}"
+        self._config: Config = config | {
+            "metadata": config["metadata"] | {STATE: self._state},
+            "ack_wait": PREPARING_ACK_WAIT_NS,
+            "max_deliver": -1,
+            "backoff": None,
+            "max_ack_pending": 1,
+            "headers_only": True,
+            # Client libraries set an expiry on their pulls, so this refuses an application that starts too early.
+            **({"deliver_subject": self._inbox, "deliver_group": ""} if self._is_push else {"max_expires": 1_000_000}),
+        }
+        self._batch = BATCH_MAX
+        self._arrived: asyncio.Queue[bytes] = asyncio.Queue()
+        """The ack subject of each delivery, or b"" for a status, which ends a pull."""
+        self._delivered = 0
+        self._held: list[bytes] = []
+        """The ack subjects of the delivered messages that the durable has not acknowledged."""
+
+    async def run(self) -> None:
+        try:
+            await self._copy_acks()
+            await self._hand_back()
+            await _put(self._jetstream, self._stream, self._final, "update")
+        except JetStreamError:
+            with suppress(JetStreamError):  # the next move deletes it, as it does after a crash
+                found = await _describe(self._jetstream, self._stream, self._name)
+                if found["config"].get("metadata", {}).get(STATE) == self._state:
+                    await self._jetstream.request(f"CONSUMER.DELETE.{self._stream}.{self._name}")
+            raise
+
+    async def _copy_acks(self) -> None:
+        link, acked, last = self._jetstream.link, Ranges(self._position.acked), self._position.last_acked
+        sid = link.listen_to_reads(self._inbox, self._on_read)
+        try:
+            created = await _put(self._jetstream, self._stream, self._config, "create")
+            self._batch = min(self._batch, created["config"].get("max_batch") or BATCH_MAX)
+            seq = self._position.first - 1
+            while seq < last:
+                replies = await self._receive(last - seq)
+                if not replies:
+                    await self._check_removed(seq + 1, last)
+                    return
+                seq = sequence_of(replies[-1])
+                self._held += [one for one in replies if sequence_of(one) not in acked]
+                if self._is_push:  # otherwise each ack would release another message
+                    await self._update(max_ack_pending=1)
+                await self._reply([one for one in replies if sequence_of(one) in acked], b"+ACK")
+        finally:
+            link.unsubscribe(sid)
+
+    def _on_read(self, received: Received) -> None:
+        for index in range(len(received.payloads)):
+            self._arrived.put_nowait(received.replies[index] if index < len(received.replies) else b"")
+
+    async def _receive(self, wanted: int) -> list[bytes]:
+        """Return the ack subjects of the next messages: at most `wanted`, and none if no more arrive."""
+        count = await self._allow(wanted)
+        if not self._is_push:
+            subject = self._jetstream.subject(f"CONSUMER.MSG.NEXT.{self._stream}.{self._name}")
+            self._jetstream.link.publish(subject, b'{"batch":%d,"no_wait":true}' % count, self._inbox)
+        replies: list[bytes] = []
+        while len(replies) < count and (reply := await _next(self._arrived)):
+            self._delivered += 1
+            if consumer_sequence_of(reply) != self._delivered:
+                raise JetStreamError(_DISTURBED)
+            replies.append(reply)
+        return replies
+
+    async def _allow(self, wanted: int) -> int:
+        """Raise `max_ack_pending` for up to `wanted` more messages, and return how many JetStream's limits allow."""
+        while True:
+            count = min(wanted, self._batch)
+            try:
+                await self._update(max_ack_pending=len(self._held) + count)
+            except JetStreamError as error:
+                if error.code != MAX_ACK_PENDING_EXCEEDS_LIMIT or count == 1:
+                    raise
+                self._batch = count // 2
+            else:
+                return count
+
+    async def _update(self, **changes: object) -> None:
+        if (config := self._config | changes) != self._config:
+            await _put(self._jetstream, self._stream, config, "update")
+            self._config = config
+
+    async def _reply(self, subjects: Sequence[bytes], verdict: bytes) -> None:
+        """Send an ack or a nak to each of `subjects`, and wait until JetStream has confirmed them all."""
+        link, inbox, confirmed = self._jetstream.link, new_inbox(), asyncio.Queue[bytes]()
+        sid = link.listen(inbox, lambda _payload, _reply: confirmed.put_nowait(verdict))
+        try:
+            for start in range(0, len(subjects), BATCH_MAX):
+                batch = subjects[start : start + BATCH_MAX]
+                for subject in batch:
+                    link.publish(subject, verdict, inbox)
+                for _ in batch:
+                    if not await _next(confirmed):
+                        raise JetStreamError("JetStream did not confirm the acks")
+        finally:
+            link.unsubscribe(sid)
+
+    async def _check_removed(self, first: int, last: int) -> None:
+        """Raise JetStreamError unless the messages `first` to `last` did not arrive because the stream lacks them."""
+        found = await _describe(self._jetstream, self._stream, self._name)
+        state = (await self._jetstream.request(f"STREAM.INFO.{self._stream}"))["state"]
+        is_drained = not found["num_pending"] and found["delivered"]["consumer_seq"] == self._delivered
+        holes = last + 1 - max(first, state["first_seq"])
+        if holes > 0 and not (is_drained and state["last_seq"] >= last and state.get("num_deleted", 0) >= holes):
+            raise JetStreamError(f"JetStream did not deliver the messages {first} to {last}")
+
+    async def _hand_back(self) -> None:
+        """Make the held messages available to the application at once, with their payloads."""
+        # JetStream watches for subscribers in the deliver group that is set before the deliver subject changes.
+        await self._update(headers_only=False, deliver_group=self._final.get("deliver_group", ""))
+        found = await _describe(self._jetstream, self._stream, self._name)
+        if not self._is_push:
+            if found["delivered"]["consumer_seq"] > self._delivered:
+                raise JetStreamError(_DISTURBED)
+            await self._reply(self._held, b"-NAK")
+            return
+        # A new deliver subject makes JetStream redeliver, but is refused while the old one has a subscriber.
+        for _ in range(int(REQUEST_TIMEOUT_S / POLL_INTERVAL_S)):
+            if not found.get("push_bound"):
+                return
+            await asyncio.sleep(POLL_INTERVAL_S)
+            found = await _describe(self._jetstream, self._stream, self._name)
+        raise JetStreamError(_DISTURBED)
+
+
+async def _next(queue: asyncio.Queue[bytes]) -> bytes:
+    """Return the next item of `queue`, or b"" if none arrives in time."""
+    if queue.empty():
+        with suppress(TimeoutError):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                return await queue.get()
+    return b"" if queue.empty() else queue.get_nowait()

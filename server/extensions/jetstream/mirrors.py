@@ -110,9 +110,8 @@ class Mirrors(Extension):
     def data_handlers(self) -> Handlers:
         from server.extensions.jetstream import commands, durable_moves  # noqa: PLC0415  their models slow the start
 
-        return commands.handlers(self._port, self._jetstream, self) | durable_moves.handlers(
-            self._port, self._jetstream, self.mirror_of
-        )
+        moves = durable_moves.DurableMoves(self._port, self._jetstream, self.mirror_of)
+        return commands.handlers(self._port, self._jetstream, self) | moves.handlers()
 
     async def complete(self) -> None:
         """Start the mirrors that are still missing: those of channels without messages, and of a new leader."""

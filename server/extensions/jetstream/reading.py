@@ -69,6 +69,11 @@ def sequence_of(reply: bytes) -> int:
     return int(_numbers_of(reply)[0])
 
 
+def consumer_sequence_of(reply: bytes) -> int:
+    """Return how many deliveries a consumer had made when it sent the message with this reply subject."""
+    return int(_numbers_of(reply)[1])
+
+
 @dataclass(slots=True)
 class Deliveries:
     """Checks what one consumer delivers, and decides when to send it the next pull request. Pure."""

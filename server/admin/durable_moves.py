@@ -1,0 +1,204 @@
+"""Shows the server's plan for moving durables to JetStream, and moves them (`stan-admin jetstream move-durable`)."""
+
+import sys
+from dataclasses import dataclass, replace
+from typing import Any
+
+import typer
+
+from server.admin.confirmation import confirm, counted, finish_dry_run
+from server.admin.connection_options import ClusterAddress
+from server.admin.data_requests import DataLink, run_requests
+from server.admin.durable_commands import describe_durable, find_durable
+from server.admin.output import clean, show_result
+from server.config.units import format_duration, quote
+from server.errors import ServerError
+from server.protocol.data_api import Request, Result, UnknownRequestError
+from server.protocol.data_requests import (
+    ConsumerInfo,
+    ConsumerPlan,
+    DurableInfo,
+    MoveDurable,
+    PlanDurableMove,
+    ReadAllDurables,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The arguments of `move-durable` that apply to each durable. None leaves the choice to the server."""
+
+    channel: str
+    consumer: str | None
+    deliver_subject: str | None
+    max_ack_pending: int | None
+    keep: bool
+
+
+@dataclass(slots=True)
+class _Move:
+    """The move of one durable. It has a `plan` or an `error`, and a `result` once it has succeeded."""
+
+    durable: DurableInfo
+    options: Options
+    plan: ConsumerPlan | None = None
+    result: ConsumerInfo | None = None
+    error: str = ""
+
+    @property
+    def subject(self) -> str:
+        return describe_durable(self.durable, self.options.channel)
+
+    async def prepare(self, data: DataLink) -> ConsumerPlan:
+        """Request the plan. Raises ServerError."""
+        self.plan = await _read(data, PlanDurableMove(**self._fields()))
+        return self.plan
+
+    async def run(self, data: DataLink) -> ConsumerInfo:
+        """Move the durable, however long that takes. Raises ServerError."""
+        # Releases before 0.4.0 refuse the field `poll`, so a retry never reaches a leader for which it is unsafe.
+        request = MoveDurable(**self._fields(), keep=self.options.keep, poll=True)
+        while self.result is None:
+            self.result = await data.request(request)
+        return self.result
+
+    def _fields(self) -> dict[str, Any]:
+        names = ("channel", "consumer", "deliver_subject", "max_ack_pending")
+        return {name: getattr(self.options, name) for name in names} | {"id": self.durable.id}
+
+    def document(self) -> dict[str, Any]:
+        """Return the durable with the error, the result or the plan of its move, for --json."""
+        document = self.durable.document("refused")
+        if self.error:
+            return document | {"error": self.error}
+        if self.result is not None:
+            return document | self.result.document()
+        assert self.plan is not None
+        return document | self.plan.document("unique_name") | {"keep": self.options.keep}
+
+
+def move_one(
+    address: ClusterAddress, options: Options, names: tuple[str, str, str], *, yes: bool, dry_run: bool, as_json: bool
+) -> None:
+    """Move the durable that `names` identifies by its name, client and queue group."""
+
+    async def prepare(data: DataLink) -> tuple[_Move, ConsumerPlan]:
+        move = _Move(await find_durable(data, options.channel, *names), options)
+        return move, await move.prepare(data)
+
+    move, plan = run_requests(address, prepare)
+    _print_notes(plan)
+    if dry_run:
+        finish_dry_run(_effect(move, plan), move.document(), as_json=as_json)
+    confirm(f"{_effect(move, plan)}. Continue?", yes=yes or options.keep)
+    result = run_requests(address, move.run)
+    show_result(result.document(), _outcome(result, plan), as_json=as_json)
+
+
+def move_all(address: ClusterAddress, options: Options, *, yes: bool, dry_run: bool, as_json: bool) -> None:
+    """Move every offline durable of a channel. Exit with status 1 if any durable is, or would be, left out."""
+    moves = run_requests(address, lambda data: _prepare_all(data, options))
+    planned = [(move, move.plan) for move in moves if move.plan is not None]
+    for move in moves:
+        if move.plan is None:
+            _print_error(move)
+            continue
+        _print_notes(move.plan)
+        if (dry_run and not as_json) or not (dry_run or yes or options.keep):
+            print(clean(_effect(move, move.plan)), file=sys.stdout if dry_run else sys.stderr)
+    if planned and not dry_run:
+        confirm(f"Move {counted(len(planned), 'durable')}?", yes=yes or options.keep)
+        run_requests(address, lambda data: _run_all(data, planned, is_quiet=as_json))
+    failed = sum(bool(move.error) for move in moves)
+    total = f"{len(moves) - failed:,} of {counted(len(moves), 'durable')}"
+    text = f"This moves {total}. Dry run: nothing was changed." if dry_run else f"moved {total}"
+    show_result([move.document() | ({"dry_run": True} if dry_run else {}) for move in moves], text, as_json=as_json)
+    if failed:
+        raise typer.Exit(1)
+
+
+async def _prepare_all(data: DataLink, options: Options) -> list[_Move]:
+    """Plan the moves of all durables of the channel, in the order of their IDs. Raises ServerError."""
+    moves: list[_Move] = []
+    is_cut = True
+    while is_cut:
+        page = await _read(data, ReadAllDurables(channel=options.channel, after=moves[-1].durable.id if moves else 0))
+        moves += [_Move(one, options, error=one.refused) for one in page.durables]
+        is_cut = page.is_cut
+    taken: set[str] = set()
+    for move in (one for one in moves if not one.error):
+        try:
+            plan = await move.prepare(data)
+            if plan.consumer in taken:  # the server does not know the names that the earlier moves will take
+                move.options = replace(options, consumer=plan.unique_name)
+                plan = await move.prepare(data)
+            taken.add(plan.consumer)
+        except ServerError as error:
+            move.plan, move.error = None, str(error)
+    return moves
+
+
+async def _run_all(data: DataLink, planned: list[tuple[_Move, ConsumerPlan]], *, is_quiet: bool) -> None:
+    """Run the moves in order, and report each as it ends. A failure does not stop the others."""
+    for move, plan in planned:
+        try:
+            result = await move.run(data)
+        except ServerError as error:
+            move.error = str(error)
+            _print_error(move)
+        else:
+            if not is_quiet:
+                print(clean(f"{move.subject}: {_outcome(result, plan)}"), flush=True)
+
+
+async def _read(data: DataLink, request: Request[Result]) -> Result:
+    try:
+        return await data.request(request)
+    except UnknownRequestError as error:
+        raise ServerError(
+            "the server is older than 0.4.0, and its move-durable can merge or delete consumers: upgrade it first"
+        ) from error
+
+
+def _effect(move: _Move, plan: ConsumerPlan) -> str:
+    """Describe what a move would do."""
+    settings = {
+        "pending": plan.pending,
+        "ack_wait": format_duration(plan.ack_wait_ns),
+        "max_ack_pending": plan.max_ack_pending,
+        "max_deliver": plan.max_deliver if plan.max_deliver > 0 else "unlimited",
+        "backoff": " ".join(map(format_duration, plan.backoff_ns)) or "none",
+    }
+    return (
+        f"Moving {move.subject} {'uses the existing' if plan.existed else 'creates the'}"
+        f" {'push' if plan.deliver_subject else 'pull'} consumer {quote(plan.consumer)} of stream {quote(plan.stream)}"
+        f" at message {plan.next}{_destination(plan)} ({', '.join(f'{key}: {one}' for key, one in settings.items())}),"
+        f" and {'keeps' if move.options.keep else 'removes'} the durable"
+    )
+
+
+def _outcome(result: ConsumerInfo, plan: ConsumerPlan) -> str:
+    """Describe the consumer that has replaced a durable."""
+    text = f"consumer {quote(result.consumer)} of stream {quote(result.stream)} resumes at message {result.next}"
+    text += _destination(plan) if result.consumer == plan.consumer else ""
+    return f"{text} (it already existed, and was not changed)" if result.existed else text
+
+
+def _destination(plan: ConsumerPlan) -> str:
+    queue = f" and its queue group {quote(plan.deliver_group)}" if plan.deliver_group else ""
+    return f", delivering to {quote(plan.deliver_subject)}{queue}" if plan.deliver_subject else ""
+
+
+def _print_notes(plan: ConsumerPlan) -> None:
+    notes = list(plan.notes)
+    if plan.missing:
+        missing = counted(plan.missing, "unacknowledged message")
+        notes.append(
+            f"the stream no longer has {missing} before message {plan.next}, which only the durable can deliver"
+        )
+    for note in notes:
+        print(clean(f"stan-admin: consumer {quote(plan.consumer)}: {note}"), file=sys.stderr)
+
+
+def _print_error(move: _Move) -> None:
+    print(clean(f"stan-admin: cannot move {move.subject}: {move.error}"), file=sys.stderr)

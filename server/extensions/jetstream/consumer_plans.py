@@ -1,0 +1,212 @@
+"""Decides the name and the configuration of the JetStream consumer that replaces a durable (O740 to O743). Pure.
+
+The consumer's metadata records the durable, the position at which it was created, and whether it is finished. That is
+all the state that a move has, so any leader can repeat it.
+"""
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from server.config.channel_limits import EffectiveLimits
+from server.config.units import quote
+from server.errors import RequestError
+from server.extensions.jetstream import names
+from server.protocol.names import is_inbox
+from store.machine.state import Group, Subscription
+
+Metadata = Mapping[str, str]
+
+DURABLE_ID: Final = "stan_durable_id"
+"""The metadata key by which a repeated request finds the consumer after the durable has been removed."""
+
+POSITION: Final = "stan_position"
+STATE: Final = "stan_state"
+FINISHED: Final = "finished"
+
+CONSUMER_MARK: Final = "{consumer}"
+"""The placeholder in a deliver subject that is replaced with the consumer's name."""
+
+# The defaults of the STAN clients, for a queue group whose last member an earlier release did not record.
+DEFAULT_ACK_WAIT_S: Final = 30
+DEFAULT_MAX_IN_FLIGHT: Final = 1024
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """The identity of a durable. Either `client` or `queue_group` is empty."""
+
+    cluster: str
+    channel: str
+    client: str
+    durable: str
+    queue_group: str
+
+    @classmethod
+    def of(cls, cluster: str, channel: str, one: Subscription | Group) -> "Origin":
+        client, queue_group = ("", one.name) if isinstance(one, Group) else (one.client_id, "")
+        return cls(cluster, channel, client, one.durable_name, queue_group)
+
+    @classmethod
+    def read(cls, metadata: Metadata) -> "Origin | None":
+        """Return the durable for which a consumer was created, or None if its metadata names none."""
+        return cls(*(metadata.get(f"stan_{key}", "") for key in cls.__match_args__)) if STATE in metadata else None
+
+    def metadata(self) -> dict[str, str]:
+        return {f"stan_{key}": getattr(self, key) for key in self.__match_args__}
+
+    def consumer_names(self) -> tuple[str, ...]:
+        """Return the names for the durable's consumer, in order of preference. The last is unique to the durable."""
+        name = "-".join(filter(None, (self.durable, self.queue_group)))
+        return names.candidates(name, self.client, self.queue_group)
+
+
+@dataclass(frozen=True, slots=True)
+class Position:
+    """What a durable has acknowledged: every sequence below `first`, and the ranges `acked` above it."""
+
+    first: int
+    acked: tuple[tuple[int, int], ...] = ()
+
+    @classmethod
+    def of(cls, one: Subscription | Group, offset: int) -> "Position":
+        """Return the position of a durable in a stream whose sequences exceed the channel's by `offset`."""
+        if isinstance(one, Group):
+            floor, held = one.holders.floor, one.holders.held()
+            following = [*held, one.holders.last + 1][1:]
+            acked = [(seq + 1, end - 1) for seq, end in zip(held, following, strict=True) if end > seq + 1]
+        else:
+            floor, acked = one.floor, list(one.acked.ranges())
+        return cls(floor + 1 + offset, tuple((first + offset, last + offset) for first, last in acked))
+
+    @property
+    def last_acked(self) -> int:
+        return self.acked[-1][1] if self.acked else self.first - 1
+
+    def fingerprint(self) -> str:
+        """Return a short text that differs for each position."""
+        ranges = b"".join(b"%d-%d," % one for one in self.acked)
+        return f"{self.first}+{hashlib.sha256(ranges).hexdigest()[:16]}" if ranges else str(self.first)
+
+    def starting_at(self, seq: int) -> "Position":
+        """Return this position without the sequences below `seq`."""
+        first = max(self.first, seq)
+        acked = tuple(one for one in self.acked if one[1] >= first)
+        return Position(acked[0][1] + 1, acked[1:]) if acked and acked[0][0] <= first else Position(first, acked)
+
+    def unacked_before(self, seq: int) -> int:
+        """Return the number of unacknowledged sequences below `seq`."""
+        acked = sum(min(last + 1, seq) - first for first, last in self.acked if first < seq)
+        return max(seq - self.first, 0) - acked
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    """The consumer for a durable. If `is_finished`, it already exists and may be in use."""
+
+    name: str
+    is_finished: bool = False
+    leftovers: tuple[str, ...] = ()
+    """The consumers that interrupted moves of the same durable left unfinished. They are deleted."""
+
+
+def choose(origin: Origin, position: Position, wanted: str | None, existing: Mapping[str, Metadata]) -> Choice:
+    """Choose the consumer for a durable, given the name that the operator `wanted` and the stream's consumers.
+
+    Raises RequestError if only the operator can tell which consumer the application should use.
+    """
+    own = [name for name, metadata in existing.items() if Origin.read(metadata) == origin]
+    leftovers = tuple(name for name in own if existing[name][STATE] != FINISHED)
+    finished = [name for name in own if name not in leftovers and wanted in (None, name)]
+    for name in finished:
+        if existing[name].get(POSITION) == position.fingerprint():
+            return Choice(name, is_finished=True, leftovers=leftovers)
+    if finished:
+        raise _conflict(
+            finished[0],
+            "was created for this durable, but the durable's position has changed since, so the consumer would repeat"
+            " or skip messages. To continue from the durable's position, delete the consumer and run the command again,"
+            " or pass --consumer with a new name. To continue from the consumer's, remove the durable with"
+            " `stan-admin durables rm`",
+        )
+    for name in origin.consumer_names() if wanted is None else (wanted,):
+        if name not in existing or name in leftovers:
+            if wanted is not None or "%" not in name:  # NATS 2.10 ignores the acks of such a consumer
+                return Choice(name, leftovers=leftovers)
+        elif Origin.read(existing[name]) is None:
+            raise _conflict(
+                name,
+                "already exists, and does not record a durable: an application or a release before 0.4.0 created it."
+                " If it already replaces this durable, remove the durable with `stan-admin durables rm`. Otherwise"
+                f" pass --consumer with a new name, such as {quote(origin.consumer_names()[-1])}",
+            )
+    raise _conflict(name, "belongs to another durable: pass --consumer with a new name")
+
+
+def _conflict(name: str, problem: str) -> RequestError:
+    return RequestError(f"consumer {quote(name)} {problem}", field="consumer", value=name)
+
+
+def finished_metadata(origin: Origin, durable_id: int, position: Position) -> dict[str, str]:
+    """Return the metadata of a finished consumer that was created for a durable at `position`."""
+    return origin.metadata() | {DURABLE_ID: str(durable_id), POSITION: position.fingerprint(), STATE: FINISHED}
+
+
+def start_settings(name: str, position: Position) -> dict[str, Any]:
+    """Return the settings of a durable consumer that starts at the first unacknowledged message of `position`."""
+    start = {"deliver_policy": "by_start_sequence", "opt_start_seq": position.first}
+    return {"durable_name": name, "ack_policy": "explicit", **start}
+
+
+def delivery_settings(
+    one: Subscription | Group, limits: EffectiveLimits, max_ack_pending: int | None, *, is_prepared: bool
+) -> tuple[dict[str, Any], list[str]]:
+    """Return the consumer settings that correspond to a durable's, and notes on where the two differ.
+
+    `is_prepared` tells whether copying the acks delivers the pending messages once, which JetStream counts.
+    """
+    notes = []
+    last = one.last_member if isinstance(one, Group) else one
+    if max_ack_pending is None:
+        peak = one.peak_in_flight if isinstance(one, Group) else 0
+        max_ack_pending = max(peak, last.max_in_flight) or DEFAULT_MAX_IN_FLIGHT
+        if isinstance(one, Group) and not peak:
+            notes.append(
+                f"max_ack_pending is {max_ack_pending}, because only one queue member is on record."
+                " It limits all workers together: for several, pass --max-ack-pending"
+            )
+    max_deliver = limits.max_deliveries or -1
+    if limits.max_deliveries:
+        if limits.dead_letters:
+            notes.append(
+                f"JetStream has no dead letters: after max_deliver attempts it skips a message, which stays in the"
+                f" stream, and publishes an advisory instead of copying it to {quote(limits.dead_letters)}"
+            )
+        if is_prepared and max_deliver == 1:
+            max_deliver = 2
+            notes.append("max_deliver is 2 instead of 1, because the move uses one attempt of each pending message")
+        elif is_prepared:
+            notes.append("the move uses one of the max_deliver attempts of each pending message")
+    ack_wait_ns = (last.ack_wait_s or DEFAULT_ACK_WAIT_S) * 1_000_000_000
+    settings: dict[str, Any] = {"ack_wait": ack_wait_ns, "max_ack_pending": max_ack_pending, "max_deliver": max_deliver}
+    if limits.redelivery_backoff_ns:
+        # JetStream's list begins with the ack wait, and must not be longer than max_deliver.
+        settings["backoff"] = [ack_wait_ns, *limits.redelivery_backoff_ns][: max_deliver if max_deliver > 0 else None]
+    return settings, notes
+
+
+def push_settings(origin: Origin, name: str, template: str) -> dict[str, str]:
+    """Return the settings that make the consumer `name` a push consumer. Raises RequestError."""
+    subject = template.replace(CONSUMER_MARK, name)
+    if not is_inbox(subject) or subject.startswith(("$", "_STAN.")):
+        raise RequestError(
+            f"deliver subject cannot be {quote(subject)}, allowed: a subject without whitespace, wildcards or empty"
+            " tokens that does not begin with $ or _STAN.",
+            field="deliver_subject",
+            value=subject,
+        )
+    if not origin.queue_group:
+        return {"deliver_subject": subject}
+    queue = origin.queue_group if is_inbox(origin.queue_group) else names.candidates(origin.queue_group)[-1]
+    return {"deliver_subject": subject, "deliver_group": queue}

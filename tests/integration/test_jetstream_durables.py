@@ -1,0 +1,333 @@
+"""`stan-admin jetstream move-durable`, against one server and its JetStream. Each test has its own channel."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Collection, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.extensions.jetstream.consumer_plans import Position, start_settings
+from server.extensions.jetstream.consumers import BATCH_MAX, create_consumer
+from server.extensions.jetstream.reading import sequence_of
+from server.nats.dial import Security
+from server.nats.link import Link
+from server.protocol import stan_pb2 as pb
+from tests.support.admin_process import Done, in_process
+from tests.support.nats_process import NatsProcess
+from tests.support.raw_client import RawClient
+from tests.support.raw_nats import NatsMessage, RawNats
+from tests.support.server_process import ServerProcess
+
+pytestmark = pytest.mark.asyncio
+
+CONFIGURATION = """streaming {
+  allow_data_requests: true
+  jetstream { mirror: ["test.>"] }
+  store_limits { max_bytes: 16MB, channels {
+    test.queue_group: { max_deliveries: 3, dead_letters: dead, redelivery_backoff: ["20m", "30m", "40m"] }
+    test.single_attempt: { max_deliveries: 1 }
+  } }
+}"""
+
+ACK_WAIT_S = 600
+"""The durables' ack wait, which is too long for any message to arrive because it expired."""
+
+DEADLINE_S = 60
+S = 1_000_000_000
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[NatsProcess, ServerProcess]]:
+    directory = tmp_path_factory.mktemp("durables")
+    (directory / "stan.conf").write_text(CONFIGURATION)
+    with (
+        NatsProcess(configuration=f'jetstream {{ store_dir: "{directory}" }}') as nats,
+        ServerProcess(nats_url=nats.url, options=("-c", str(directory / "stan.conf"))) as server,
+    ):
+        yield nats, server
+
+
+@dataclass
+class Scene:
+    """A mirrored channel, with the operator and the applications that use it."""
+
+    url: str
+    channel: str
+    nats: RawNats
+    jetstream: JetStream
+
+    @property
+    def stream(self) -> str:
+        return self.channel.replace(".", "-")
+
+    async def publish(self, count: int) -> None:
+        """Publish messages, and wait until the stream has them."""
+        async with await RawClient.connect(self.url, "publisher") as client:
+            await asyncio.gather(*(client.publish_nowait(self.channel, b"payload") for _ in range(count)))
+            await client.close()
+        async with asyncio.timeout(DEADLINE_S):
+            while True:
+                with suppress(JetStreamError):
+                    if (await self.api("STREAM.INFO"))["state"]["last_seq"] >= count:
+                        return
+                await asyncio.sleep(0.02)
+
+    async def use(self, durable: str, count: int, acked: Collection[int], client_id: str = "app", **more: Any) -> None:
+        """Let a durable receive `count` messages, acknowledge some of them, and go offline."""
+        options = {"start": pb.First, "ack_wait_s": ACK_WAIT_S, "auto_ack": False, "durable_name": durable} | more
+        async with await RawClient.connect(self.url, client_id) as client:
+            subscription = await client.subscribe(self.channel, **options)
+            await subscription.wait_count(count, timeout_s=DEADLINE_S)
+            for seq in acked:
+                subscription.ack(seq)
+            await client.close()
+
+    async def move(self, *words: str) -> Done:
+        return await asyncio.to_thread(
+            in_process, "jetstream", "move-durable", self.channel, *words, "--server", self.url
+        )
+
+    async def moved(self, *words: str) -> Any:
+        return (await self.move(*words, "--yes", "--json")).document
+
+    async def refusal(self, *words: str) -> str:
+        done = await self.move(*words, "--yes")
+        assert done.status == 1, done
+        return done.err
+
+    async def request(self, **fields: object) -> Any:
+        """Send the move request as `stan-admin` of release 0.3.0 does."""
+        payload = json.dumps({"channel": self.channel} | fields).encode()
+        subject = "_STAN.data.test-cluster.change.jetstream.move"
+        return json.loads((await self.nats.request(subject, payload, timeout_s=DEADLINE_S)).data)
+
+    async def api(self, verb: str, consumer: str = "", **fields: object) -> Any:
+        return await self.jetstream.request(f"{verb}.{self.stream}.{consumer}".rstrip("."), **fields)
+
+    async def consumers(self) -> list[str]:
+        return [
+            one["name"] for one in (await self.api("CONSUMER.LIST"))["consumers"] if "durable_name" in one["config"]
+        ]
+
+    async def drain(self, consumer: str) -> list[int]:
+        """Receive and acknowledge everything that a consumer has, as its application does."""
+        found = await self.api("CONSUMER.INFO", consumer)
+        config, count = found["config"], found["num_pending"] + found["num_ack_pending"]
+        inbox, arrived = config.get("deliver_subject") or self.nats.new_inbox(), asyncio.Queue[NatsMessage]()
+        sid = self.nats.subscribe(inbox, arrived.put_nowait, queue=config.get("deliver_group", ""))
+        if count and "deliver_subject" not in config:
+            pull = json.dumps({"batch": count, "expires": DEADLINE_S * S}).encode()
+            self.nats.publish(f"$JS.API.CONSUMER.MSG.NEXT.{self.stream}.{consumer}", pull, reply=inbox)
+        sequences = []
+        async with asyncio.timeout(DEADLINE_S):
+            for _ in range(count):
+                message = await arrived.get()
+                assert message.data == b"payload", message
+                sequences.append(sequence_of(message.reply.encode()))
+                await self.nats.request(message.reply, b"+ACK", timeout_s=DEADLINE_S)
+        self.nats.unsubscribe(sid)
+        return sequences
+
+
+@pytest_asyncio.fixture
+async def scene(servers: tuple[NatsProcess, ServerProcess], request: pytest.FixtureRequest) -> AsyncIterator[Scene]:
+    url = servers[0].url
+    channel = request.node.name.replace("_", ".", 1).replace("[", "-").rstrip("]")
+    link = Link(name="test", servers=(url,), security=Security(), follows_announced=False)
+    await link.connect()
+    try:
+        async with await RawNats.connect(url) as nats:
+            yield Scene(url, channel, nats, JetStream(link))
+    finally:
+        await link.close()
+
+
+async def test_plain(scene: Scene) -> None:
+    """O742, O744: the consumer delivers exactly the unacknowledged messages, at once, and the durable is removed."""
+    await scene.publish(7)
+    await scene.use("d", 4, (1, 3), max_in_flight=4)
+    plan = await scene.moved("d", "--dry-run")
+    expected = {"consumer": "d", "stream": scene.stream, "next": 2}
+    settings = {"ack_wait_ns": ACK_WAIT_S * S, "max_ack_pending": 4, "max_deliver": -1, "backoff_ns": []}
+    assert plan.items() >= (expected | settings | {"dry_run": True, "keep": False, "pending": plan["unacked"]}).items()
+    assert 'creates the pull consumer "d"' in (await scene.move("d", "--dry-run")).out
+    assert await scene.consumers() == []
+    for words, error in (
+        (("--consumer", "a b\r\nPUB x 0"), "consumer cannot be"),
+        (("--consumer", "\udcff"), "consumer cannot be"),
+        (("--deliver-subject", scene.channel), f'but stream "{scene.stream}" has this one'),
+        (("--max-ack-pending", "0"), "max_ack_pending cannot be 0, allowed: 1 to"),
+        (("--all",), "omit DURABLE"),
+    ):
+        assert error in await scene.refusal("d", *words)
+    assert await scene.moved("d") == expected
+    assert await scene.drain("d") == [2, 4, 5, 6, 7]
+    assert 'has no durable "d"' in await scene.refusal("d")
+    assert (await scene.request(id=plan["id"]))["result"] == expected | {"next": 8, "existed": True}
+
+
+async def test_queue_group(scene: Scene) -> None:
+    """O743: four workers, and the channel's redelivery settings, on a push consumer."""
+    options: dict[str, Any] = {"max_in_flight": 1, "ack_wait_s": ACK_WAIT_S, "auto_ack": False}
+    async with await RawClient.connect(scene.url, "app") as client:
+        workers = [
+            await client.subscribe(scene.channel, durable_name="d", queue_group="g", **options) for _ in range(4)
+        ]
+        await scene.publish(4)
+        for worker in workers:
+            await worker.wait_count(1, timeout_s=DEADLINE_S)
+            if worker.sequences == [3]:
+                worker.ack(3)
+        assert 'is online: used by "app"' in await scene.refusal("d:g")
+        for worker in workers:
+            await client.close_subscription(worker)
+        await client.close()
+    done = await scene.move("d:g", "--deliver-subject", "push.{consumer}", "--yes")
+    assert 'delivering to "push.d-g" and its queue group "g"' in done.out, done
+    assert "JetStream has no dead letters" in done.err
+    config = (await scene.api("CONSUMER.INFO", "d-g"))["config"]
+    assert (config["max_ack_pending"], config["max_deliver"]) == (4, 3)
+    assert config["backoff"] == [ACK_WAIT_S * S, 1200 * S, 1800 * S]
+    assert await scene.drain("d-g") == [1, 2, 4]
+
+
+async def test_single_attempt(scene: Scene) -> None:
+    """O743: with max_deliveries 1, a pending message still reaches the application."""
+    await scene.publish(3)
+    await scene.use("d", 3, (2,))
+    await scene.moved("d")
+    assert await scene.drain("d") == [1, 3]
+
+
+async def test_trial(scene: Scene) -> None:
+    """O740: a finished consumer is never changed, and is not accepted once the kept durable has advanced."""
+    await scene.publish(4)
+    await scene.use("d", 4, (1, 3))
+    key = (await scene.moved("d", "--dry-run"))["id"]
+    first, second = await asyncio.gather(scene.request(id=key, keep=True), scene.request(id=key, keep=True, poll=False))
+    assert first["result"]["consumer"] == second["result"]["consumer"] == "d"
+    assert await scene.drain("d") == [2, 4]
+    assert (await scene.moved("d", "--keep"))["existed"]
+    assert "its max_ack_pending is not 7" in await scene.refusal("d", "--max-ack-pending", "7")
+    await scene.use("d", 2, (2,))
+    assert "position has changed" in await scene.refusal("d")
+    assert await scene.moved("d", "--consumer", "again") == {"consumer": "again", "stream": scene.stream, "next": 4}
+    assert (await scene.drain("d"), await scene.drain("again")) == ([], [4])
+
+
+async def test_all(scene: Scene) -> None:
+    """O741, O744: each durable gets its own consumer. One that is online, or whose name is in doubt, is left out."""
+    await scene.publish(3)
+    durables = [
+        ("a.b", "one"),
+        ("a.b", "two"),
+        ("a-b", "one"),
+        ("a b/<c>\r\n", "one"),
+        ("9%", "one"),
+        ("é" * 127, "one"),
+    ]
+    await scene.use("released", 3, ())
+    for durable, client_id in durables:
+        await scene.use(durable, 3, (2,), client_id)
+    foreign = await scene.api(
+        "CONSUMER.CREATE", "released", stream_name=scene.stream, config={"durable_name": "released"}
+    )
+    async with await RawClient.connect(scene.url, "busy") as client:
+        await client.subscribe(scene.channel, durable_name="online")
+        planned = await scene.move("--all", "--dry-run", "--json")
+        done = await scene.move("--all", "--yes", "--json")
+        await client.close()
+    assert (planned.status, done.status) == (1, 1)
+    released, *moved, online = json.loads(done.out)
+    assert "does not record a durable" in released["error"]
+    assert "is online" in online["error"]
+    names = [one["consumer"] for one in moved]
+    assert names == [one["consumer"] for one in json.loads(planned.out)[1:-1]]
+    assert (names[0], len(set(names))) == ("a-b", len(durables))
+    for name in names:
+        assert await scene.drain(name) == [1, 3]
+    assert (await scene.api("CONSUMER.INFO", "released"))["created"] == foreign["created"]
+    await scene.api("CONSUMER.DELETE", "released")
+    assert (await scene.move("--all", "--yes")).out.endswith("moved 2 of 2 durables\n")
+
+
+@pytest.mark.parametrize("kind", ["pull", "push"])
+async def test_removed(scene: Scene, kind: str) -> None:
+    """O742: a window of several batches, from which the stream has lost the start, the end and some of the middle."""
+    last = 2 * BATCH_MAX + 100
+    await scene.publish(last)
+    pending = (1, 2, 20, 21, 700, last - 5)
+    await scene.use("d", last, [seq for seq in range(1, last + 1) if seq not in pending], max_in_flight=last)
+    await scene.api("STREAM.PURGE", seq=10)
+    for seq in (21, 22, 600, last):
+        await scene.api("STREAM.MSG.DELETE", seq=seq)
+    config = (await scene.api("STREAM.INFO"))["config"]
+    await scene.api("STREAM.UPDATE", **config | {"consumer_limits": {"max_ack_pending": 300}})
+    words = ("--deliver-subject", "push.removed") if kind == "push" else ()
+    assert "exceeds system limit" in await scene.refusal("d", *words)
+    assert await scene.consumers() == []
+    moved = await scene.moved("d", "--max-ack-pending", "5", *words)
+    assert (moved["next"], moved["missing"]) == (20, 2)
+    assert await scene.drain("d") == [20, 700, last - 5]
+
+
+class CrashError(Exception):
+    """Stands in for the end of the server's process, after which nothing is cleaned up."""
+
+
+class Crashing(JetStream):
+    """Stops its caller when `count` requests have taken effect."""
+
+    def __init__(self, link: Link, count: int) -> None:
+        super().__init__(link)
+        self.count = count
+
+    async def request(self, verb: str, **fields: Any) -> Any:
+        result = await super().request(verb, **fields)
+        self.count -= 1
+        if not self.count:
+            raise CrashError
+        return result
+
+
+@pytest.mark.parametrize("kind", ["pull", "push"])
+async def test_interrupted(scene: Scene, kind: str) -> None:
+    """O740: whichever request was the last of an interrupted move, the next move completes it."""
+    await scene.publish(5)
+    await scene.use("d", 5, (1, 3, 4))
+    words = ("d", "--keep", *(("--deliver-subject", "push.interrupted") if kind == "push" else ()))
+    await scene.moved(*words)
+    config = (await scene.api("CONSUMER.INFO", "d"))["config"]
+    config["metadata"] = {key: value for key, value in config["metadata"].items() if key.startswith("stan_")}
+    for count in range(1, 100):
+        await scene.api("CONSUMER.DELETE", "d")
+        with pytest.raises(CrashError):
+            await create_consumer(Crashing(scene.jetstream.link, count), scene.stream, config, Position(2, ((3, 4),)))
+        moved = await scene.moved(*words)
+        assert await scene.drain("d") == [2, 5]
+        if moved.get("existed"):
+            break
+    assert count > 3
+
+
+class Slow(JetStream):
+    """Gives JetStream's redelivery timers time to fire after each request."""
+
+    async def request(self, verb: str, **fields: Any) -> Any:
+        result = await super().request(verb, **fields)
+        await asyncio.sleep(0.15)
+        return result
+
+
+async def test_slow(scene: Scene) -> None:
+    """O742: a move that outlasts the ack wait neither repeats acknowledged messages nor uses up attempts."""
+    await scene.publish(4)
+    position = Position(1, ((2, 4),))
+    config = start_settings("d", position) | {"ack_wait": S // 100, "max_deliver": 2, "metadata": {}}
+    await create_consumer(Slow(scene.jetstream.link), scene.stream, config, position)
+    assert await scene.drain("d") == [1]

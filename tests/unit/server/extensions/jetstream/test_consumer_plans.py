@@ -1,0 +1,137 @@
+"""The choice of a durable's consumer, its position and its settings."""
+
+from dataclasses import replace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from server.config.channel_limits import EffectiveLimits
+from server.errors import RequestError
+from server.extensions.jetstream.consumer_plans import (
+    FINISHED,
+    POSITION,
+    STATE,
+    Choice,
+    Origin,
+    Position,
+    choose,
+    delivery_settings,
+    push_settings,
+)
+from store.entries.holders import Holders
+from store.machine.state import FormerMember, Group
+
+ME = Origin("cluster", "orders", "billing", "main", "")
+HERE = Position(2, ((3, 3),))
+UNIQUE = ME.consumer_names()[-1]
+S = 1_000_000_000
+
+
+def made(origin=ME, position=HERE, state=FINISHED):
+    return origin.metadata() | {POSITION: position.fingerprint(), STATE: state}
+
+
+OTHER = made(replace(ME, client="shipping"))
+UNFINISHED = made(state="preparing")
+
+
+@pytest.mark.parametrize(
+    ("existing", "wanted", "expected"),
+    [
+        ({}, None, Choice("main")),
+        ({"main": made()}, None, Choice("main", is_finished=True)),
+        ({"main": UNFINISHED}, None, Choice("main", leftovers=("main",))),
+        ({"main": made(position=Position(1), state="preparing")}, None, Choice("main", leftovers=("main",))),
+        ({"mine": UNFINISHED}, None, Choice("main", leftovers=("mine",))),
+        ({"main": OTHER}, None, Choice(UNIQUE)),
+        ({"main": OTHER | {STATE: "preparing"}}, None, Choice(UNIQUE)),
+        ({"main": made(replace(ME, cluster="other"))}, None, Choice(UNIQUE)),
+        ({"main": made(replace(ME, channel="other"))}, None, Choice(UNIQUE)),
+        ({UNIQUE: made()}, None, Choice(UNIQUE, is_finished=True)),
+        ({"main": {}, "mine": made()}, None, Choice("mine", is_finished=True)),
+        ({"main": made(position=Position(1)), "mine": made()}, None, Choice("mine", is_finished=True)),
+        ({"main": made(position=Position(1))}, "mine", Choice("mine")),
+        ({"main": {}}, "mine", Choice("mine")),
+        ({"main": {}}, None, f'"main" already exists, and does not record a durable.*such as "{UNIQUE}"'),
+        ({"mine": {"_nats.level": "1"}}, "mine", '"mine" already exists'),
+        ({"mine": OTHER}, "mine", '"mine" belongs to another durable'),
+        ({"main": OTHER, UNIQUE: OTHER}, None, "belongs to another durable"),
+        ({"main": made(position=Position(2))}, None, "position has changed"),
+        ({"main": made(position=Position(2, ((4, 4),)))}, "main", "position has changed"),
+    ],
+)
+def test_choice(existing, wanted, expected):
+    """O740, O741."""
+    if isinstance(expected, Choice):
+        assert choose(ME, HERE, wanted, existing) == expected
+    else:
+        with pytest.raises(RequestError, match=expected):
+            choose(ME, HERE, wanted, existing)
+
+
+def test_durables_with_similar_names_get_different_consumers():
+    """O741."""
+    owners = [
+        ("me", "a.b", ""),
+        ("me", "a-b", ""),
+        ("you", "a.b", ""),
+        ("", "a", "b"),
+        ("", "a-b", "c"),
+        ("", "a", "b-c"),
+    ]
+    existing: dict[str, dict[str, str]] = {}
+    for owner in owners:
+        origin = Origin("cluster", "orders", *owner)
+        existing[choose(origin, HERE, None, existing).name] = made(origin)
+    assert len(existing) == len(owners)
+    assert {"a-b", "a-b-c"} < set(existing)
+
+
+def group(last=0, pending=(), **fields):
+    return Group(1, 1, "d", "g", Holders.of(last, dict.fromkeys(pending, 1)), **fields)
+
+
+@given(st.sets(st.integers(1, 12)), st.integers(0, 3), st.integers(1, 18))
+def test_position_is_the_set_of_unacknowledged_sequences(pending, offset, start):
+    position = Position.of(group(12, pending), offset).starting_at(start)
+    expected = [seq + offset for seq in (*sorted(pending), *range(13, 30)) if start <= seq + offset < 20]
+    acked = {seq for first, last in position.acked for seq in range(first, last + 1)}
+    assert [seq for seq in range(position.first, 20) if seq not in acked] == expected
+    assert position.first == expected[0]
+    for end in range(20):
+        assert position.unacked_before(end) == sum(seq < end for seq in expected)
+
+
+@pytest.mark.parametrize(
+    ("max_deliveries", "backoff_s", "is_prepared", "max_deliver", "expected_s"),
+    [
+        (0, (), True, -1, []),
+        (0, (60, 600), True, -1, [5, 60, 600]),
+        (5, (60, 600), True, 5, [5, 60, 600]),
+        (2, (60, 600), False, 2, [5, 60]),
+        (1, (60,), False, 1, [5]),
+        (1, (), True, 2, []),
+    ],
+)
+def test_redelivery_settings(max_deliveries, backoff_s, is_prepared, max_deliver, expected_s):
+    """O743: the move never uses up the last attempt of a pending message."""
+    limits = EffectiveLimits(0, 0, 0, 0, 0, max_deliveries, "dead", tuple(one * S for one in backoff_s))
+    one = group(last_member=FormerMember(max_in_flight=1, ack_wait_s=5), peak_in_flight=4)
+    settings, notes = delivery_settings(one, limits, None, is_prepared=is_prepared)
+    assert settings.pop("backoff", []) == [one * S for one in expected_s]
+    assert settings == {"ack_wait": 5 * S, "max_ack_pending": 4, "max_deliver": max_deliver}
+    assert any("no dead letters" in note for note in notes) == bool(max_deliveries)
+
+
+def test_queue_group_of_an_earlier_release():
+    """O743: its settings may be unknown."""
+    settings, (note,) = delivery_settings(group(), EffectiveLimits(0, 0, 0, 0, 0), None, is_prepared=False)
+    assert settings == {"ack_wait": 30 * S, "max_ack_pending": 1024, "max_deliver": -1}
+    assert "--max-ack-pending" in note
+
+
+@pytest.mark.parametrize("subject", ["a b", "a.*", "a..b", "a\r\nPUB x 0", "$JS.API.STREAM.PURGE.x", "_STAN.pub.x"])
+def test_invalid_deliver_subject(subject):
+    with pytest.raises(RequestError, match="deliver subject cannot be"):
+        push_settings(ME, "main", subject)

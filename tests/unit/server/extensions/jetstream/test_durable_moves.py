@@ -1,0 +1,101 @@
+"""What happens to a durable and its requests while JetStream takes its time to create the consumer."""
+
+import asyncio
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from server.extensions.data_api.service import DataApi
+from server.extensions.jetstream.durable_moves import POLL_S, DurableMoves
+from server.extensions.port import Extension
+from tests.support import leader_harness
+from tests.support.data_requests import answers, ask, refusal, send
+from tests.support.leader_harness import Leader, leading
+
+MOVE = "change.jetstream.move"
+CREATION_S = 10
+
+
+class SlowJetStream:
+    """An empty stream and its mirror, whose sequences are 100 ahead of the channel's."""
+
+    def __init__(self) -> None:
+        self.created: list[dict[str, Any]] = []
+        self.mirror = SimpleNamespace(
+            stream="foo", offset=100, start=1, trouble="", refresh=self._nothing, wait_for_sequence=self._nothing
+        )
+        self.mirror.copy_status = lambda: self.mirror
+
+    async def _nothing(self, *_: object) -> None:
+        pass
+
+    async def request(self, verb: str, **fields: Any) -> Any:
+        if verb.startswith("CONSUMER.CREATE."):
+            await asyncio.sleep(CREATION_S)
+            self.created.append(fields["config"])
+        return {"consumers": [], "limit": 256, "total": 0, "state": {"first_seq": 1}}
+
+
+@pytest.fixture
+def jetstream() -> Any:
+    return SlowJetStream()
+
+
+@pytest.fixture
+def leader(jetstream: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
+    """A leader with the offline durable 1, which has acknowledged the first of three messages."""
+
+    def build(port: Any) -> list[Extension]:
+        moves: Any = SimpleNamespace(data_handlers=DurableMoves(port, jetstream, lambda _: jetstream.mirror).handlers)
+        return [DataApi(port, [moves])]
+
+    monkeypatch.setattr(leader_harness, "build_extensions", build)
+    with leading(allow_data_requests=True) as leader:
+        client = leader.client()
+        client.publish("foo", 3)
+        client.ack(client.subscribe("foo", "in", durable="d"), 1)
+        client.close()
+        yield leader
+        assert leader.fatal == []
+
+
+def test_repeated_requests_join_a_long_move(leader: Leader, jetstream: Any) -> None:
+    """O740, O742: the consumer starts at the stream's sequence, not the channel's."""
+    send(leader, MOVE, channel="foo", id=1, poll=True)
+    leader.loop.move(POLL_S)
+    assert answers(leader) == [{"result": None}]
+    leader.loop.move(CREATION_S - POLL_S - 1)
+    for _ in range(2):
+        send(leader, MOVE, channel="foo", id=1, poll=True)
+    leader.loop.move(CREATION_S)
+    assert answers(leader) == [{"result": {"consumer": "d", "stream": "foo", "next": 102}}] * 2
+    assert ([one["opt_start_seq"] for one in jetstream.created], leader.store.state.durables) == ([102], {})
+
+
+@pytest.mark.parametrize(("stays", "reason"), [(True, "is online"), (False, "was used in the meantime")])
+def test_durable_that_comes_online_is_kept(leader: Leader, stays: bool, reason: str) -> None:
+    """O744."""
+    send(leader, MOVE, channel="foo", id=1)
+    leader.loop.move(1)
+    client = leader.client()
+    client.subscribe("foo", "again", durable="d")
+    if not stays:
+        client.close()
+    leader.loop.move(CREATION_S)
+    (answer,) = answers(leader)
+    assert answer["error"].startswith('consumer "d" was created, but the durable was not removed: ')
+    assert reason in answer["error"]
+    assert len(leader.store.state.durables) == 1
+
+
+def test_stream_that_may_differ_from_the_channel_is_refused(leader: Leader, jetstream: Any) -> None:
+    """O742."""
+    jetstream.mirror.start = 2
+    assert ask(leader, "read.jetstream.move", channel="foo", id=1)["next"] == 102
+    jetstream.mirror.start = 3
+    assert "only from message 3 on" in refusal(leader, MOVE, channel="foo", id=1)
+    jetstream.mirror.start, jetstream.mirror.trouble = 1, "no space"
+    assert refusal(leader, MOVE, channel="foo", id=1).endswith("no space")
+    assert jetstream.created == []
