@@ -7,7 +7,6 @@ occurrence of a header's name, even if that is inside a value.
 
 from base64 import b64encode
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from server.extensions.jetstream.mirror_pb2 import StoredMessage
@@ -54,31 +53,30 @@ def reply_header(reply: bytes) -> bytes:
     return b"Stan-Reply-Base64: %b\r\n" % b64encode(reply)
 
 
-@dataclass(frozen=True, slots=True)
 class Framer:
     """Builds the frames for one stream. All its sequence arguments are channel sequences."""
 
-    head: bytes
-    """The start of each frame's protocol line, up to the sizes."""
-    stream: bytes
-    offset: int
-    max_bytes: int
-    """The size limit for the headers and payload of one message."""
+    def __init__(self, head: bytes, stream: bytes, offset: int, max_bytes: int) -> None:
+        self.head, self.offset = head, offset
+        self.max_bytes = max_bytes
+        """The size limit for the headers and payload of one message."""
+        self._safe_bytes = min(max_bytes, HEADERS_MAX_BYTES)
+        """The size up to which a whole frame is within every limit."""
+        expected = b"Nats-Expected-Stream: %b\r\n" % stream.replace(b"%", b"%%")
+        self._template = _FIRST + b"Stan-Timestamp: %d\r\n" + expected + b"%b\r\n"
 
     def frames(self, first: int, messages: Sequence[bytes]) -> list[bytes]:
         """Return one frame for each of `messages`, which are consecutive stored messages from sequence `first`.
 
         The result ends before the first message that exceeds a size limit.
         """
-        result, head, before = [], self.head, self.offset - 1
-        stream = self.stream.replace(b"%", b"%%")
-        template = _FIRST + b"Stan-Timestamp: %%d\r\nNats-Expected-Stream: %b\r\n%%b\r\n" % stream
+        result, head, template, before = [], self.head, self._template, self.offset - 1
         for seq, stored in enumerate(map(StoredMessage.FromString, messages), first):
             reply, data = stored.reply, stored.data
             headers = template % (seq + before, seq, stored.timestamp, reply and reply_header(reply))
             size = len(headers)
             result.append(b"%b%d %d\r\n%b%b\r\n" % (head, size, size + len(data), headers, data))
-        if max(map(len, result), default=0) > min(self.max_bytes, HEADERS_MAX_BYTES):
+        if max(map(len, result)) > self._safe_bytes:
             return result[: next((index for index, one in enumerate(result) if not self._fits(one)), len(result))]
         return result
 

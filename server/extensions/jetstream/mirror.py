@@ -211,6 +211,8 @@ class Mirror:
         try:
             while self.channel is not None:
                 try:
+                    if self._failures or not self._jetstream.link.connection.is_connected:
+                        await self._commit(self._binding)  # what limits remove from now on is a loss, under any leader
                     await self._follow(await self._check_for_waiters())
                 except (ServerError, CorruptionError) as error:
                     self._report(error)
@@ -234,9 +236,6 @@ class Mirror:
         self._error_text, self._failures = "", 0
 
     async def _back_off(self) -> None:
-        if not self._binding.stream:  # what limits remove from now on is a loss, under any leader
-            with suppress(JetStreamError):
-                await self._commit(self._binding)
         with suppress(TimeoutError):
             async with asyncio.timeout(RETRY_DELAYS_S[min(self._failures, len(RETRY_DELAYS_S) - 1)]):
                 while not self._is_check_due:

@@ -14,7 +14,7 @@ from server.extensions.jetstream.mirror import RETRY_DELAYS_S, Mirror, Shared
 from server.extensions.jetstream.position_channel import POSITION_CHANNEL_PREFIX
 from server.extensions.jetstream.source import Source
 from server.extensions.jetstream.status import MirrorOrSource
-from server.extensions.jetstream.streams import Destination
+from server.extensions.jetstream.streams import Destination, limit_former_mirror
 from server.extensions.port import BrokerPort, Extension, Handlers
 from server.nats.connection import ConnectOptions
 from server.nats.link import Link
@@ -95,6 +95,8 @@ class Mirrors(Extension):
         for source in self._sources:
             label = f'Copying stream "{source.stream}" to channel "{source.name}"'
             port.shell.start(source.run, label, retry_s=RETRY_DELAYS_S[-1])
+            limit = partial(limit_former_mirror, port, self._jetstream, source.name, source.stream)
+            port.shell.start(limit, f'Limiting stream "{source.stream}"', retry_s=RETRY_DELAYS_S[-1])
             yield
 
     def _note(self, channel_id: int) -> None:

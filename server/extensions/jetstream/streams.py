@@ -5,6 +5,7 @@ metadata of a stream that this server created names its channel, and lists the l
 that differs from that list was edited by the user, and is left alone.
 """
 
+import asyncio
 import logging
 import math
 from collections.abc import Collection
@@ -15,6 +16,7 @@ from server.cluster.partitioning.sublist import Sublist
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream import names
 from server.extensions.jetstream.api import INSUFFICIENT_STORAGE, STREAM_NOT_FOUND, JetStream, JetStreamError
+from server.extensions.port import BrokerPort
 
 logger = logging.getLogger(__name__)
 
@@ -25,6 +27,9 @@ CHANNEL_KEY: Final = "stan.channel"
 
 NEARLY_FULL: Final = 0.9
 """The fraction of the channel's size limit at which its stream gets `max_bytes`."""
+
+SIZE_POLL_S: Final = 2.0
+"""Interval at which the size of a stream that applications write to is queried, in seconds."""
 
 MAX_AGE_MIN_NS: Final = 100_000_000
 """The smallest `max_age` that JetStream accepts."""
@@ -77,6 +82,8 @@ async def info_of(jetstream: JetStream, stream: str) -> Info | None:
         if error.code != STREAM_NOT_FOUND:
             raise
         return None
+    if "cluster" in info and not info["cluster"].get("leader"):  # then any replica replies, even one that is behind
+        raise JetStreamError("the stream has no leader")
     return info
 
 
@@ -200,3 +207,23 @@ async def apply_limits(jetstream: JetStream, info: Info, limits: EffectiveLimits
         raise JetStreamError(f"cannot set {' and '.join(changes)} of the stream: {explained}", error.code) from error
     logger.info('Set the limits of stream "%s": %s', name, ", ".join(f"{key} {one}" for key, one in changes.items()))
     return updated
+
+
+async def limit_former_mirror(port: BrokerPort, jetstream: JetStream, name: str, stream: str) -> None:
+    """Keep applying a channel's limits to the stream that was its mirror and is now its source.
+
+    Applications write to that stream, so its size is polled, and can exceed the limit until the next request.
+    """
+    reported = ""
+    while True:
+        try:
+            info = await info_of(jetstream, stream)
+            if info is not None and (info["config"].get("metadata") or {}).get(CHANNEL_KEY) != name:
+                return
+            if info is not None and name in port.store.state.channels and port.serves(name):
+                await apply_limits(jetstream, info, port.limits_of(name))
+        except JetStreamError as error:
+            if error.code and str(error) != reported:  # the source itself reports an unreachable JetStream
+                reported = str(error)
+                logger.warning('Stream "%s" of channel "%s": %s', stream, name, error)
+        await asyncio.sleep(SIZE_POLL_S)

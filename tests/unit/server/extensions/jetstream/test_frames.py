@@ -1,7 +1,6 @@
 """The NATS messages that are published to a stream."""
 
 from base64 import b64decode
-from dataclasses import replace
 
 import pytest
 
@@ -42,7 +41,7 @@ def test_an_unusual_reply_is_encoded(reply: bytes) -> None:
 
 
 def test_a_large_message_loses_optional_headers_before_it_is_given_up() -> None:
-    framer = replace(FRAMER, max_bytes=300)
+    framer = Framer(b"HPUB js.a inbox ", b"a%d", 100, 300)
     assert len(framer.frames(9, [stored(b"x" * 190), stored(b"x" * 191), stored()])) == 1
     with_reply, without_reply, nothing = (framer.shortened(9, stored(b"x" * size, b"r")) for size in (200, 236, 237))
     assert (header_value(with_reply or b"", b"Stan-Reply"), mark_of(with_reply or b"")) == (b"r", Mark(9))

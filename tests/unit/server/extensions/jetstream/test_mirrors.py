@@ -7,9 +7,13 @@ import pytest
 
 from server.config.jetstream import JetStreamOptions
 from server.extensions.jetstream.api import JetStream
+from server.extensions.jetstream.binding import Binding, binding_of
 from server.extensions.jetstream.mirror import RETRY_DELAYS_S
 from server.extensions.jetstream.mirrors import JetStreamConnection, Mirrors
+from server.nats.connection import NatsConnection
 from server.nats.dial import Security
+from server.nats.link import Link
+from server.nats.reader import header_value
 from server.node.extensions import build_extensions
 from tests.support import leader_harness
 from tests.support.leader_harness import Leader, assert_ended, leading
@@ -27,10 +31,14 @@ def leader(monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
         assert connection.observers == []
 
 
-def mirrored(leader: Leader) -> list[str]:
+def extension(leader: Leader) -> Mirrors:
     (mirrors,) = leader.leadership.components.extensions
     assert isinstance(mirrors, Mirrors)
-    return [one.copy_status().channel for one in mirrors.mirrors_and_sources()]
+    return mirrors
+
+
+def mirrored(leader: Leader) -> list[str]:
+    return [one.copy_status().channel for one in extension(leader).mirrors_and_sources()]
 
 
 def test_a_channel_that_receives_messages_while_the_leader_starts_is_mirrored(leader: Leader) -> None:
@@ -59,3 +67,33 @@ def test_a_mirror_that_fails_unexpectedly_is_restarted(leader: Leader, monkeypat
     leader.client().publish("foo")
     leader.loop.move(RETRY_DELAYS_S[-1])
     assert (verbs, mirrored(leader), leader.fatal) == (["STREAM.INFO.foo"] * 2, ["foo"], [])
+
+
+def test_a_recreated_channel_waits_for_the_feature_level(leader: Leader, monkeypatch: pytest.MonkeyPatch) -> None:
+    """O720: a leader of an earlier release would not know the offset."""
+    config = {"name": "foo", "subjects": ["foo"], "max_msgs": -1, "max_bytes": -1, "max_age": 0}
+    state = {"messages": 0, "bytes": 0, "first_seq": 6, "last_seq": 5, "last_ts": "2020-01-01T00:00:00.123456789Z"}
+    written: list[bytes] = []
+
+    async def describe(_jetstream: JetStream, _verb: str) -> object:
+        return {"config": config, "state": state}
+
+    def write(_link: Link, frames: list[bytes]) -> bool:
+        assert binding_of(leader.channel("foo")) == Binding("foo", offset=5, origin=6)
+        written.extend(frames)
+        return True
+
+    monkeypatch.setattr(JetStream, "request", describe)
+    monkeypatch.setattr(Link, "write", write)
+    monkeypatch.setattr(NatsConnection, "is_connected", True)
+    monkeypatch.setattr(NatsConnection, "max_payload", 1 << 20)
+    monkeypatch.setattr(NatsConnection, "write", lambda _connection, _parts: True)
+    batches = leader.leadership.components.batches
+    batches.claim_level = lambda level: "node b is awaited" if level > 3 else ""
+    leader.client().publish("foo")
+    (mirror,) = extension(leader).mirrors_and_sources()
+    assert mirror.copy_status().trouble.endswith("but node b is awaited")
+    assert (written, leader.channel("foo").extension_state) == ([], {})
+    batches.claim_level = lambda _level: ""
+    leader.loop.move(RETRY_DELAYS_S[0])
+    assert [header_value(one, b"Nats-Expected-Last-Sequence") for one in written] == [b"5"]

@@ -1,0 +1,44 @@
+"""Which stream is a channel's, and when its limits change."""
+
+from typing import Any
+
+import pytest
+
+from server.config.channel_limits import EffectiveLimits
+from server.extensions.jetstream.api import JetStreamError
+from server.extensions.jetstream.streams import Destination, Info, limit_changes
+
+LIMITS = EffectiveLimits(0, 10, 1000, 1, 0)
+CREATED = {"stan.channel": "a.b", "stan.max_msgs": "10", "stan.max_bytes": "-1", "stan.max_age": "100000000"}
+
+
+def info(size: int = 0, first: int = 1, **config: object) -> Info:
+    defaults = {"max_msgs": 10, "max_bytes": -1, "max_age": 100_000_000, "metadata": CREATED}
+    return {"config": defaults | config, "state": {"bytes": size, "first_seq": first}}
+
+
+@pytest.mark.parametrize(
+    ("stream", "incoming", "changes"),
+    [
+        (info(500), 100, {}),
+        (info(500), 400, {"max_bytes": 1000}),
+        (info(5000, metadata=None), 0, {}),
+        (info(900, max_bytes=5000, max_msgs=7), 0, {}),
+        (info(max_msgs=7, metadata=CREATED | {"stan.max_msgs": "7"}), 0, {"max_msgs": 10}),
+        (info(first_seq=1, metadata=None), 0, {"first_seq": 0}),
+        (info(first=2, first_seq=1, metadata=None), 0, {}),
+        (info(first_seq=1, metadata={"_nats.ver": "2.11.0"}), 0, {}),
+    ],
+)
+def test_limit_changes(stream: Info, incoming: int, changes: dict[str, int]) -> None:
+    assert limit_changes(stream, LIMITS, incoming) == changes
+
+
+def test_a_stream_belongs_to_the_channel_whose_subject_it_has() -> None:
+    ours, other = Destination("a.b", "js.a.b", 1), Destination("a-b", "js.a-b", 1)
+    config: dict[str, Any] = {"name": "a-b", "subjects": ["js.a.*"]}
+    assert (ours.owns(config, ""), other.owns(config, "")) == (True, False)
+    assert not other.owns(config | {"metadata": CREATED}, "a-b")
+    for edited, bound in (({"metadata": CREATED}, ""), ({}, "a-b")):  # as after a change of the prefix
+        with pytest.raises(JetStreamError, match=r'do not include "js\.a\.b"'):
+            ours.owns(config | edited | {"subjects": ["a.b"]}, bound)
