@@ -6,7 +6,8 @@ import os
 import subprocess
 import sys
 import tarfile
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -17,20 +18,22 @@ from server.version import COMMIT, COMMIT_VARIABLE
 from store.entries.operations import FEATURE_LEVEL
 from store.machine.state import FormerMember
 from store.store import Store
-from tests.conformance.cluster_steps import end_alike
+from tests.conformance.cluster_steps import all_follow, end_alike, publish_again, read_all
 from tests.integration.test_client_failover import loaded
 from tests.integration.test_cluster_groups import group_of
 from tests.integration.test_moving_channels import move
-from tests.support.admin_process import in_process
+from tests.releases.streams import DEADLINE_S, RETRIED, numbered, publish_to_stream, pull, read_stream, request
+from tests.support.admin_process import Done, in_process
 from tests.support.client_builds import PROGRAMS, python_client
 from tests.support.client_worker import ClientWorker, data_of, publish_all
 from tests.support.nats_process import NatsProcess
-from tests.support.pages import fetch
+from tests.support.pages import fetch, wait_page
 from tests.support.ports import free_port
 from tests.support.raw_client import RawClient
+from tests.support.raw_nats import RawNats
 from tests.support.server_process import REPOSITORY, SIGTERM_STATUS
 from tests.support.store_digest import digest
-from tests.support.three_nodes import ClusterNode, ThreeNodes, bad_lines
+from tests.support.three_nodes import PATIENT, ClusterNode, ThreeNodes, bad_lines
 
 ALLOWED = ("no majority confirms this leader", "cannot be reached for", "Options without effect")
 
@@ -214,3 +217,141 @@ def test_channel_moves_in_mixed_cluster_groups(former: Release, tmp_path: Path) 
             assert data_of(client.wait_messages("all", 3)) == ["eu", "us", "eu"]
             assert all(node.is_running for node in nodes)
             assert bad_lines(nodes, allowed=ALLOWED) == []
+
+
+BRIDGE = 'jetstream { mirror: ["orders.>"], source: ["feed=events"] }'
+PAUSE_S = 0.005
+"""The pause between the messages of `BridgeLoad`, which leaves the nodes most of the CPU."""
+
+
+class BridgeLoad:
+    """Publishes numbered messages to the mirrored channel `orders.eu`, and to `events`, the source of `feed`."""
+
+    def __init__(self, client: RawClient) -> None:
+        self.client = client
+        self.counts = {"orders.eu": 0, "events": 0}
+        """The number of acked messages on each side."""
+
+    @asynccontextmanager
+    async def running(self, leader: ClusterNode) -> AsyncIterator[None]:
+        """Publish during the block, and until `leader` has copied further messages in both directions."""
+        is_over = asyncio.Event()
+        publishers = asyncio.gather(*(self._publish(name, is_over) for name in self.counts))
+        try:
+            yield
+            orders, events = (count + 20 for count in self.counts.values())
+            await read_stream(self.client.nats, "orders-eu", numbered(orders))
+            url = f"{leader.monitoring_url}/streaming/channelsz?channel=feed"
+            await asyncio.to_thread(wait_page, url, lambda feed: feed["last_seq"] >= events, timeout_s=DEADLINE_S)
+        finally:
+            is_over.set()
+            await publishers
+
+    async def _publish(self, name: str, is_over: asyncio.Event) -> None:
+        while not is_over.is_set():
+            data = numbered(self.counts[name] + 1)
+            if name == "events":
+                await publish_to_stream(self.client.nats, name, data)
+            else:
+                await publish_again(self.client, name, data)
+            self.counts[name] += 1
+            await asyncio.sleep(PAUSE_S)
+
+
+def former_admin(release: Release, nodes: ThreeNodes, *words: str) -> Done:
+    """Run a `stan-admin jetstream` command of an earlier release."""
+    address = ("--server", nodes.url, "--cluster", nodes.cluster_id, "--json")
+    command = (sys.executable, "-P", "-m", "server.admin", "jetstream", *words, *address)
+    done = subprocess.run(command, env=release.environment, capture_output=True, text=True, timeout=120, check=False)
+    return Done(done.returncode, done.stdout, done.stderr)
+
+
+async def upgrade_bridge(nodes: ThreeNodes, former: Release, load: BridgeLoad) -> None:
+    """Let each release lead in turn, roll a node back, and finish the upgrade."""
+
+    async def lead(node: ClusterNode) -> None:
+        await all_follow(nodes, load.client.nats)
+        words = ("cluster", "transfer", node.node_id, "--yes", "--server", nodes.url, "--cluster", nodes.cluster_id)
+        async with load.running(node):
+            done = await asyncio.to_thread(in_process, *words)
+            assert done.status == 0, done
+
+    last, (first, second) = nodes.wait_leader(), nodes.followers()
+    await asyncio.to_thread(start, nodes, first, OURS)
+    await lead(first)
+    await publish_again(load.client, "orders.new", b"first")
+    await wait_logged(first, 'Created stream "orders-new"')
+    await lead(last)
+    await publish_again(load.client, "orders.new", b"second")
+    await read_stream(load.client.nats, "orders-new", b"second")
+    await asyncio.to_thread(start, nodes, second, OURS)
+    await lead(second)
+    await asyncio.to_thread(start, nodes, first, former)
+    await lead(first)
+    await asyncio.to_thread(start, nodes, last, OURS)
+    await lead(last)
+    assert await asyncio.to_thread(levels, last) == (ANNOUNCED_LEVELS[former.commit], 0)
+    async with load.running(last):
+        await asyncio.to_thread(start, nodes, first, OURS)
+        await wait_logged(last, 'Channel "_STAN.source.feed" has been deleted')
+    await lead(first)
+
+
+async def wait_logged(node: ClusterNode, text: str) -> None:
+    """Wait for a line in the node's log, without blocking the client."""
+    await asyncio.to_thread(node.wait_for_log, text, timeout_s=DEADLINE_S)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("former", ["e85ccaf"], indirect=True)
+async def test_mirror_and_source_during_upgrade(former: Release, tmp_path: Path) -> None:
+    """O733: every message is copied once and in order, whichever release leads.
+
+    A node can be rolled back until the last one is upgraded, and the former `stan-admin` keeps working after that.
+    """
+    conf = tmp_path / "bridge.conf"
+    conf.write_text(f"streaming {{ allow_data_requests: true, {BRIDGE}, {PATIENT} }}")
+    with NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}" }}') as nats:
+        async with await RawNats.connect(nats.url) as application:
+            await request(application, "STREAM.CREATE.events", name="events", subjects=["events"])
+        nodes = ThreeNodes(nats=nats, options=("-sc", str(conf), "-cluster_allow_add_remove_node"))
+        for node in nodes.nodes.values():
+            node.command, node.environment, node.monitoring_port = former.command, former.environment, free_port()
+        with nodes:
+            async with await RawClient.connect(nats.url, "app", cluster_id=nodes.cluster_id) as client:
+                billing = await client.subscribe("orders.eu", durable_name="billing", max_in_flight=2, auto_ack=False)
+                load = BridgeLoad(client)
+                async with load.running(nodes.wait_leader()):
+                    await billing.wait_count(2)
+                    billing.ack(1)
+                    await billing.wait_until(lambda: 3 in billing.sequences)
+                    assert (await client.close_subscription(billing)).error == ""
+                await upgrade_bridge(nodes, former, load)
+
+                await publish_to_stream(client.nats, "events", b"last")
+                feed = [one.data for one in await read_all(client, "feed", b"last")]
+                assert feed == [*map(numbered, range(1, load.counts["events"] + 1)), b"last"]
+                assert (await client.publish("orders.eu", b"last")).error == ""
+                orders = [(one.sequence, one.data) for one in await read_all(client, "orders.eu", b"last")]
+                assert await read_stream(client.nats, "orders-eu", b"last") == orders
+                assert await read_stream(client.nats, "orders-new", b"second") == [
+                    (one.sequence, one.data) for one in await read_all(client, "orders.new", b"second")
+                ]
+
+                commands = (("status",), ("verify", "orders.eu"), ("move-durable", "orders.eu", "billing", "--yes"))
+                status, verified, moved = [
+                    (await asyncio.to_thread(former_admin, former, nodes, *words)).document for words in commands
+                ]
+                assert {one["channel"] for one in status} == {"feed", "orders.eu", "orders.new"}
+                assert verified == {"channel": "orders.eu", "equal": len(orders), "differences": []}
+                assert moved == {"consumer": "billing", "stream": "orders-eu", "next": 2}
+                assert await pull(client.nats, "orders-eu.billing", orders[2][1]) == orders[1:3]
+            assert bad_lines(nodes.nodes.values(), allowed=(*ALLOWED, *RETRIED)) == []
+
+            node = nodes.followers()[0]
+            nodes.wait_until(lambda: levels(node)[1] == 4, "the follower has applied level 4")
+            assert node.stop() == SIGTERM_STATUS
+            node.command, node.environment = former.command, former.environment
+            node.spawn()
+            node.wait_for_log("Failed to start: the feature set of store")
+            assert node.wait_end() == 1

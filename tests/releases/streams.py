@@ -8,6 +8,9 @@ from tests.support.raw_nats import NatsMessage, RawNats
 
 DEADLINE_S = 60.0
 
+RETRIED = ("JetStream did not", "wrong last sequence", "not the leader")
+"""Errors that a stall or a leader change can cause, and after which a mirror or source tries again."""
+
 
 def numbered(number: int) -> bytes:
     """Return the payload of the message with this number."""

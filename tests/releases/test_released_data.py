@@ -17,10 +17,10 @@ import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.cluster_steps import end_alike
-from tests.releases.streams import numbered, publish_to_stream, pull, read_stream, request
+from tests.releases.streams import RETRIED, numbered, publish_to_stream, pull, read_stream, request
 from tests.support.admin_process import stan_admin
 from tests.support.nats_process import NatsProcess
-from tests.support.pages import page
+from tests.support.pages import page, wait_page
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.raw_nats import RawNats
 from tests.support.server_process import ServerProcess
@@ -198,10 +198,13 @@ async def test_jetstream(release: str, tmp_path: Path) -> None:
                     assert [(one.sequence, one.data) for one in reader.received] == expected
                 assert (await client.publish("orders.eu", numbered(last))).error == ""
                 assert await read_stream(client.nats, "orders-eu", numbered(last)) == expected
+            url = f"{server.monitoring_url}/streaming/channelsz"
+            wait_page(url, lambda channels: set(channels["names"]) == {*sources, "orders.eu"})  # no position channels
         async with await RawNats.connect(server.url) as nats:
             received = {seq for seq, _ in await pull(nats, "orders-eu.billing", numbered(last))}
             consumer = await request(nats, "CONSUMER.INFO.orders-eu.billing")
         unacknowledged = set(range(1, last + 1)) - set(EXPECTED["billing_acked"])
         assert set(range(101, last + 1)) <= received <= unacknowledged  # the others return when their ack wait ends
         assert consumer["num_ack_pending"] == len(unacknowledged)
-        assert [line for line in server.log.splitlines() if "STREAM:" in line and BAD_LINE.search(line)] == []
+        logged = [line for line in server.log.splitlines() if "STREAM:" in line and BAD_LINE.search(line)]
+        assert [line for line in logged if not any(text in line for text in RETRIED)] == []
