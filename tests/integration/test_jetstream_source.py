@@ -244,6 +244,15 @@ def test_across_restarts(tmp_path: Path) -> None:
             app.write("gone", "last")
             assert app.copied("gone", 5) == (["1", "2", "3", "new", "copy", "last"], [])
 
+            app.write("first", "4")
+            configure(conf, ["changed=first", "blocked=first"], streaming="store_limits { max_channels: 7 }")
+            server.restart()
+            assert app.copied("changed", 4) == (["1", "2", "3", "a", "b", "4"], [])
+            server.wait_for_log('Cannot copy stream "first" to channel "blocked": too many channels')
+            assert [app.statuses()["blocked"][key] for key in ("lag", "trouble")] == [4, "too many channels"]
+            assert app.admin("channels", "delete", "gone", "--yes").status == 0
+            assert app.copied("blocked", 4) == (["1", "2", "3", "4"], [])
+
 
 def test_channel_moves(tmp_path: Path) -> None:
     """O736: the position moves with the channel, and only to a cluster group that has the same source."""

@@ -98,16 +98,9 @@ def anchor_of(message: StreamMessage | None) -> Anchor:
 # ---- finding the place
 
 
-def beginning(stream: str, state: StreamState, losses: Losses) -> Position:
+def beginning(stream: str, state: StreamState) -> Position:
     """Return the position of a source that sees a stream for the first time. Nothing that is already gone is lost."""
-    return Position(
-        stream,
-        passed=state.removed_to,
-        newest_ns=state.created_ns,
-        holes=state.holes,
-        holes_to=state.last,
-        losses=losses,
-    )
+    return Position(stream, passed=state.removed_to, newest_ns=state.created_ns, holes=state.holes, holes_to=state.last)
 
 
 def is_renumbered(position: Position, state: StreamState, new: Anchor) -> bool:

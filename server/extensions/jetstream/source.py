@@ -6,6 +6,7 @@ deliver first. A stream that changes while the source attaches therefore cannot 
 """
 
 import asyncio
+import hashlib
 import logging
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -30,7 +31,7 @@ from server.extensions.jetstream.position import (
     take,
 )
 from server.extensions.jetstream.reading import Consumer, ConsumerLostError, StreamMessage, open_consumer
-from server.extensions.jetstream.status import CopyStatus, Losses
+from server.extensions.jetstream.status import CopyStatus
 from server.extensions.port import BrokerPort
 from store.entries.operations import Operation, SetExtensionState
 from store.errors import CorruptionError
@@ -53,6 +54,11 @@ SERVED_POLL_S: Final = 0.25
 DURABLE_POLL_S: Final = 0.01
 
 NOT_ATTACHED: Final = "the source has not attached to the stream yet"
+
+
+def _former_key(stream: str) -> str:
+    """Return the key of a channel's position in a stream that used to be its source. A name could be too long."""
+    return f"{POSITION_KEY}.{hashlib.sha256(stream.encode()).hexdigest()}"
 
 
 @dataclass(slots=True)
@@ -170,7 +176,7 @@ class Source:
         self._state = state = stream_search.state_of(info)
         self._created, self._record = info["created"], self._stored_record()
         self._position = self._read_record() or self._position or await self._read_position_channel()
-        step = Step(await self._locate(self._position or beginning(self.stream, state, Losses()), state))
+        step = Step(await self._locate(self._position or beginning(self.stream, state), state))
         step.pass_missing(step.position.passed + 1, state.removed_to)
         passed = step.position.passed
         may_end_with_hole = state.holes and state.last > passed
@@ -185,11 +191,7 @@ class Source:
         if NO_ANCHOR != anchor == position.anchor and state.last >= position.passed:
             return replace(position, stream=stream)
         if position.stream != stream:
-            logger.warning(
-                'The source of channel "%s" has changed from stream "%s" to "%s", which is copied from its beginning',
-                self.name, position.stream, stream,
-            )  # fmt: skip
-            position = beginning(stream, state, position.losses)
+            return await self._locate(await self._change_stream(position, state), state)
         is_old = partial(self._is_old, position)
         last_old, first_new = await stream_search.find_boundary(self.jetstream, stream, state, is_old)
         found = relocated(position, state, last_old, first_new)
@@ -204,6 +206,19 @@ class Source:
                 stream, position.anchor[0], self.name,
             )  # fmt: skip
         return found
+
+    async def _change_stream(self, former: Position, state: StreamState) -> Position:
+        """Set aside the position in a stream that is no longer the source, and return the one in the new stream."""
+        channel, record = self.port.store.state.channels.get(self.name), None
+        if channel is not None and self._record is not None:
+            self._require_channel()
+            record = channel.extension_state.get(_former_key(self.stream))
+            await self._apply(SetExtensionState(channel.channel_id, _former_key(former.stream), former.encode()))
+        logger.warning(
+            'The source of channel "%s" has changed from stream "%s" to "%s", which is copied from %s',
+            self.name, former.stream, self.stream, "its beginning" if record is None else "its earlier position",
+        )  # fmt: skip
+        return beginning(self.stream, state) if record is None else decode(record)
 
     def _is_old(self, position: Position, message: StreamMessage) -> bool:
         """Return whether the channel has had the message: the source took it, or the channel's mirror wrote it."""
@@ -220,7 +235,9 @@ class Source:
         assert position is not None
         try:
             state = stream_search.state_of(await self.jetstream.request(f"STREAM.INFO.{self.stream}"))
-            found = await stream_search.anchor_in(self.jetstream, self.stream, state, position.anchor)
+            found = (state.last, state.last_ns)
+            if found != position.anchor:  # an idle stream needs no probe
+                found = await stream_search.anchor_in(self.jetstream, self.stream, state, position.anchor)
         except JetStreamError as error:
             reason = str(error)
         else:

@@ -37,8 +37,6 @@ async def anchor_in(jetstream: JetStream, stream: str, state: StreamState, ancho
     """Return the sequence and timestamp of the message that has the sequence of `anchor` now, or NO_ANCHOR."""
     if not state.removed_to < anchor[0] <= state.last:
         return NO_ANCHOR
-    if anchor == (state.last, state.last_ns) and not state.holes:
-        return anchor
     found = anchor_of(await probe(jetstream, stream, anchor[0]))
     return found if found[0] == anchor[0] else NO_ANCHOR
 

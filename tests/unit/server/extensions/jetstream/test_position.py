@@ -81,7 +81,7 @@ def test_a_marker_does_not_end_the_mirrored_messages() -> None:
 
 def test_history_is_not_lost() -> None:
     """O732: the stream has 5, 7 and 10 at first. Then 7 is removed, and 11 before it is read."""
-    position = beginning("S", StreamState(5, 10, 3), Losses())
+    position = beginning("S", StreamState(5, 10, 3))
     step = take(position, [message(5), message(10), message(12)], 9, position.has_taken)
     assert (step.payloads, step.position.losses.count) == ([b"5", b"10", b"12"], 2)
 
