@@ -122,6 +122,11 @@ class BrokerPort:
         """The feeds by channel name. An extension adds its own when it is built, before any client request."""
         return self._channels.feeds
 
+    @property
+    def unexpiring(self) -> set[str]:
+        """The names of the channels that are exempt from max_age and max_inactivity. Add to it as to `feeds`."""
+        return self._channels.unexpiring
+
     # ---- writing
 
     def claim_level(self, level: int) -> str:

@@ -156,7 +156,7 @@ def test_behind_a_leaf_node(tmp_path: Path) -> None:
             assert old.copied("reused", 6) == (["1", "2", "3", "4", "5", "new 4", "new 5", "new 6"], [])
             assert old.copied("recreated", 4) == (["1", "2", "3", "new 2", "new 3", "new 4"], [[1, 1]])
             assert old.copied("holes", 8) == (["2", "4", "5", "7"], [[6, 6], [8, 8]])
-            assert 'of stream "holes" that were removed before they could be copied: 6 to 6' in server.log
+            server.wait_for_log('of stream "holes" that were removed before they could be copied: 6 to 6')
 
 
 def test_through_an_account_import(tmp_path: Path) -> None:
@@ -249,9 +249,35 @@ def test_across_restarts(tmp_path: Path) -> None:
             server.restart()
             assert app.copied("changed", 4) == (["1", "2", "3", "a", "b", "4"], [])
             server.wait_for_log('Cannot copy stream "first" to channel "blocked": too many channels')
-            assert [app.statuses()["blocked"][key] for key in ("lag", "trouble")] == [4, "too many channels"]
+            blocked = {"lag": 4, "trouble": "too many channels"}.items()
+            wait_until(lambda: blocked <= app.statuses().get("blocked", {}).items(), "trouble", timeout_s=TIMEOUT_S)
             assert app.admin("channels", "delete", "gone", "--yes").status == 0
             assert app.copied("blocked", 4) == (["1", "2", "3", "4"], [])
+
+
+def test_positions_of_an_earlier_release(tmp_path: Path) -> None:
+    """O733: neither a slow clock of the earlier leader nor the limits of the next one make a source copy again."""
+    conf = tmp_path / "stan.conf"
+    with NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/jetstream" }}') as nats:
+        app = Application(nats.url)
+        with ServerProcess(nats_url=nats.url, options=configure(conf, [])) as server:
+            app.create("expired", "1", "2", first_seq=1001)
+            for name in ("skewed", "reused", "expired"):
+                app.publish(name, "1", "2")
+                if name != "expired":
+                    app.create(name)
+                created = app.api(f"STREAM.INFO.{name}")["created"]
+                app.publish(f"_STAN.source.{name}", "2", reply=f"{name} {created}")
+                if name == "reused":
+                    app.write(name, "new 1", "new 2")
+            app.write("skewed", "1", "2", "3")  # later than the position, as if the earlier leader's clock were behind
+            app.write("expired", "3")
+            assert app.admin("channels", "purge", "_STAN.source.expired", "--yes").status == 0
+            limits = 'store_limits { channels { "_STAN.>" { max_age: "1ms", max_inactivity: "1ms" } } }'
+            configure(conf, ["skewed", "reused", "expired"], streaming=limits)
+            server.restart()
+            assert app.copied("skewed", 3) == app.copied("expired", 1003) == (["1", "2", "3"], [])
+            assert app.copied("reused", 2) == (["1", "2", "new 1", "new 2"], [])
 
 
 def test_channel_moves(tmp_path: Path) -> None:

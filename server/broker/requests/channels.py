@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from server.broker.ingest.batches import Batches, Creation
 from server.broker.ingest.core import Core
@@ -62,6 +62,8 @@ class Channels:
     """Names of the channels that are stored but not served: they are being deleted, incomplete or released."""
     feeds: dict[str, Feed] = field(default_factory=dict)
     """The feeds by the names of their channels, which need not exist."""
+    unexpiring: set[str] = field(default_factory=set)
+    """The names of the channels in which an extension keeps its own data, which must not expire."""
     _limits: dict[str, EffectiveLimits] = field(default_factory=dict)
     """The effective limits of each channel in `by_name`."""
     _receiving: dict[str, Callable[[Result], None]] = field(default_factory=dict)
@@ -103,6 +105,13 @@ class Channels:
     def limits_of(self, name: str) -> EffectiveLimits:
         """Return the effective limits of a known channel, even while it is being created or deleted (B333)."""
         return self._limits[name]
+
+    def expiry_limits_of(self, name: str) -> EffectiveLimits:
+        """Return the limits by which a known channel and its messages expire."""
+        limits = self._limits[name]
+        if name in self.unexpiring:
+            return replace(limits, max_age_ns=0, max_inactivity_ns=0)
+        return replace(limits, max_inactivity_ns=0) if name in self.feeds else limits
 
     def stored_limits(self, name: str) -> Limits:
         """Return a channel's configured limits in the form that is replicated through the Raft log.

@@ -82,6 +82,7 @@ class Mirrors(Extension):
         """The mirror of each channel seen so far, keyed by channel ID. None if the channel is not mirrored."""
         self._sources = [Source(name, stream, port, self._jetstream) for name, stream in options.sources().items()]
         port.feeds.update((source.name, source.feed) for source in self._sources)
+        port.unexpiring.update(POSITION_CHANNEL_PREFIX + source.name for source in self._sources)
 
     def start(self) -> Iterator[None]:
         """Start all configured sources. The mirrors of existing channels follow in the background."""

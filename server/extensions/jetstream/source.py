@@ -175,7 +175,11 @@ class Source:
             )  # fmt: skip
         self._state = state = stream_search.state_of(info)
         self._created, self._record = info["created"], self._stored_record()
-        self._position = self._read_record() or self._position or await self._read_position_channel()
+        self._position = (
+            self._read_record()
+            or self._position
+            or await position_channel.read(self.port, self.jetstream, self.name, self.stream)
+        )
         step = Step(await self._locate(self._position or beginning(self.stream, state), state))
         step.pass_missing(step.position.passed + 1, state.removed_to)
         passed = step.position.passed
@@ -317,12 +321,6 @@ class Source:
     def _read_record(self) -> Position | None:
         record = self._stored_record()
         return None if record is None else decode(record)
-
-    async def _read_position_channel(self) -> Position | None:
-        if (channel := position_channel.find(self.port, self.name)) is None:
-            return None
-        lead_ns = await stream_search.clock_lead_ns(self.jetstream, self.stream, self.port.shell.wall_ns)
-        return position_channel.read(self.port, channel, self.stream, lead_ns)
 
     async def _commit(self, step: Step) -> None:
         """Store the step's messages and position in one log entry, unless that would change nothing."""

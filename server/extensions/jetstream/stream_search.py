@@ -27,12 +27,6 @@ def state_of(info: dict[str, Any]) -> StreamState:
     return StreamState(state["first_seq"], state["last_seq"], state["messages"], last_ns, created_ns)
 
 
-async def clock_lead_ns(jetstream: JetStream, stream: str, wall_ns: Callable[[], int]) -> int:
-    """Return an upper bound for how far JetStream's clock is ahead of `wall_ns`, or 0 if it is not."""
-    asked_ns = wall_ns()
-    return max(time_ns((await jetstream.request(f"STREAM.INFO.{stream}"))["ts"]) - asked_ns, 0)
-
-
 async def anchor_in(jetstream: JetStream, stream: str, state: StreamState, anchor: Anchor) -> Anchor:
     """Return the sequence and timestamp of the message that has the sequence of `anchor` now, or NO_ANCHOR."""
     if not state.removed_to < anchor[0] <= state.last:

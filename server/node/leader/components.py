@@ -143,10 +143,10 @@ class Components:
             limit_warnings=ports.limit_warnings,
             batches=self.batches,
             shell=shell,
-            limits_of=self.channels.limits_of,
+            limits_of=self.channels.expiry_limits_of,
             find=self.channels.get,
             delete=self.channels.delete,
-            is_in_use=lambda channel: channel.name in self.channels.feeds or self.unapplied.has_online(channel),
+            has_subscribers=self.unapplied.has_online,
         )
         prefixes = [one.publish_prefix for one in self.served]
         self.gate = PublishGate(state, core, self.channels, prefixes, self.unapplied, self.refused, ports.refusal)

@@ -71,8 +71,8 @@ def test_channel_in_use_is_looked_at_once_per_interval(idling):
     me = idling.client()
     me.subscribe("foo", "in")
     sweeper = idling.leadership.components.sweeper
-    looks, is_in_use = [], sweeper.is_in_use
-    sweeper.is_in_use = lambda channel: looks.append(channel.name) or is_in_use(channel)
+    looks, has_subscribers = [], sweeper.has_subscribers
+    sweeper.has_subscribers = lambda channel: looks.append(channel.name) or has_subscribers(channel)
     for _ in range(100):
         idling.loop.move(0.5)
         me.publish("foo")

@@ -7,10 +7,13 @@ import pytest
 
 from server.errors import RequestError
 from server.extensions.jetstream import position_channel
+from server.extensions.jetstream.api import JetStream
 from server.extensions.jetstream.mirrored import is_mirrored_from
 from server.extensions.jetstream.position import Position
 from server.extensions.jetstream.reading import StreamMessage
 from server.extensions.port import BrokerPort, Extension
+from server.nats.dial import Security
+from server.nats.link import Link
 from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import Expire
 from tests.support import leader_harness
@@ -34,7 +37,7 @@ def parts(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Leader, BrokerPort]
 
 
 def test_position_channel(parts: tuple[Leader, BrokerPort]) -> None:
-    """O733: this release and the earlier ones continue at each other's position."""
+    """O733: the last message is for earlier releases, and the one before it for this release."""
     leader, port = parts
     ours = Position("S", (7, 77), passed=8, highest=7, newest_ns=77, is_exact=True)
     for position in (replace(ours, passed=7), ours):
@@ -43,16 +46,10 @@ def test_position_channel(parts: tuple[Leader, BrokerPort]) -> None:
     channel = leader.channel(POSITIONS)
     last = MsgProto.FromString(port.store.read_messages(channel, channel.last_seq, 1, 1)[1][0])
     assert (channel.count, last.data, last.reply) == (2, b"8", "S CREATED")
-    assert position_channel.read(port, channel, "other", 5) == ours
-
-    port.propose(Expire(*port.append(POSITIONS, "S CREATED", b"9")))  # as an earlier release writes it
+    jetstream = JetStream(Link(name="unused", servers=("nats://127.0.0.1:1",), security=Security()))  # never dialled
+    reading = leader.loop.create_task(position_channel.read(port, jetstream, "foo", "S"))
     leader.loop.run()
-    theirs = Position("S", passed=9, highest=9, newest_ns=channel.last_timestamp_ns + 5)
-    assert position_channel.read(port, channel, "other", 5) == theirs
-
-    port.propose(Expire(channel.channel_id, channel.last_seq + 1))
-    leader.loop.run()
-    assert position_channel.read(port, channel, "S", 5) == replace(theirs, passed=3, highest=3)
+    assert reading.result() == ours
 
 
 def test_mirror_without_a_binding(parts: tuple[Leader, BrokerPort]) -> None:
