@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from server.extensions.jetstream.api import JetStream, JetStreamError
-from server.extensions.jetstream.reading import read_stream
+from server.extensions.jetstream.reading import read_batches
 from server.nats.dial import Security
 from server.nats.link import Link
 from tests.support.client_builds import ClientProgram, ToolMissingError, c_client, example, jetstream_example
@@ -59,7 +59,7 @@ async def stream_of(url: str, name: str, count: int) -> list[tuple[int, bytes]]:
                 if found["state"]["last_seq"] >= count:
                     break
                 await asyncio.sleep(0.05)
-        return [one async for one in read_stream(jetstream, name)]
+        return [(one.sequence, one.payload) async for batch in read_batches(jetstream, name) for one in batch]
 
 
 def test_stream_is_the_channel(server: ServerProcess) -> None:

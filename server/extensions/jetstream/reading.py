@@ -11,7 +11,7 @@ message that no other consumer needs cannot be read a second time.
 import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import zip_longest
 from typing import Final, NamedTuple
@@ -285,11 +285,3 @@ async def read_batches(jetstream: JetStream, stream: str, first: int = 1) -> Asy
             attempt += 1
             if attempt == ATTEMPTS_MAX:
                 raise
-
-
-async def read_stream(jetstream: JetStream, stream: str) -> AsyncIterator[tuple[int, bytes]]:
-    """Yield the sequence and payload of every message in `stream`. Raises JetStreamError."""
-    async with aclosing(read_batches(jetstream, stream)) as batches:
-        async for messages in batches:
-            for message in messages:
-                yield message.sequence, message.payload
