@@ -282,4 +282,8 @@ def run_seed(seed: int, profile: Profile, *, is_traced: bool = False) -> tuple[S
             simulation.run()
         except ViolationError as violation:
             return simulation, violation
+        except Exception as error:  # noqa: BLE001  a long run must name the seed and continue
+            crash = ViolationError("crash", repr(error))
+            crash.__cause__ = error
+            return simulation, crash
     return simulation, None

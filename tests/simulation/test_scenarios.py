@@ -48,7 +48,6 @@ def test_harmless_defects_break_nothing(name: str) -> None:
         assert run_seed(SEED, profile)[1] is None
 
 
-@pytest.mark.xfail(reason="the recipient keeps copied messages that the donor removes", raises=AssertionError)
 def test_messages_removed_during_a_move_stay_removed() -> None:
     """The donor's `max_msgs` removes messages that the recipient, which has no such limit, has already copied."""
     with Scenario(SEED, Profile(node_counts=(1, 1), max_msgs=2)) as world:

@@ -222,7 +222,8 @@ class Donor(Side):
             self._subscriptions[channel.name] = channel_moves.encode(self.state, channel)
         ids, content = self._subscriptions.get(channel.name, (0, b""))
         chunk = content[offset : offset + min(CHUNK_MAX_BYTES, self.port.max_payload // 2)]
-        return json.dumps({"ids": ids, "size": len(content), "data": b64encode(chunk).decode()}).encode()
+        data = b64encode(chunk).decode()
+        return json.dumps({"ids": ids, "size": len(content), "data": data, "first": channel.first_seq}).encode()
 
     def release(self, request: Fields, reply: bytes) -> None:
         """Handle the recipient's request to take over a moving channel: stop serving it, and log the new owner.

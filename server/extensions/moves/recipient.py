@@ -354,4 +354,7 @@ class Recipient(Side):
                     "the channel's old cluster group changed its leader while sending the subscriptions"
                 )
             size, ids = found["size"], found["ids"]
+        channel = self.state.channels[name]
+        if found.get("first", 0) > channel.first_seq:  # the donor has removed messages that were already copied
+            await self._skip(name, found["first"], channel.last_timestamp_ns)
         return ids, content
