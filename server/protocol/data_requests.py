@@ -409,7 +409,7 @@ class ComparisonStart(Reply):
 
 
 class BeginComparison(Request[ComparisonStart]):
-    """Fixes the range in which to compare a channel with its stream, and waits briefly for the mirror to reach its end.
+    """Fixes the range in which to compare a channel with its stream. It ends at the channel's last message.
 
     The range starts at `first`, or at the oldest message on either side.
     """
@@ -430,7 +430,8 @@ class CompareMessages(Request[list[Annotated[tuple[str, int, int], Strict(False)
     """Compares the messages `first` to `last` of a channel with its stream, for a limited time.
 
     The result holds the `Finding` and the first and last sequence of consecutive ranges, which start at `first`. The
-    request is refused unless `id` and `offset` are still as they were at the start of the comparison.
+    request is refused unless `id` and `offset` are still as they were at the start of the comparison. If the
+    mirror has not reached `first` yet, the server waits briefly for it.
     """
 
     verb = "read.jetstream.compare"

@@ -61,8 +61,8 @@ def differences(admin: Callable[..., Done], *words: str) -> list[tuple[str, int,
     return [(one["finding"], one["first"], one["last"]) for one in found["ranges"]]
 
 
-def check_verify(admin: Callable[..., Done], url: str) -> None:
-    """Change one side of the mirrors of the channels m.1 to m.7, which have 10 messages, and compare them."""
+def check_verify(admin: Callable[..., Done], stan_url: str, url: str) -> None:
+    """Change one side of the mirrors of the channels m.*, which have 10 messages, and compare them."""
     done = admin("jetstream", "verify", "m.1")
     assert (done.status, done.err) == (0, "")
     assert done.out.endswith('Channel "m.1" and stream "m-1" are equal from sequence 1 up to sequence 10.\n')
@@ -83,6 +83,15 @@ def check_verify(admin: Callable[..., Done], url: str) -> None:
     assert admin("channels", "purge", "m.5", "--keep", "3", "--yes").status == 0
     found = admin("jetstream", "verify", "m.5", "--json").document
     assert (found["equal"], found["not_compared"]) == (3, {"stream_only": {"count": 7, "first": 1, "last": 7}})
+
+    assert admin("channels", "delete", "m.8", "--yes").status == 0
+    publish(stan_url, ["m.8"], 50)
+    wait_mirrored(admin, 41)
+    for seq in range(1, 40, 2):  # more ranges than one reply holds
+        request(url, "$JS.API.STREAM.MSG.DELETE.m-8", seq=11 + seq)
+    assert differences(admin, "m.8") == [("missing", seq, seq) for seq in range(2, 41, 2)]
+    found = admin("jetstream", "verify", "m.8", "--from", "41", "--json").document
+    assert (found["offset"], found["first"], found["last"], found["equal"]) == (10, 41, 50, 10)
 
     request(url, "m.6")
     assert differences(admin, "m.6") == [("extra", 11, 11)]
@@ -119,7 +128,7 @@ def test_jetstream_that_only_the_server_can_reach(tmp_path: Path) -> None:
             assert shown
             assert rest.trouble.startswith("not all 41 mirrors and sources fit into one reply")
 
-            check_verify(admin, hub.url)
+            check_verify(admin, nats.url, hub.url)
 
             request(hub.url, "m.7")  # nothing but the status request makes the idle mirror notice this
             done = admin("jetstream", "status", "--json")
@@ -167,4 +176,4 @@ def test_cluster_groups(tmp_path: Path) -> None:
         done = admin("jetstream", "status")
         assert (done.status, "eu.a" in done.out) == (1, True)
         assert 'stan-admin: cluster group "us" does not respond' in done.err
-        assert admin("jetstream", "status", "--groups", "eu").status == 0
+        wait_mirrored(lambda *words: admin(*words, "--groups", "eu"), 1)

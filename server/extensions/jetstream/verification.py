@@ -6,7 +6,7 @@ between them, so a new leader can continue it.
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from operator import itemgetter
@@ -24,8 +24,11 @@ from server.protocol.data_requests import BeginComparison, CompareMessages, Comp
 from store.errors import CorruptionError, UnreadableError
 from store.machine.state import Channel
 
-CATCH_UP_TIMEOUT_S: Final = 6.0
-"""Time for which a comparison waits for the mirror, in seconds. `stan-admin` repeats a request after 10 s."""
+MIRROR_TIMEOUT_S: Final = 4.0
+"""Time for which a request waits for the mirror, in seconds.
+
+Together with the timeout of a JetStream request, it is below the time after which `stan-admin` repeats a request.
+"""
 
 STEP_NS: Final = 1_000_000_000
 """Time after which a request stops comparing and replies, in nanoseconds."""
@@ -54,11 +57,7 @@ class Verification:
             raise InvalidValueError("first", request.first, allowed_sequences(channel.name, 1, last))
         if not self.jetstream.link.connection.is_connected:
             raise JetStreamError("the server is not connected to JetStream")
-        with suppress(TimeoutError, JetStreamError):  # what the stream still lacks afterwards is a difference
-            async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
-                await mirror.refresh()
-                if mirror.copy_status().lag and not mirror.copy_status().trouble:
-                    await mirror.wait_for_sequence(last)
+        await _briefly(mirror.refresh())
         status = mirror.copy_status()
         try:
             stream = await self._state(status.stream, status.offset)
@@ -75,7 +74,7 @@ class Verification:
     async def step(self, request: CompareMessages) -> list[tuple[str, int, int]]:
         channel, mirror = self._find(request.channel)
         if mirror.offset != request.offset:
-            await mirror.refresh()  # a new leader may not have found the mirror's position yet
+            await _briefly(mirror.refresh())  # a new leader may not have found the mirror's position yet
         self._check_unchanged(request, mirror)
         first, last, name = request.first, request.last, mirror.stream
         if not 1 <= last <= channel.last_seq:
@@ -83,6 +82,9 @@ class Verification:
         if not 1 <= first <= last:
             raise InvalidValueError("first", first, f"1 to {last}, the value of last")
         stream = await self._state(name, request.offset)
+        if first > stream.last and not mirror.copy_status().trouble:
+            await _briefly(mirror.wait_for_sequence(first))
+            stream = await self._state(name, request.offset)
         if max(first, stream.first) < mirror.start:  # only the latest offset is known
             return [Range("shifted", first, min(last, mirror.start - 1))]
         found: list[Range] = []
@@ -161,3 +163,10 @@ class Verification:
             return False
         _, stored = self._stored(channel, stream.first - 1)
         return any(stream.limits_exclude(one, self.port.shell.wall_ns()) for one in stored[:1])
+
+
+async def _briefly(waiting: Awaitable[None]) -> None:
+    """Wait for the mirror, but continue if it fails or is slow. What the stream then lacks is a difference."""
+    with suppress(TimeoutError, JetStreamError):
+        async with asyncio.timeout(MIRROR_TIMEOUT_S):
+            await waiting

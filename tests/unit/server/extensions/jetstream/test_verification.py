@@ -1,0 +1,110 @@
+"""The requests of a comparison, with a real store and a stream whose content the test controls."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from server.extensions.data_api.service import DataApi
+from server.extensions.jetstream import verification
+from server.extensions.jetstream.commands import handlers
+from server.extensions.jetstream.reading import StreamMessage
+from server.extensions.jetstream.status import CopyStatus
+from tests.support import leader_harness
+from tests.support.data_requests import answers, ask, refusal, send
+from tests.support.leader_harness import damage, leading
+
+VERB = "read.jetstream.compare"
+EVERYTHING = {"channel": "foo", "id": 1, "offset": 0, "first": 1, "last": 10}
+
+
+class Bridge:
+    """The channel `foo` with 10 messages, its mirror, and JetStream. The stream has the first `copied` messages."""
+
+    stream, offset, start = "foo", 0, 1
+    link = None
+    leader: Any
+
+    def __init__(self) -> None:
+        self.copied = 10
+        self.is_stuck = False
+
+    def copy_status(self) -> CopyStatus:
+        return CopyStatus("foo", "foo", "to", self.copied, 10 - self.copied, "")
+
+    async def wait_for_sequence(self, _seq: int) -> None:
+        if self.is_stuck:
+            await asyncio.Event().wait()
+        self.copied = 10
+
+    async def refresh(self) -> None:
+        pass
+
+    async def request(self, _verb: str) -> object:
+        state = {"first_seq": 1, "last_seq": self.copied, "messages": self.copied, "bytes": 0}
+        return {"state": state, "config": {"retention": "limits", "max_bytes": -1, "max_age": 0}}
+
+    async def read_batches(self, _stream: str, first: int) -> AsyncIterator[list[StreamMessage]]:
+        for seq in range(first, self.copied + 1):
+            yield [StreamMessage(seq, 0, b"foo", b"NATS/1.0\r\nStan-Sequence: %d\r\n\r\n" % seq, b"data")]
+
+
+@pytest.fixture
+def bridge(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bridge]:
+    bridge: Any = Bridge()
+    mirrors: Any = SimpleNamespace(complete=bridge.refresh, mirrors_and_sources=list, mirror_of=lambda _: bridge)
+
+    def build(port: Any) -> list[DataApi]:
+        other: Any = SimpleNamespace(data_handlers=lambda: handlers(port, bridge, mirrors))
+        return [DataApi(port, [other])]
+
+    monkeypatch.setattr(leader_harness, "build_extensions", build)
+    monkeypatch.setattr(verification, "read_batches", Bridge.read_batches)
+    with leading() as bridge.leader:
+        client = bridge.leader.client()
+        for _ in range(10):
+            bridge.leader.feed(client.publish_bytes("foo", b"data"))
+        yield bridge
+
+
+def test_the_comparison_follows_a_lagging_mirror(bridge: Bridge) -> None:
+    """O751."""
+    bridge.copied = 5
+    assert ask(bridge.leader, VERB, **EVERYTHING) == [["equal", 1, 5]]
+    assert ask(bridge.leader, VERB, **EVERYTHING | {"first": 6}) == [["equal", 6, 10]]
+
+
+def test_a_tail_that_does_not_arrive_is_a_difference(bridge: Bridge) -> None:
+    """O751."""
+    bridge.copied, bridge.is_stuck = 5, True
+    send(bridge.leader, VERB, **EVERYTHING | {"first": 6})
+    bridge.leader.loop.move(verification.MIRROR_TIMEOUT_S)
+    assert answers(bridge.leader) == [{"result": [["not_copied", 6, 10]]}]
+
+
+def test_corrupted_messages_are_a_difference(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
+    """O751: the comparison continues after them."""
+    damage(bridge.leader, (4, 5))
+    monkeypatch.setattr(bridge.leader.store, "next_block", lambda _channel, _seq: 6)
+    assert ask(bridge.leader, VERB, **EVERYTHING) == [["equal", 1, 3], ["unreadable", 4, 5], ["equal", 6, 10]]
+
+
+def test_messages_under_an_earlier_offset_do_not_pass(bridge: Bridge) -> None:
+    """O751."""
+    bridge.start = 4
+    assert ask(bridge.leader, VERB, **EVERYTHING) == [["shifted", 1, 3]]
+
+
+@pytest.mark.parametrize(
+    ("fields", "error"),
+    [
+        ({"id": 2}, "the channel or its stream was deleted or moved"),
+        ({"offset": 1}, "the channel or its stream was deleted or moved"),
+        ({"last": 11}, "last cannot be 11, allowed: 1 to 10"),
+        ({"first": 0}, "first cannot be 0, allowed: 1 to 10"),
+    ],
+)
+def test_requests_that_do_not_fit_the_channel(bridge: Bridge, fields: dict[str, int], error: str) -> None:
+    assert refusal(bridge.leader, VERB, **EVERYTHING | fields).startswith(error)
