@@ -327,6 +327,35 @@ async def test_outages_and_a_restored_channel(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
+async def test_losses_that_cannot_be_repaired_are_reported(tmp_path: Path) -> None:
+    """O721: JetStream keeps the sequences of a truncated file, and a deleted channel cannot supply a lost tail."""
+    nats = jetstream_in(tmp_path)
+    with server_in(tmp_path, None, f'url: "{nats.url}"') as server:
+        for payloads in ([b"1"], [b"2", b"3"]):
+            with nats:
+                async with scene_of(server, nats) as scene:
+                    await scene.publish("torn", *payloads)
+                    await scene.publish("gone", *payloads)
+                    await scene.wait_clean(2)
+            if payloads == [b"1"]:
+                (stream,) = tmp_path.glob("js/**/streams/gone")
+                shutil.copytree(stream, tmp_path / "saved")
+        replace_directory(stream, tmp_path / "saved")
+        (block,) = tmp_path.glob("js/**/torn/msgs/*.blk")
+        os.truncate(block, block.stat().st_size // 2)
+        async with await RawClient.connect(server.url, "app") as client:
+            scene = Scene(client, client.nats)
+            await scene.status("gone", "not connected to NATS")
+            await scene.delete_channel("gone")
+            await scene.publish("gone", b"new")
+        with nats:
+            async with scene_of(server, nats) as scene:
+                assert await scene.payloads("gone", 4) == b"1 - - new"
+                for name in ("gone", "torn"):
+                    assert (await scene.status(name))["lost_sequences"] == [[2, 3]]
+
+
+@pytest.mark.asyncio
 async def test_a_tail_that_is_lost_behind_a_leaf_node_is_written_again(tmp_path: Path) -> None:
     """O721: the server's own connection stays up, and nobody asks for the status until the streams are complete."""
     port, channels = free_port(), [f"idle.{number}" for number in range(20)]

@@ -11,8 +11,9 @@ until an error, a reconnect or a request makes it check again. A loss is committ
 import asyncio
 import logging
 import math
+from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from server.config.channel_limits import EffectiveLimits
@@ -22,8 +23,8 @@ from server.extensions.jetstream.api import JetStream, JetStreamError
 from server.extensions.jetstream.binding import BINDING_KEY, Binding, binding_of
 from server.extensions.jetstream.frames import Framer
 from server.extensions.jetstream.resume import ChannelView, StreamView, displaced, resume
-from server.extensions.jetstream.status import CopyStatus
-from server.extensions.jetstream.stream_view import view_of
+from server.extensions.jetstream.status import SHOWN_RANGES_MAX, CopyStatus
+from server.extensions.jetstream.stream_view import hole_count, holes_of, view_of
 from server.extensions.jetstream.streams import Destination, Info
 from server.extensions.jetstream.window import IN_FLIGHT_MAX, Window
 from server.extensions.port import BrokerPort
@@ -81,6 +82,8 @@ class Shared:
     checking: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SLOTS))
     creating: set[str] = field(default_factory=set)
     """The names of the streams that are being created."""
+    unverified_ends: dict[str, int] = field(default_factory=dict)
+    """The last confirmed sequence of each stream whose channel was deleted while the stream could not be checked."""
 
     def serves(self, channel: Channel) -> bool:
         """Return whether `channel` exists and is served here, unlike the second copy during a channel move."""
@@ -109,6 +112,8 @@ class Mirror:
         """The number of bytes that may be written before the stream's size must be checked."""
         self._incoming_bytes = 0
         """The size of the frames that did not fit into `_room`."""
+        self._holes = 0
+        """The stream's `hole_count` at the last check."""
         self._sid = 0
         self._checked_on = 0
         """The number of the connection on which the last check succeeded, or 0 if it has failed."""
@@ -157,10 +162,10 @@ class Mirror:
             self.name, self.stream, "to", acked, lag, self._trouble, self.offset, losses.count, losses.ranges
         )
 
-    def idle_position(self) -> int | None:
-        """Return the sequence at which the stream must end, or None if the mirror is sending, checking or failing."""
+    def idle_state(self) -> tuple[int, int] | None:
+        """Return the stream's expected last sequence and `hole_count`, or None unless the mirror is idle and well."""
         is_idle = self._window.acked == self._channel.deliverable_seq + self.offset
-        return self._window.acked if is_idle and not (self._trouble or self._is_check_due) else None
+        return (self._window.acked, self._holes) if is_idle and not (self._trouble or self._is_check_due) else None
 
     def is_outdated(self) -> bool:
         """Return whether the channel is gone, its limits have changed, or its binding can be committed at last."""
@@ -210,13 +215,16 @@ class Mirror:
         """Mirror the channel until it is gone or the task is cancelled, retrying with backoff after errors."""
         try:
             while self.channel is not None:
-                try:
-                    if self._failures or not self._jetstream.link.connection.is_connected:
+                if self._failures or not self._jetstream.link.connection.is_connected:
+                    with suppress(JetStreamError):  # the check reports it
                         await self._commit(self._binding)  # what limits remove from now on is a loss, under any leader
+                try:
                     await self._follow(await self._check_for_waiters())
                 except (ServerError, CorruptionError) as error:
                     self._report(error)
                     await self._back_off()
+            if self._trouble and self._sole_writer_ns and not self._binding.blocked_at and self._port.serves(self.name):
+                self._shared.unverified_ends[self.stream] = self._window.acked
         finally:
             self._checked_on = 0
             self._listen_for_acks("")
@@ -275,11 +283,15 @@ class Mirror:
                 )
         self._binding = binding
 
-    async def _record_loss(self, first: int, last: int, reason: str) -> None:
-        """Commit and log that the stream lacks the messages at the stream sequences `first` to `last`."""
-        before = self._binding.losses
-        await self._commit(self._binding.with_loss(first, last))
-        if self._binding.losses != before:
+    async def _record_losses(self, ranges: Iterable[tuple[int, int]], reason: str) -> None:
+        """Commit and log that the stream lacks the messages in `ranges`, which are first and last stream sequences."""
+        binding, unknown = self._binding, []
+        for first, last in ranges:
+            if (after := binding.with_loss(first, last)) != binding:
+                binding = after
+                unknown.append((first, last))
+        await self._commit(binding)
+        for first, last in unknown:
             logger.warning(
                 'Stream "%s" is missing messages %d to %d of channel "%s"%s: %s',
                 self.stream, first, last, self.name,
@@ -309,6 +321,9 @@ class Mirror:
         await self._find_position(
             view_of(jetstream, info, port.shell.wall_ns(), lambda seq: len(self._message(seq - self.offset)))
         )
+        if hole_count(info) not in (0, self._holes):
+            await self._record_holes(info)
+        self._holes = hole_count(info)
         info = await self._apply_limits(info, limits)
         config = info["config"]
         if not (info["state"]["messages"] or config.get("deny_purge")):
@@ -327,6 +342,9 @@ class Mirror:
         written = max(self._written, window.written(last) - before.offset)
         channel = ChannelView(self._channel.last_seq, self._timestamp_of, written, self._sole_writer_ns)
         binding = await resume(before, stream, channel)
+        if before.is_new and 0 < last < (lost_to := self._shared.unverified_ends.get(stream.name, 0)):
+            # The stream has lost the deleted channel's last messages. Keeping their sequences reports them.
+            binding = binding if binding.blocked_at else replace(binding, offset=lost_to)
         is_shifted = binding.offset != before.offset
         # The last sequence that holds one of the channel's messages at the earlier offset.
         end = (binding.blocked_at or binding.start) - 1 + before.offset if is_shifted or binding.blocked_at else last
@@ -338,6 +356,7 @@ class Mirror:
                 stream.name, seq - before.offset, self.name, seq,
             )  # fmt: skip
         await self._commit(binding)
+        self._shared.unverified_ends.pop(stream.name, None)
         position = end if binding.blocked_at else last
         self._listen_for_acks("")
         self._window, self._written = Window(position, position), max(written, position - binding.offset)
@@ -347,21 +366,34 @@ class Mirror:
                 f"and remove the message (nats stream rmm {stream.name} {last}), and mirroring will continue after it"
             )
         self._sole_writer_ns = self._sole_writer_ns or max(self._port.shell.wall_ns(), self._channel.last_timestamp_ns)
-        self._log_position(before, window, last)
+        self._log_position(before, window, stream)
 
-    def _log_position(self, before: Binding, window: Window, last: int) -> None:
+    def _log_position(self, before: Binding, window: Window, stream: StreamView) -> None:
+        last = stream.last_seq
         if self.offset != before.offset:
             logger.log(
                 logging.WARNING if before.stream else logging.INFO,
                 'Stream "%s" ends with messages that channel "%s" does not have. Message %d follows them at '
                 "sequence %d, so the offset is now %d",
-                self.stream, self.name, self.start, last + 1, self.offset,
+                self.stream, self.name, self.start, self.start + self.offset, self.offset,
             )  # fmt: skip
         elif last < window.acked:
             logger.warning(
                 'Stream "%s" has lost the acknowledged messages %d to %d: mirroring them again from channel "%s"',
                 self.stream, last + 1, window.acked, self.name,
             )  # fmt: skip
+        elif not before.stream and self._channel.first_seq <= last < stream.first_seq:
+            logger.warning(
+                'Stream "%s" is empty, but its last sequence and time fit channel "%s": continuing after message %d. '
+                "If the earlier messages were never mirrored, delete the stream",
+                self.stream, self.name, last,
+            )  # fmt: skip
+
+    async def _record_holes(self, info: Info) -> None:
+        known = self._binding.losses.ranges
+        first = max(self.start + self.offset, known[0][0] if len(known) == SHOWN_RANGES_MAX else 0)
+        reason = "they were deleted, or JetStream lost them in a crash. To mirror the channel again, delete the stream"
+        await self._record_losses(await holes_of(self._jetstream, info, first), reason)
 
     def _message(self, seq: int) -> bytes:
         """Return a stored message, or b"" if the channel does not have it."""
@@ -391,7 +423,7 @@ class Mirror:
         last = max(self._channel.first_seq, self.start) + self.offset - 1
         if last > position:
             if last >= origin:
-                await self._record_loss(max(position + 1, origin), last, _REMOVED)
+                await self._record_losses([(max(position + 1, origin), last)], _REMOVED)
             await self._jetstream.request(f"STREAM.PURGE.{self.stream}", seq=last + 1)
             self._window, self._written = Window(last, last), max(self._written, last - self.offset)
 
@@ -478,7 +510,7 @@ class Mirror:
         )
         if first > seq:
             last = min(first - 1, end)
-            await self._record_loss(seq + offset, last + offset, _REMOVED)
+            await self._record_losses([(seq + offset, last + offset)], _REMOVED)
             return framer.placeholders(seq, min(last, seq + IN_FLIGHT_MAX - 1), self.start)
         if outgoing := framer.frames(seq, messages):
             return outgoing
@@ -489,7 +521,7 @@ class Mirror:
             )  # fmt: skip
             return [frame]
         reason = f"the size with headers exceeds {framer.max_bytes} bytes. Raise max_payload or the stream's limits"
-        await self._record_loss(seq + offset, seq + offset, reason)
+        await self._record_losses([(seq + offset, seq + offset)], reason)
         return framer.placeholders(seq, seq, self.start)
 
 

@@ -14,6 +14,9 @@ from server.extensions.jetstream.streams import Info
 NO_MESSAGE: Final = 10037
 """JetStream's error code for a sequence at which a stream has no message."""
 
+LISTED_SEQUENCE_BYTES: Final = 12
+"""Upper estimate of the size of one sequence in a JSON list, in bytes."""
+
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -48,6 +51,27 @@ def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[in
 
     first_seq = state["first_seq"] if state["messages"] else state["last_seq"] + 1
     return StreamView(name, first_seq, state["last_seq"], local(_nanoseconds(state["last_ts"])), read)
+
+
+def hole_count(info: Info) -> int:
+    """Return the number of messages that are missing after a stream's first one, unless consumers remove messages."""
+    return int(info["state"].get("num_deleted", 0)) if info["config"].get("retention") == "limits" else 0
+
+
+async def holes_of(jetstream: JetStream, info: Info, first: int) -> list[tuple[int, int]]:
+    """Return the ranges of missing messages that `hole_count` counts, from sequence `first`. Raises JetStreamError.
+
+    After a power failure, JetStream can keep its last sequence but lose the newest messages, as if they were deleted.
+    """
+    count, last = hole_count(info), info["state"]["last_seq"]
+    if count > jetstream.link.connection.max_payload // LISTED_SEQUENCE_BYTES:  # too many to list, so assume a tail
+        return [(max(first, last - count + 1), last)] if last >= first else []
+    state = (await jetstream.request(f"STREAM.INFO.{info['config']['name']}", deleted_details=True))["state"]
+    ranges: list[tuple[int, int]] = []
+    for seq in sorted(state.get("deleted") or ()):
+        if first <= seq <= last:
+            ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == seq - 1 else seq, seq))
+    return ranges
 
 
 def _nanoseconds(text: str) -> int:
