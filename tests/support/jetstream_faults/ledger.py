@@ -116,6 +116,8 @@ class Ledger:
     """The entries of a source's deleted channels, which must not arrive again."""
     _cleared: set[int] = field(default_factory=set)
     """The messages that arrived, and that a fault then removed from the copy."""
+    _holes: set[int] = field(default_factory=set)
+    """The cleared messages that left a gap. A mirror reports those as lost, because a crash can leave the same gap."""
     _unseen: int = 0
     """The number of entries that arrived and were removed between two readings of the copy."""
 
@@ -150,6 +152,7 @@ class Ledger:
         gone = {entry.number for entry in self._copied.values() if entry.sequence not in now} - {PLACEHOLDER}
         if is_damaged:
             self._cleared |= gone
+            self._holes |= gone & {one.number for one in self._copied.values() if one.sequence >= reading.first}
             self._unseen += max(reading.first - 1 - self._copy_last, 0)
         else:
             self._flag("removed", "vanished from the copy", gone - self._cleared)
@@ -191,7 +194,7 @@ class Ledger:
             if self._flag("status", "were neither copied nor listed as lost when the status was clean", wrong):
                 break
         offset = claims[-1].offset
-        intact = self._in_origin - self._excuses.keys()
+        intact = self._in_origin - self._excuses.keys() - (self._holes if self.is_mirror else set())
         wrong = [number for number in intact if self._sequences[number] + offset in log.lost]
         self._flag("false-report", "were logged as lost, but the origin has them", wrong)
 
