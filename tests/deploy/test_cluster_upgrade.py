@@ -303,6 +303,7 @@ async def wait_logged(node: ClusterNode, text: str) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.timeout(400)
 @pytest.mark.parametrize("former", ["e85ccaf"], indirect=True)
 async def test_mirror_and_source_during_upgrade(former: Release, tmp_path: Path) -> None:
     """O733: every message is copied once and in order, whichever release leads.
