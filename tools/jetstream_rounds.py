@@ -41,7 +41,8 @@ def one_round(options: argparse.Namespace, seed: int) -> str:
     verdict = "inconclusive" if is_nats_at_fault else "failed" if result.violations else "passed"
     print(
         f"seed {seed} {kind}: {', '.join(map(str, result.episodes))}: {result.acknowledged} acked, {result.lost} lost, "
-        f"{result.claims} claims, {time.monotonic() - started:.0f} s, {verdict}"
+        f"{result.statuses} clean statuses, {result.verifications} verified, "
+        f"{time.monotonic() - started:.0f} s, {verdict}"
     )
     for violation in result.violations:
         print(f"  {violation}")

@@ -25,8 +25,8 @@ SMALL: Final = 40
 FITTING_MAX: Final = MAX_PAYLOAD - 2000
 """Size of the largest payload that must be copied, in bytes. Larger ones may be reported as lost instead."""
 
-LARGEST_PUBLISH: Final = MAX_PAYLOAD - 150
-"""Size of a payload that a channel still accepts, but that exceeds `max_payload` with a mirror's headers, in bytes."""
+LARGEST_PUBLISHES: Final = (MAX_PAYLOAD - 150, MAX_PAYLOAD - 70)
+"""Sizes of payloads that a channel accepts, but that leave room for only some or none of a mirror's headers."""
 
 LOAD_BATCH: Final = 3
 LOAD_PAUSE_S: Final = 0.03
@@ -89,8 +89,8 @@ class Pair:
             await asyncio.sleep(LOAD_PAUSE_S)
 
     async def publish_large(self) -> None:
-        """Publish a large message that must be copied, and one that is as large as the origin allows."""
-        await self.burst([FITTING_MAX, SMALL, LARGEST_PUBLISH if self.ledger.is_mirror else MAX_PAYLOAD])
+        """Publish a large message that must be copied, and then the largest that the origin allows."""
+        await self.burst([FITTING_MAX, SMALL, *(LARGEST_PUBLISHES if self.ledger.is_mirror else [MAX_PAYLOAD])])
 
     # ---- reading
 
@@ -176,21 +176,16 @@ class Pair:
         await self.read_channel(Excuse.REPORT)
 
     async def delete_channel(self, _share: float) -> None:
-        """Delete the channel, at a moment when all of its messages have been read."""
-
-        async def obstacle() -> object:
-            last, info = (await self.read_channel()).last, await self.channels.info(self.channel)
-            if info is None:
-                return None
-            reply = await self.channels.request(
-                "change.channels.delete", channel=self.channel, id=info["id"], last=last
-            )
-            return reply.get("error")
-
-        await until(obstacle, f"{self.channel} is deleted")
+        """Delete the channel. The server may refuse that for a channel that has a source."""
+        last, info = (await self.read_channel()).last, await self.channels.info(self.channel)
+        if info is None:
+            return
+        fields = {"channel": self.channel, "id": info["id"], "last": last}
         if self.ledger.is_mirror:
+            del fields["last"]  # a publish that timed out may still be stored
+            await self.channels.result("change.channels.delete", **fields)
             await self.read_channel(Excuse.WARNING)
-        else:
+        elif "result" in await self.channels.request("change.channels.delete", **fields):
             self.ledger.delete_copy()
 
 

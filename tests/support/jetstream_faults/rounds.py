@@ -55,7 +55,10 @@ class Result:
     violations: list[Violation] = field(default_factory=list)
     acknowledged: int = 0
     lost: int = 0
-    claims: int = 0
+    statuses: int = 0
+    """The number of clean rows of a status that were judged."""
+    verifications: int = 0
+    """The number of successful runs of `verify` that were judged."""
     directory: Path | None = None
     """The logs and data of a round that has violations."""
 
@@ -309,6 +312,7 @@ class _Round:
         answered_ns = time.time_ns()
         self._note(f"verify {channel}: exit status {done.returncode}: {' '.join((done.stdout + done.stderr).split())}")
         if done.returncode == 0:
+            self.result.verifications += 1
             found = json.loads(done.stdout)
             claim = Claim(asked_ns, answered_ns, verified=range(found["first"], found["last"] + 1))
             self._claims.setdefault(channel, []).append(claim)
@@ -337,7 +341,7 @@ class _Round:
             self._note(f"the copy of {pair.channel} has the sequences {reading.first} to {reading.last}")
             log = Log(_logged(LOSS_LINE, pair.stream, lines), _logged(DELETION_LINE, pair.stream, lines), was_killed)
             claims = self._claims.pop(pair.channel)
-            self.result.claims += len(claims)
+            self.result.statuses += sum(claim.verified is None for claim in claims)
             pair.ledger.judge(claims, log)
 
 

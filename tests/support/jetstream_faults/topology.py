@@ -50,10 +50,10 @@ class Topology:
             self.settings = "domain: hub"
 
     def _cluster_node(self, index: int, port: int) -> NatsProcess:
-        others = _urls([line for line in self.routes if line is not self.routes[index]])
+        routes = _urls(self.routes)  # including its own, because NATS takes their number as the size of the cluster
         # Neither the other nodes nor the streaming server may learn an address that bypasses the lines.
         addresses = f'listen: "{HOST}:{port}", advertise: "{HOST}:{self.routes[index].entrance}", no_advertise: true'
-        return self._node(f"node-{index}", f"cluster {{ name: test, {addresses}, routes: {others}, pool_size: -1 }}")
+        return self._node(f"node-{index}", f"cluster {{ name: test, {addresses}, routes: {routes}, pool_size: -1 }}")
 
     def _node(self, name: str, configuration: str, domain: str = "") -> NatsProcess:
         self._monitoring_ports.append(port := free_port())
