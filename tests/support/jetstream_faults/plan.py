@@ -68,6 +68,8 @@ def _episode(chance: random.Random, excluded: set[str]) -> Episode:
         excluded = excluded | {"server-down"}
     if damage in (*STREAM_DAMAGE, "large-messages"):
         excluded = excluded | {"jetstream-down", "swallow-routes"}
+    if damage == "delete-stream":
+        excluded = excluded | {"node-down"}  # a stream with three replicas cannot be recreated on two nodes
     outage = draw("", "", *OUTAGES)
     if damage == "edit-stream":
         crash = draw("kill-jetstream")  # before NATS 2.15, this changes the stream's creation time
