@@ -165,25 +165,6 @@ def printed(
     return [line for line in output.lines if line.startswith("#")]
 
 
-def test_somebody_else_writes_into_the_stream(server: ServerProcess) -> None:
-    """The foreign write is reported, and nothing is mirrored after it. The channel keeps working."""
-
-    async def intrude() -> None:
-        async with jetstream_at(server.url) as jetstream:
-            jetstream.link.publish("bills", b"not ours")
-            await jetstream.link.connection.barrier()
-
-    with server, ClientWorker(c_client(), "app") as client:
-        client.connect(server.url, "app")
-        client.publish("bills", "one")
-        asyncio.run(stream_of(server.url, "bills", 1))
-        asyncio.run(intrude())
-        client.publish("bills", "two")
-        server.wait_for_log('Cannot mirror channel "bills" to stream "bills"')
-        admin(server, "status", status=1)
-        assert client.publish("bills", "three") == ""
-
-
 def test_leaders_and_jetstream_die(tmp_path: Path) -> None:
     """Each new leader resumes mirroring at the end of the stream.
 

@@ -54,7 +54,7 @@ CATCH_UP_TIMEOUT_S: Final = 10.0
 """Maximum time that `Mirror.wait_for_sequence` waits for the stream to catch up, in seconds."""
 
 POLL_INTERVAL_S: Final = 0.02
-"""Interval at which `Mirror.wait_for_sequence` checks the mirror's progress, in seconds."""
+"""Interval at which the progress of the mirror or the store is polled, in seconds."""
 
 SLOTS: Final = 16
 """Number of mirrors that may have messages in flight at once, about 1 MiB each. As many may check their streams."""
@@ -275,6 +275,8 @@ class Mirror:
                 operation = SetExtensionState(self._channel.channel_id, BINDING_KEY, binding.encode())
                 if isinstance(result := await self._port.commit(operation), Refusal):
                     raise JetStreamError(f"cannot record the mirror's state: {result.text}")
+                if binding.offset != self.offset:
+                    await self._wait_until_stored()
                 self._require_channel()
             elif binding.offset != self.offset:
                 raise JetStreamError(
@@ -282,6 +284,13 @@ class Mirror:
                     f"Mirroring will continue after them, but {waiting}"
                 )
         self._binding = binding
+
+    async def _wait_until_stored(self) -> None:
+        """Wait until the store has the feature level on disk, so that a release that ignores offsets refuses it."""
+        store = self._port.store
+        index, _ = store.last_applied()
+        while store.durable_index() < index:  # noqa: ASYNC110  an offset rarely changes
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _record_losses(self, ranges: Iterable[tuple[int, int]], reason: str) -> None:
         """Commit and log that the stream lacks the messages in `ranges`, which are first and last stream sequences."""

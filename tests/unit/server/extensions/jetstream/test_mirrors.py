@@ -96,4 +96,7 @@ def test_a_recreated_channel_waits_for_the_feature_level(leader: Leader, monkeyp
     assert (written, leader.channel("foo").extension_state) == ([], {})
     batches.claim_level = lambda _level: ""
     leader.loop.move(RETRY_DELAYS_S[0])
+    assert written == []
+    leader.let_store_write()
+    leader.loop.move(1)
     assert [header_value(one, b"Nats-Expected-Last-Sequence") for one in written] == [b"5"]
