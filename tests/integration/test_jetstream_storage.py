@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import signal
 from base64 import b64decode
 from pathlib import Path
@@ -17,6 +18,8 @@ from tests.support.server_process import ServerProcess
 
 SECRET = b"a very private order"
 COUNT = 40
+STALL = re.compile("took|processing time")
+"""Matches the warnings that nats-server logs on a busy machine."""
 MIRROR = 'streaming { jetstream { mirror: ["orders"] } }\n'
 
 
@@ -126,7 +129,7 @@ def test_streams_are_encrypted_and_stay_readable(tmp_path: Path) -> None:
     assert in_process("encrypt", "--off", "--dir", str(data), **two).status == 0
     with NatsProcess(configuration=f'jetstream {{ store_dir: "{streams}" }}') as nats:
         assert_complete(nats.url)
-        assert "[WRN]" not in nats.log
+        assert [line for line in nats.log.splitlines() if "[WRN]" in line and not STALL.search(line)] == []
 
 
 def test_backup_reports_the_streams(tmp_path: Path) -> None:

@@ -9,6 +9,8 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+from server.config.units import quote
+from server.errors import DataError
 from store.files.system import sync_directory
 
 from .file_format import copy_store, is_encrypted_with
@@ -24,11 +26,14 @@ def current_keys(directory: Path, keys: Sequence[str]) -> dict[Path, str | None]
 
 
 def convert(directory: Path, store: Path, old_key: str, new_key: str) -> None:
-    """Change the key of one file store in `directory`. The empty key means unencrypted. Raises OSError."""
+    """Change the key of one file store in `directory`. The empty key means unencrypted. Raises DataError, OSError."""
     work = directory / CONVERSION_DIRECTORY
     old, new = work / "old" / store.relative_to(directory), work / "new"
     try:
+        before = _modification_times(store)
         copy_store(store, new, old_key, new_key)
+        if _modification_times(store) != before:  # nats-server takes no lock, so this is the only sign of it
+            raise DataError(f"{quote(str(store))} changed while it was copied: stop the NATS server that uses it")
         old.parent.mkdir(mode=0o700, parents=True)
         for parent in old.relative_to(directory).parents:
             sync_directory(directory / parent)
@@ -38,6 +43,11 @@ def convert(directory: Path, store: Path, old_key: str, new_key: str) -> None:
         sync_directory(store.parent)
     finally:
         clean_up(directory)
+
+
+def _modification_times(store: Path) -> dict[Path, tuple[int, int]]:
+    """Return the modification time of each file, with its size, because the clock may be coarse."""
+    return {file: ((stat := file.stat()).st_mtime_ns, stat.st_size) for file in store.rglob("*")}
 
 
 def clean_up(directory: Path) -> None:
@@ -50,4 +60,9 @@ def clean_up(directory: Path) -> None:
         if not store.exists():
             old.rename(store)
             sync_directory(store.parent)
+        elif (work / "new").exists():  # so `store` is not the converted copy
+            raise DataError(
+                f"{quote(str(store))} was created while an interrupted conversion had moved the stream of that name to"
+                f" {quote(str(old))}: remove one of them"
+            )
     shutil.rmtree(work)

@@ -5,11 +5,13 @@ is encrypted with an HMAC of the account and the object's name under the server'
 XChaCha20, and all other files with XChaCha20-Poly1305. That is nats-server's default cipher, and the only one that it
 uses for Raft logs.
 
-A file that is damaged stays damaged in the copy, so that nats-server deals with it as it would have.
+A file that is damaged stays damaged in the copy, so that nats-server deals with it as it would have. A file of an
+unknown kind or with an unknown key is refused, because the copy has new seeds and could make it unreadable for good.
 """
 
 import hmac
 import os
+import re
 import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -22,6 +24,8 @@ from cryptography.hazmat.primitives.ciphers import Cipher
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from cryptography.hazmat.primitives.ciphers.algorithms import ChaCha20
 
+from server.config.units import quote
+from server.errors import DataError
 from store.files.system import open_file, sync_directory
 
 from .highway_hash import highway_hash
@@ -33,6 +37,9 @@ _CONSUMER_STATE: Final = "o.dat"
 _INDEX: Final = "index.db"
 _UNFINISHED: Final = (".tmp", ".new")
 """The suffixes of blocks that nats-server was rewriting when it stopped. It never reads them."""
+
+_UNCHANGED: Final = re.compile(r"(thw|sched|sources)\.db|(peers|tav|commit|\d+)\.idx|\d+\.fss|snap\.\d+\.\d+|_test_\d+")
+"""Matches the names of the files that nats-server does not encrypt, or that it rebuilds from the blocks."""
 
 _NONCE_BYTES: Final = 24
 _SEED_BYTES: Final = 32
@@ -48,7 +55,10 @@ def is_encrypted_with(store: Path, key: str) -> bool:
 
 
 def copy_store(store: Path, target: Path, old_key: str, new_key: str) -> None:
-    """Durably copy `store`, encrypted with `old_key`, to the new directory `target`, encrypted with `new_key`."""
+    """Durably copy `store`, encrypted with `old_key`, to the new directory `target`, encrypted with `new_key`.
+
+    Raises DataError if a file cannot be converted. Also raises OSError.
+    """
     account = _account(store)
     _Copy(_Keys(old_key, account), _Keys(new_key, account)).directory(store, target, _Owner("", None, None))
 
@@ -118,7 +128,7 @@ class _Copy:
             is_consumer = bool(owner.name) and source.parent.name == CONSUMERS_DIRECTORY
             name = f"{owner.name}/{source.name}" if is_consumer else source.name
             context = f"{owner.name}.{source.name}" if is_consumer else source.name
-            owner = _Owner(name, self.old.read_seed(source / _META_KEY, context), self.new.new_seed(context))
+            owner = _Owner(name, self._old_seed(source / _META_KEY, context), self.new.new_seed(context))
         target.mkdir(mode=0o700, parents=True)
         for entry in source.iterdir():
             if entry.is_dir():
@@ -130,6 +140,16 @@ class _Copy:
                     file.flush()
                     os.fsync(file.fileno())
         sync_directory(target)
+
+    def _old_seed(self, file: Path, context: str) -> _Seed | None:
+        """Return the seed in a key file, or None if there is no such file. Raises DataError if it has another key."""
+        seed = self.old.read_seed(file, context)
+        if seed is None and file.exists():
+            raise DataError(
+                f"{quote(str(file))} cannot be decrypted: it is damaged, or has another key than its stream. Restore"
+                " it, or move the stream or consumer out of the directory"
+            )
+        return seed
 
     def _files(self, file: Path, owner: _Owner) -> Iterator[tuple[str, bytes]]:
         """Yield the names and contents of the files that replace `file`, including its key file and its checksum."""
@@ -144,12 +164,19 @@ class _Copy:
             if owner.checksum(content[:-_SUM_BYTES]) == content[-_SUM_BYTES:]:  # otherwise nats-server rebuilds it
                 index = owner.convert(content[:-_SUM_BYTES])
                 yield file.name, index + owner.checksum(index)
+        elif file.name == _CONSUMER_STATE:
+            yield file.name, owner.convert(content)
+        elif _UNCHANGED.fullmatch(file.name):
+            yield file.name, content
         else:
-            yield file.name, owner.convert(content) if file.name == _CONSUMER_STATE else content
+            raise DataError(
+                f"{quote(str(file))} is not a file that nats-server 2.10 to 2.15 writes, so the key of its stream"
+                " cannot be changed: move the file or the stream out of the directory"
+            )
 
     def _block(self, file: Path, content: bytes, context: str) -> Iterator[tuple[str, bytes]]:
         key_file = file.with_suffix(".key")
-        old, new = self.old.read_seed(key_file, context), self.new.new_seed(context)
+        old, new = self._old_seed(key_file, context) if content else None, self.new.new_seed(context)
         for seed in filter(None, (old, new)):
             nonce = seed.file[:_NONCE_BYTES]
             content = _chacha(_subkey(seed.key, nonce), bytes(8) + nonce[16:], content)

@@ -16,7 +16,7 @@ from server.errors import DataError
 from server.node.component_options import child_config
 from server.node.stream_storage import StreamStorage, prepare
 from server.storage.streams import conversion
-from server.storage.streams.file_format import is_encrypted_with
+from server.storage.streams.file_format import copy_store, is_encrypted_with
 from server.storage.streams.layout import has_key
 from store.encryption.ciphers import Cipher
 from store.encryption.key_file import open_key_file
@@ -161,6 +161,55 @@ def test_a_conversion_may_be_killed_at_any_step(monkeypatch: pytest.MonkeyPatch)
         if is_finished:
             break
     assert (key, [entry.name for entry in STREAMS.iterdir()]) == ("key", ["jetstream"])
+
+
+def files_in(directory: Path) -> dict[Path, bytes]:
+    return {file: file.read_bytes() for file in directory.rglob("*") if file.is_file()}
+
+
+@pytest.mark.parametrize(
+    ("names", "error"),
+    [
+        (["msgs/1.key"], "1.key.* cannot be decrypted"),
+        (["obs/c/meta.inf", "obs/c/meta.key"], "c/meta.key.* cannot be decrypted"),
+        (["msgs/future.db"], "future.db.* is not a file that"),
+    ],
+)
+def test_files_that_cannot_be_converted_are_left_alone(names: list[str], error: str) -> None:
+    """O757: nats-server leaves blocks and consumers with a former key, and a later version may add encrypted files."""
+    stream = make_stream(STREAMS)
+    conversion.convert(STREAMS, stream, "", "one")
+    for name in names:
+        (stream / name).parent.mkdir(parents=True, exist_ok=True)
+        (stream / name).write_bytes(os.urandom(72))
+    before = files_in(STREAMS)
+    with pytest.raises(DataError, match=error):
+        conversion.convert(STREAMS, stream, "one", "two")
+    assert files_in(STREAMS) == before
+
+
+def test_a_stream_that_is_being_written_is_not_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    """O757: the operator's own nats-server takes no lock on the directory."""
+    block = make_stream(STREAMS) / "msgs" / "1.blk"
+
+    def copy_and_publish(store: Path, target: Path, old_key: str, new_key: str) -> None:
+        copy_store(store, target, old_key, new_key)
+        block.write_text("payload, and another")
+
+    monkeypatch.setattr(conversion, "copy_store", copy_and_publish)
+    with pytest.raises(DataError, match="stop the NATS server"):
+        conversion.convert(STREAMS, block.parent.parent, "", "key")
+    assert block.read_text() == "payload, and another"
+
+
+def test_a_stream_that_was_set_aside_is_not_deleted_for_a_new_one() -> None:
+    """O757: a conversion was killed between its renames, and another nats-server has created the missing stream."""
+    old, new = make_stream(STREAMS / "conversion" / "old"), STREAMS / "conversion" / "new"
+    new.mkdir()
+    make_stream(STREAMS)
+    with pytest.raises(DataError, match="remove one of them"):
+        conversion.clean_up(STREAMS)
+    assert old.exists()
 
 
 @pytest.mark.parametrize(
