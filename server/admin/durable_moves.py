@@ -74,7 +74,7 @@ class _Move:
         if self.result is not None:
             return document | self.result.document()
         assert self.plan is not None
-        return document | self.plan.document("unique_name") | {"keep": self.options.keep}
+        return document | self.plan.document("unique_name") | {"keep": self.options.keep or bool(self.plan.missing)}
 
 
 def move_one(
@@ -173,7 +173,7 @@ def _effect(move: _Move, plan: ConsumerPlan) -> str:
         f"Moving {move.subject} {'uses the existing' if plan.existed else 'creates the'}"
         f" {'push' if plan.deliver_subject else 'pull'} consumer {quote(plan.consumer)} of stream {quote(plan.stream)}"
         f" at message {plan.next}{_destination(plan)} ({', '.join(f'{key}: {one}' for key, one in settings.items())}),"
-        f" and {'keeps' if move.options.keep else 'removes'} the durable"
+        f" and {'keeps' if move.options.keep or plan.missing else 'removes'} the durable"
     )
 
 
@@ -181,7 +181,9 @@ def _outcome(result: ConsumerInfo, plan: ConsumerPlan) -> str:
     """Describe the consumer that has replaced a durable."""
     text = f"consumer {quote(result.consumer)} of stream {quote(result.stream)} resumes at message {result.next}"
     text += _destination(plan) if result.consumer == plan.consumer else ""
-    return f"{text} (it already existed, and was not changed)" if result.existed else text
+    text += " (it already existed, and was not changed)" if result.existed else ""
+    missing = counted(result.missing, "message")
+    return f"{text}, but the durable was kept, because only it can deliver {missing}" if result.missing else text
 
 
 def _destination(plan: ConsumerPlan) -> str:
@@ -194,7 +196,8 @@ def _print_notes(plan: ConsumerPlan) -> None:
     if plan.missing:
         missing = counted(plan.missing, "unacknowledged message")
         notes.append(
-            f"the stream no longer has {missing} before message {plan.next}, which only the durable can deliver"
+            f"the stream lacks {missing}, which only the durable can deliver. Let its application catch up, or remove"
+            " the durable with `stan-admin durables rm`"
         )
     for note in notes:
         print(clean(f"stan-admin: consumer {quote(plan.consumer)}: {note}"), file=sys.stderr)

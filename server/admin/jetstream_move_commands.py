@@ -48,9 +48,9 @@ def move_durable(  # noqa: PLR0913, PLR0917  options of a command
 ) -> None:
     """Replace a durable with a JetStream consumer.
 
-    The consumer resumes at the durable's position, and the durable is removed unless you pass --keep. Stop the
-    application that uses the durable first. If the command is interrupted, run it again. With --all, the exit status is
-    1 if any durable was not moved.
+    The consumer resumes at the durable's position, and the durable is removed unless you pass --keep or the stream
+    lacks messages that it still needs. Stop the application that uses the durable first. If the command is interrupted,
+    run it again. With --all, the exit status is 1 if any durable was not moved.
     """
     from server.admin import durable_moves  # noqa: PLC0415  only when a command runs
 

@@ -451,7 +451,7 @@ class ConsumerInfo(Reply):
     existed: bool = False
     """Whether an earlier move of the same durable created the consumer, which is then left unchanged."""
     missing: int = 0
-    """The number of unacknowledged messages that the channel has, but that the stream's limits have removed."""
+    """The number of unacknowledged messages that the channel has and the stream lacks."""
 
 
 class ConsumerPlan(ConsumerInfo):
@@ -488,7 +488,10 @@ class PlanDurableMove(Request[ConsumerPlan]):
 
 
 class MoveDurable(Request[ConsumerInfo | None]):
-    """Replaces an offline durable with a JetStream consumer at the same position. With `keep`, the durable stays."""
+    """Replaces an offline durable with a JetStream consumer at the same position.
+
+    The durable is kept if `keep` is set, or if the result has `missing` messages.
+    """
 
     verb = "change.jetstream.move"
     is_idempotent = True

@@ -70,10 +70,13 @@ class Scene:
         async with await RawClient.connect(self.url, "publisher") as client:
             await asyncio.gather(*(client.publish_nowait(self.channel, b"payload") for _ in range(count)))
             await client.close()
+        await self.wait_for_stream(count)
+
+    async def wait_for_stream(self, last: int) -> None:
         async with asyncio.timeout(DEADLINE_S):
             while True:
                 with suppress(JetStreamError):
-                    if (await self.api("STREAM.INFO"))["state"]["last_seq"] >= count:
+                    if (await self.api("STREAM.INFO"))["state"]["last_seq"] >= last:
                         return
                 await asyncio.sleep(0.02)
 
@@ -272,8 +275,26 @@ async def test_removed(scene: Scene, kind: str) -> None:
     assert "exceeds system limit" in await scene.refusal("d", *words)
     assert await scene.consumers() == []
     moved = await scene.moved("d", "--max-ack-pending", "5", *words)
-    assert (moved["next"], moved["missing"]) == (20, 2)
+    assert (moved["next"], moved["missing"]) == (20, 3)
     assert await scene.drain("d") == [20, 700, last - 5]
+    assert "the durable was kept" in (await scene.move("d", "--yes")).out
+
+
+async def test_placeholder(scene: Scene) -> None:
+    """O744: the durable is kept while it alone can deliver a message."""
+    await scene.publish(1)
+    await scene.api("STREAM.UPDATE", **(await scene.api("STREAM.INFO"))["config"] | {"max_msg_size": 300})
+    await scene.nats.request("_STAN.data.test-cluster.read.jetstream", b"{}", timeout_s=DEADLINE_S)  # the mirror checks
+    async with await RawClient.connect(scene.url, "publisher") as client:
+        await asyncio.gather(*(client.publish_nowait(scene.channel, one) for one in (bytes(400), b"payload")))
+        await client.close()
+    await scene.wait_for_stream(3)
+    await scene.use("d", 3, (1,))
+    assert (await scene.moved("d"))["missing"] == 1
+    assert "and keeps the durable" in (await scene.move("d", "--dry-run")).out
+    await scene.use("d", 2, (2,))
+    assert await scene.moved("d", "--consumer", "again") == {"consumer": "again", "stream": scene.stream, "next": 3}
+    assert 'has no durable "d"' in await scene.refusal("d")
 
 
 class CrashError(Exception):

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from datetime import datetime
 from typing import Any, Final
 
 from server.errors import ServerError, SubjectError
@@ -10,9 +11,16 @@ from server.nats.link import Link, NoRespondersError
 REQUEST_TIMEOUT_S: Final = 5.0
 """Timeout for a JetStream API request, in seconds. A clustered JetStream may have to wait for its leader."""
 
+RETRY_DELAYS_S: Final = (1.0, 1.0, 2.0, 5.0)
+"""Backoff delays of a mirror or source after consecutive failures, in seconds. The last one repeats."""
+
+NOT_CONNECTED: Final = "not connected to NATS"
+
+NO_MESSAGE_FOUND: Final = 10037
+"""JetStream's error code for a message that is not in the stream."""
+
 STREAM_NOT_FOUND: Final = 10059
 """JetStream's error code for a stream that does not exist."""
-
 
 INSUFFICIENT_STORAGE: Final = 10047
 """JetStream's error code for a stream whose size limit exceeds the storage that is still available."""
@@ -55,6 +63,22 @@ class JetStream:
         if "error" in answer:
             raise error_from_reply(answer["error"])
         return answer
+
+
+async def stream_info(jetstream: JetStream, stream: str) -> dict[str, Any]:
+    """Return a stream's current `config` and `state`. Raises JetStreamError."""
+    info: dict[str, Any] = await jetstream.request(f"STREAM.INFO.{stream}")
+    if "cluster" in info and not info["cluster"].get("leader"):  # then any replica replies, even one that is behind
+        raise JetStreamError("the stream has no leader")
+    return info
+
+
+def time_ns(text: str) -> int:
+    """Convert one of JetStream's RFC 3339 times to Unix nanoseconds. Times before 1970, which mean "never", give 0."""
+    fraction = text.partition(".")[2]
+    digits = fraction[: len(fraction) - len(fraction.lstrip("0123456789"))]
+    seconds = int(datetime.fromisoformat(text).replace(microsecond=0).timestamp())
+    return max(seconds * 10**9 + int(digits.ljust(9, "0")), 0)
 
 
 def error_from_reply(error: dict[str, Any]) -> JetStreamError:

@@ -5,7 +5,7 @@ all the state that a move has, so any leader can repeat it.
 """
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -100,6 +100,12 @@ class Position:
         acked = sum(min(last + 1, seq) - first for first, last in self.acked if first < seq)
         return max(seq - self.first, 0) - acked
 
+    def unacked_outside(self, start: int, lost: Iterable[tuple[int, int]]) -> int:
+        """Return the number of unacknowledged sequences that are below `start` or in the disjoint ranges `lost`."""
+        before = self.unacked_before
+        later = (before(last + 1) - before(max(first, start)) for first, last in lost if last >= start)
+        return before(start) + sum(later)
+
 
 @dataclass(frozen=True, slots=True)
 class Choice:
@@ -164,7 +170,7 @@ def delivery_settings(
 ) -> tuple[dict[str, Any], list[str]]:
     """Return the consumer settings that correspond to a durable's, and notes on where the two differ.
 
-    `is_prepared` tells whether copying the acks delivers the pending messages once, which JetStream counts.
+    `is_prepared` is whether copying the acks delivers the pending messages once, which JetStream counts.
     """
     notes = []
     last = one.last_member if isinstance(one, Group) else one

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from server.config.units import quote
-from server.extensions.jetstream.api import REQUEST_TIMEOUT_S, JetStream, JetStreamError
+from server.extensions.jetstream.api import REQUEST_TIMEOUT_S, JetStream, JetStreamError, stream_info
 from server.extensions.jetstream.consumer_plans import STATE, Position
 from server.extensions.jetstream.reading import consumer_sequence_of, sequence_of
 from server.nats.link import new_inbox
@@ -200,7 +200,7 @@ class _Preparation:
     async def _check_removed(self, first: int, last: int) -> None:
         """Raise JetStreamError unless the messages `first` to `last` did not arrive because the stream lacks them."""
         found = await _describe(self._jetstream, self._stream, self._name)
-        state = (await self._jetstream.request(f"STREAM.INFO.{self._stream}"))["state"]
+        state = (await stream_info(self._jetstream, self._stream))["state"]
         is_drained = not found["num_pending"] and found["delivered"]["consumer_seq"] == self._delivered
         holes = last + 1 - max(first, state["first_seq"])
         if holes > 0 and not (is_drained and state["last_seq"] >= last and state.get("num_deleted", 0) >= holes):

@@ -1,7 +1,8 @@
 """Handles the data API's requests that replace a durable with a JetStream consumer, or preview that (O740 to O744).
 
-A move creates the consumer first, and removes the durable only if it has not been used since. Moves run one at a time,
-and only under the leader's lease, so a consumer that is still unfinished when a move begins has been abandoned.
+A move creates the consumer first. It removes the durable only if that has not been used since, and has no message left
+that the stream lacks. Moves run one at a time, and only under the leader's lease, so a consumer that is still
+unfinished when a move begins has been abandoned.
 """
 
 import asyncio
@@ -14,14 +15,15 @@ from typing import Any, Final, TypeVar
 from server.broker.requests.administration import Durable
 from server.config.units import quote
 from server.errors import RequestError, ServerError
-from server.extensions.jetstream import consumer_plans, names
-from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.extensions.jetstream import consumer_plans
+from server.extensions.jetstream.api import JetStream, JetStreamError, stream_info
 from server.extensions.jetstream.consumer_plans import Choice, Origin, Position
 from server.extensions.jetstream.consumers import Config, create_consumer, list_consumers
 from server.extensions.jetstream.mirror import Mirror
 from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol.data_api import InvalidValueError
 from server.protocol.data_requests import ConsumerInfo, ConsumerPlan, MoveDurable, PlanDurableMove
+from server.protocol.names import JETSTREAM_NAME_ALLOWED, is_jetstream_name
 from store.machine.state import Channel, Group, Refusal, Result
 
 logger = logging.getLogger(__name__)
@@ -88,8 +90,8 @@ class DurableMoves:
         self, request: MoveDurable | PlanDurableMove, work: Callable[[], Awaitable[T | Refusal]], done: Respond[T]
     ) -> None:
         """Validate `request`, run `work` as a task, and pass its result or its error to `done`."""
-        if request.consumer is not None and not names.is_legal(request.consumer):
-            raise InvalidValueError("consumer", request.consumer, names.NAME_ALLOWED)
+        if request.consumer is not None and not is_jetstream_name(request.consumer):
+            raise InvalidValueError("consumer", request.consumer, JETSTREAM_NAME_ALLOWED)
         self._port.admin.offline_durable(request.channel, request.id)
 
         async def run() -> None:
@@ -121,11 +123,11 @@ class DurableMoves:
             info = ConsumerInfo(**plan.preview.model_dump(include=set(ConsumerInfo.model_fields)))
             if info.missing:
                 logger.warning(
-                    'Consumer "%s" of stream "%s" will not receive %d unacknowledged messages before sequence %d: '
-                    "the stream no longer has them",
-                    info.consumer, info.stream, info.missing, info.next,
+                    'Consumer "%s" of stream "%s" will not receive %d unacknowledged messages that only the channel '
+                    "has: keeping the durable",
+                    info.consumer, info.stream, info.missing,
                 )  # fmt: skip
-            if request.keep:
+            if request.keep or info.missing:
                 return info
             try:
                 result = await self._remove(request, before, is_shifted=mirror.offset != offset)
@@ -165,7 +167,7 @@ class DurableMoves:
         if trouble := mirror.copy_status().trouble:
             raise JetStreamError(f"channel {quote(request.channel)} is not being mirrored: {trouble}")
         consumers = await list_consumers(self._jetstream, stream)
-        stream_first: int = (await self._jetstream.request(f"STREAM.INFO.{stream}"))["state"]["first_seq"]
+        stream_first: int = (await stream_info(self._jetstream, stream))["state"]["first_seq"]
         channel, one = port.admin.channel(request.channel), self._durable(request)
         origin, whole = Origin.of(port.options.cluster_id, channel.name, one), Position.of(one, mirror.offset)
         existing = {name: _metadata(found) for name, found in consumers.items()}
@@ -177,7 +179,7 @@ class DurableMoves:
         )
         if request.deliver_subject is not None:
             config |= consumer_plans.push_settings(origin, choice.name, request.deliver_subject)
-        next_seq, missing = position.first, 0
+        next_seq = position.first
         if choice.is_finished:
             found = consumers[choice.name]
             _check_options(request, choice.name, config, found["config"])
@@ -190,7 +192,6 @@ class DurableMoves:
         else:
             last_sent = (one.holders.last if isinstance(one, Group) else one.last_sent) + mirror.offset
             pending = position.unacked_before(last_sent + 1)
-            missing = stored.unacked_before(stream_first)
             config |= consumer_plans.start_settings(choice.name, position)
             config["metadata"] = consumer_plans.finished_metadata(origin, request.id, whole)
             if "deliver_subject" in config:
@@ -200,7 +201,7 @@ class DurableMoves:
             stream=stream,
             next=next_seq,
             existed=choice.is_finished,
-            missing=missing,
+            missing=stored.unacked_outside(config.get("opt_start_seq", 1), mirror.copy_status().lost_sequences),
             unique_name=origin.consumer_names()[-1],
             pending=pending,
             ack_wait_ns=config["ack_wait"],

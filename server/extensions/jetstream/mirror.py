@@ -19,7 +19,7 @@ from typing import Final
 from server.config.channel_limits import EffectiveLimits
 from server.errors import ServerError
 from server.extensions.jetstream import streams
-from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.extensions.jetstream.api import NOT_CONNECTED, RETRY_DELAYS_S, JetStream, JetStreamError
 from server.extensions.jetstream.binding import BINDING_KEY, Binding, binding_of
 from server.extensions.jetstream.frames import Framer
 from server.extensions.jetstream.resume import ChannelView, StreamView, displaced, resume
@@ -44,9 +44,6 @@ READ_MAX_BYTES: Final = 64 * 1024
 ACK_TIMEOUT_S: Final = 5.0
 """Time without an ack from JetStream after which the mirror checks the stream again, in seconds."""
 
-RETRY_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0)
-"""Backoff delays after consecutive failures, in seconds. The last one repeats."""
-
 REFRESH_TIMEOUT_S: Final = 8.0
 """Maximum time that `Mirror.refresh` waits for its check, in seconds."""
 
@@ -65,7 +62,6 @@ MESSAGES_PER_SLOT_MAX: Final = 65536
 RECORD_OVERHEAD_BYTES: Final = 34
 """What JetStream counts for a stored message in addition to its subject, headers and payload, in bytes."""
 
-NOT_CONNECTED: Final = "not connected to NATS"
 NOT_CHECKED: Final = "the stream has not been checked yet"
 _REMOVED: Final = "the channel no longer has them, because of its limits, a deletion or corruption"
 
@@ -163,7 +159,7 @@ class Mirror:
         )
 
     def idle_state(self) -> tuple[int, int] | None:
-        """Return the stream's expected last sequence and `hole_count`, or None unless the mirror is idle and well."""
+        """Return the stream's expected last sequence and `hole_count`, or None if the mirror is busy or failing."""
         is_idle = self._window.acked == self._channel.deliverable_seq + self.offset
         return (self._window.acked, self._holes) if is_idle and not (self._trouble or self._is_check_due) else None
 

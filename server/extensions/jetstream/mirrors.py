@@ -8,9 +8,9 @@ from typing import Final, Unpack
 
 from server.config.channel_limits import ChannelLimits, EffectiveLimits, LimitRules
 from server.errors import NatsUnavailableError, RequestError
-from server.extensions.jetstream.api import JetStream
+from server.extensions.jetstream.api import RETRY_DELAYS_S, JetStream
 from server.extensions.jetstream.idle_check import check_idle_mirrors
-from server.extensions.jetstream.mirror import RETRY_DELAYS_S, Mirror, Shared
+from server.extensions.jetstream.mirror import Mirror, Shared
 from server.extensions.jetstream.position_channel import POSITION_CHANNEL_PREFIX
 from server.extensions.jetstream.source import Source
 from server.extensions.jetstream.status import MirrorOrSource

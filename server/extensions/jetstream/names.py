@@ -4,19 +4,12 @@ import hashlib
 import re
 from typing import Final
 
-from server.protocol.names import JETSTREAM_NAME_ALLOWED, is_jetstream_name
-
-NAME_ALLOWED: Final = JETSTREAM_NAME_ALLOWED
+from server.protocol.names import is_jetstream_name
 
 _UNUSUAL: Final = re.compile(r"[^A-Za-z0-9_]+")
 
 _READABLE_MAX: Final = 64
 _DIGEST_DIGITS: Final = 10
-
-
-def is_legal(name: str) -> bool:
-    """Return whether JetStream accepts `name` for a stream or consumer."""
-    return is_jetstream_name(name)
 
 
 def candidates(name: str, *qualifiers: str) -> tuple[str, ...]:
@@ -29,4 +22,4 @@ def candidates(name: str, *qualifiers: str) -> tuple[str, ...]:
     digest = hashlib.sha256(b"".join(b"%d:%b" % (len(one), one) for one in map(str.encode, (name, *qualifiers))))
     readable = _UNUSUAL.sub("-", name).strip("-")[:_READABLE_MAX]
     distinct = f"{readable}-{digest.hexdigest()[:_DIGEST_DIGITS]}".lstrip("-")
-    return (plain, distinct) if is_legal(plain) else (distinct,)
+    return (plain, distinct) if is_jetstream_name(plain) else (distinct,)

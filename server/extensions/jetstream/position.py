@@ -149,20 +149,23 @@ class Step:
 
 
 def take(
-    position: Position, messages: Sequence[StreamMessage], max_bytes: int, is_old: Callable[[StreamMessage], bool]
+    position: Position, messages: Sequence[StreamMessage], max_bytes: int, is_mirrored: Callable[[StreamMessage], bool]
 ) -> Step:
-    """Return the step for a consumer's next messages. `max_bytes` is the largest payload that the channel accepts."""
+    """Return the step for a consumer's next messages. `max_bytes` is the largest payload that the channel accepts.
+
+    Messages that the channel's mirror wrote are always skipped, because another publisher's can lie between them.
+    """
     step, is_exact = Step(position), position.is_exact
     passed, highest, newest_ns = position.passed, position.highest, position.newest_ns
     for message in messages:
         sequence, timestamp_ns, _, headers, payload = message
-        if not is_exact and is_old(message):
+        if (not is_exact and position.has_taken(message)) or (headers and is_mirrored(message)):
             passed = max(passed, sequence)
             continue
         step.pass_missing(passed + 1, sequence - 1)
         passed, highest, newest_ns = sequence, max(highest, sequence), max(newest_ns, timestamp_ns)
         if not payload and _is_delete_marker(headers):
-            continue  # a mirror may have written more after it, so it does not end the old messages
+            continue
         is_exact = True
         if len(payload) <= max_bytes:
             step.payloads.append(payload)

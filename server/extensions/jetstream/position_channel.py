@@ -8,10 +8,10 @@ import logging
 from dataclasses import replace
 from typing import Final
 
-from server.extensions.jetstream.api import JetStream
+from server.extensions.jetstream.api import JetStream, stream_info, time_ns
 from server.extensions.jetstream.position import Position, decode
 from server.extensions.jetstream.reading import open_consumer
-from server.extensions.jetstream.stream_search import state_of, time_ns
+from server.extensions.jetstream.stream_search import state_of
 from server.extensions.port import BrokerPort
 from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import Expire
@@ -45,7 +45,7 @@ async def read(port: BrokerPort, jetstream: JetStream, name: str, stream: str) -
     stored = _last_messages(port, channel, 2)
     if stored and not stored[0].reply:
         return decode(stored[0].data)
-    info = await jetstream.request(f"STREAM.INFO.{stream}")
+    info = await stream_info(jetstream, stream)
     clock_lead_ns = max(time_ns(info["ts"]) - port.shell.wall_ns(), 0)  # never too high, which could skip messages
     state, written_ns = state_of(info), channel.last_timestamp_ns + clock_lead_ns
     if not stored:

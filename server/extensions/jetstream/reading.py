@@ -21,10 +21,10 @@ from server.nats.link import new_inbox
 from server.nats.reader import Received, header_value, status_of
 
 PULL_MAX: Final = 1024
-"""Maximum number of messages that one pull request asks for."""
+"""Maximum number of messages that one pull request may deliver."""
 
 PULL_MAX_BYTES: Final = 2 * 1024 * 1024
-"""Maximum size of the messages that one pull request asks for, in bytes. A larger message is requested alone."""
+"""Maximum size of the messages that one pull request may deliver, in bytes. A larger message is requested alone."""
 
 PULL_EXPIRY_NS: Final = 30_000_000_000
 HEARTBEAT_NS: Final = 1_000_000_000

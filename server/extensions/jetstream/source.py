@@ -16,7 +16,14 @@ from typing import Final
 from server.broker.requests.channels import Feed
 from server.errors import RequestError
 from server.extensions.jetstream import position_channel, stream_search
-from server.extensions.jetstream.api import REQUEST_TIMEOUT_S, JetStream, JetStreamError
+from server.extensions.jetstream.api import (
+    NOT_CONNECTED,
+    REQUEST_TIMEOUT_S,
+    RETRY_DELAYS_S,
+    JetStream,
+    JetStreamError,
+    stream_info,
+)
 from server.extensions.jetstream.mirrored import is_mirrored_from
 from server.extensions.jetstream.position import (
     NO_ANCHOR,
@@ -41,9 +48,6 @@ logger = logging.getLogger(__name__)
 
 POSITION_KEY: Final = "jetstream.source"
 """The key of the position in the channel's extension state."""
-
-RETRY_DELAYS_S: Final = (1.0, 1.0, 2.0, 5.0)
-"""Backoff delays after consecutive failures, in seconds. The last one repeats."""
 
 CHECK_HEARTBEATS: Final = 5
 """Number of idle heartbeats after which a source compares its position with the stream again."""
@@ -77,7 +81,7 @@ class Source:
     _record: bytes | None = None
     """The record in the channel's extension state that `_position` was read from or written to."""
     _state: StreamState | None = None
-    """The stream's state when it was last asked for."""
+    """The stream's state when it was last queried."""
     _created: str = ""
     _consumer: Consumer | None = None
     """The consumer, once it has confirmed the anchor."""
@@ -107,7 +111,7 @@ class Source:
         if self._state is not None:
             pending = 0 if self._consumer is None else self._consumer.pending + self._storing
             lag = max(pending, self._state.count_after(position.passed))
-        trouble = self._trouble or ("" if self.jetstream.link.connection.is_connected else "not connected to NATS")
+        trouble = self._trouble or ("" if self.jetstream.link.connection.is_connected else NOT_CONNECTED)
         lost = position.losses
         return CopyStatus(self.name, self.stream, "from", position.passed, lag, trouble, 0, lost.count, lost.ranges)
 
@@ -167,7 +171,7 @@ class Source:
 
     async def _attach(self) -> Position:
         """Find the place at which to continue, commit it, and return it."""
-        info = await self.jetstream.request(f"STREAM.INFO.{self.stream}")
+        info = await stream_info(self.jetstream, self.stream)
         if self._state is None and info["config"]["retention"] == "interest":
             logger.warning(
                 'Stream "%s" has the retention policy "interest", so it keeps no messages for channel "%s" while the '
@@ -196,8 +200,9 @@ class Source:
             return replace(position, stream=stream)
         if position.stream != stream:
             return await self._locate(await self._change_stream(position, state), state)
-        is_old = partial(self._is_old, position)
-        last_old, first_new = await stream_search.find_boundary(self.jetstream, stream, state, is_old)
+        last_old, first_new = await stream_search.find_boundary(
+            self.jetstream, stream, state, lambda one: position.has_taken(one) or self._is_mirrored(position, one)
+        )
         found = relocated(position, state, last_old, first_new)
         if is_renumbered(position, state, first_new):
             logger.warning(
@@ -224,21 +229,17 @@ class Source:
         )  # fmt: skip
         return beginning(self.stream, state) if record is None else decode(record)
 
-    def _is_old(self, position: Position, message: StreamMessage) -> bool:
-        """Return whether the channel has had the message: the source took it, or the channel's mirror wrote it."""
-        store = self.port.store
+    def _is_mirrored(self, position: Position, message: StreamMessage) -> bool:
+        store, has_copied = self.port.store, position.highest > 0
         channel = store.state.channels.get(self.name)
-        return position.has_taken(message) or (
-            channel is not None
-            and is_mirrored_from(store, channel, self.stream, message, has_copied=position.highest > 0)
-        )
+        return channel is not None and is_mirrored_from(store, channel, self.stream, message, has_copied=has_copied)
 
     async def _check(self) -> bool:
         """Return whether the stream still agrees with the position. If not, or if that is unknown, attach again."""
         consumer, position = self._consumer, self._position
         assert position is not None
         try:
-            state = stream_search.state_of(await self.jetstream.request(f"STREAM.INFO.{self.stream}"))
+            state = stream_search.state_of(await stream_info(self.jetstream, self.stream))
             found = (state.last, state.last_ns)
             if found != position.anchor:  # an idle stream needs no probe
                 found = await stream_search.anchor_in(self.jetstream, self.stream, state, position.anchor)
@@ -296,7 +297,7 @@ class Source:
         position, self._storing = self._position, len(messages)
         assert position is not None
         max_bytes = self.port.data_max_bytes(self.name, len(messages))
-        await self._commit(take(position, messages, max_bytes, partial(self._is_old, position)))
+        await self._commit(take(position, messages, max_bytes, partial(self._is_mirrored, position)))
         self._storing = 0
         self._note_progress()
 

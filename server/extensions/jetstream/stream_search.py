@@ -1,23 +1,11 @@
-"""Asks JetStream about the state of a source's stream, and searches the stream for the place to continue."""
+"""Reads the state of a source's stream, and searches the stream for the place to continue."""
 
 from collections.abc import Callable
-from datetime import datetime
-from typing import Any, Final
+from typing import Any
 
-from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.extensions.jetstream.api import NO_MESSAGE_FOUND, JetStream, JetStreamError, time_ns
 from server.extensions.jetstream.position import NO_ANCHOR, Anchor, StreamState, anchor_of
 from server.extensions.jetstream.reading import StreamMessage, probe
-
-NO_MESSAGE_FOUND: Final = 10037
-"""JetStream's error code for a message that is not in the stream."""
-
-
-def time_ns(text: str) -> int:
-    """Convert one of JetStream's RFC 3339 times to Unix nanoseconds. Times before 1970, which mean "never", give 0."""
-    fraction = text.partition(".")[2]
-    digits = fraction[: len(fraction) - len(fraction.lstrip("0123456789"))]
-    seconds = int(datetime.fromisoformat(text).replace(microsecond=0).timestamp())
-    return max(seconds * 10**9 + int(digits.ljust(9, "0")), 0)
 
 
 def state_of(info: dict[str, Any]) -> StreamState:

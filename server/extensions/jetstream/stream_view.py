@@ -2,22 +2,16 @@
 
 from base64 import b64decode
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.extensions.jetstream.api import NO_MESSAGE_FOUND, JetStream, JetStreamError, time_ns
 from server.extensions.jetstream.frames import Mark, mark_of
 from server.extensions.jetstream.reading import probe
 from server.extensions.jetstream.resume import StreamView
 from server.extensions.jetstream.streams import Info
 
-NO_MESSAGE: Final = 10037
-"""JetStream's error code for a sequence at which a stream has no message."""
-
 LISTED_SEQUENCE_BYTES: Final = 12
 """Upper estimate of the size of one sequence in a JSON list, in bytes."""
-
-_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[int], int]) -> StreamView:
@@ -26,11 +20,11 @@ def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[in
     `size_of` returns the size of the channel's message that belongs at a stream sequence, or 0 if there is none.
     """
     name, state = info["config"]["name"], info["state"]
-    skew_ns = now_ns - _nanoseconds(info["ts"]) if "ts" in info else 0
+    skew_ns = now_ns - time_ns(info["ts"]) if "ts" in info else 0
     small_bytes = jetstream.link.connection.max_payload // 2
 
-    def local(time_ns: int) -> int:
-        return time_ns + skew_ns if time_ns > 0 else 0
+    def local(remote_ns: int) -> int:
+        return remote_ns + skew_ns if remote_ns > 0 else 0
 
     async def read(seq: int) -> Mark | None:
         # A request is cheaper than a consumer, but its reply has the payload in base64. A leaf node closes its
@@ -44,13 +38,13 @@ def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[in
         try:
             message = (await jetstream.request(f"STREAM.MSG.GET.{name}", seq=seq))["message"]
         except JetStreamError as error:
-            if error.code != NO_MESSAGE:
+            if error.code != NO_MESSAGE_FOUND:
                 raise
             return None
-        return mark_of(b64decode(message.get("hdrs", "")), local(_nanoseconds(message["time"])))
+        return mark_of(b64decode(message.get("hdrs", "")), local(time_ns(message["time"])))
 
     first_seq = state["first_seq"] if state["messages"] else state["last_seq"] + 1
-    return StreamView(name, first_seq, state["last_seq"], local(_nanoseconds(state["last_ts"])), read)
+    return StreamView(name, first_seq, state["last_seq"], local(time_ns(state["last_ts"])), read)
 
 
 def hole_count(info: Info) -> int:
@@ -72,8 +66,3 @@ async def holes_of(jetstream: JetStream, info: Info, first: int) -> list[tuple[i
         if first <= seq <= last:
             ranges.append((ranges.pop()[0] if ranges and ranges[-1][1] == seq - 1 else seq, seq))
     return ranges
-
-
-def _nanoseconds(text: str) -> int:
-    """Convert an RFC 3339 time to Unix nanoseconds, rounded up to a microsecond. Go's zero time is negative."""
-    return ((datetime.fromisoformat(text) - _EPOCH) // timedelta(microseconds=1) + 1) * 1000

@@ -15,7 +15,13 @@ from typing import Any, Final, TypeAlias
 from server.cluster.partitioning.sublist import Sublist
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream import names
-from server.extensions.jetstream.api import INSUFFICIENT_STORAGE, STREAM_NOT_FOUND, JetStream, JetStreamError
+from server.extensions.jetstream.api import (
+    INSUFFICIENT_STORAGE,
+    STREAM_NOT_FOUND,
+    JetStream,
+    JetStreamError,
+    stream_info,
+)
 from server.extensions.port import BrokerPort
 
 logger = logging.getLogger(__name__)
@@ -77,14 +83,11 @@ class Destination:
 async def info_of(jetstream: JetStream, stream: str) -> Info | None:
     """Return the description of a stream, or None if it does not exist. Raises JetStreamError."""
     try:
-        info: Info = await jetstream.request(f"STREAM.INFO.{stream}")
+        return await stream_info(jetstream, stream)
     except JetStreamError as error:
         if error.code != STREAM_NOT_FOUND:
             raise
         return None
-    if "cluster" in info and not info["cluster"].get("leader"):  # then any replica replies, even one that is behind
-        raise JetStreamError("the stream has no leader")
-    return info
 
 
 async def find_or_create(

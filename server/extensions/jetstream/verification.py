@@ -13,7 +13,7 @@ from operator import itemgetter
 from typing import Final
 
 from server.errors import RequestError
-from server.extensions.jetstream.api import JetStream, JetStreamError
+from server.extensions.jetstream.api import JetStream, JetStreamError, stream_info
 from server.extensions.jetstream.comparison import Copy, Range, StreamState, compare, complete, merged
 from server.extensions.jetstream.mirror import Mirror
 from server.extensions.jetstream.reading import read_batches
@@ -110,7 +110,7 @@ class Verification:
             raise RequestError(text, field="id", value=request.id)
 
     async def _state(self, stream: str, offset: int) -> StreamState:
-        info = await self.jetstream.request(f"STREAM.INFO.{stream}")
+        info = await stream_info(self.jetstream, stream)
         if (retention := info["config"]["retention"]) != "limits":
             raise JetStreamError(
                 f"stream {format_value(stream)} has the retention policy {format_value(retention)}, which removes "

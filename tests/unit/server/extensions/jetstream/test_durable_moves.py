@@ -24,7 +24,13 @@ class SlowJetStream:
     def __init__(self) -> None:
         self.created: list[dict[str, Any]] = []
         self.mirror = SimpleNamespace(
-            stream="foo", offset=100, start=1, trouble="", refresh=self._nothing, wait_for_sequence=self._nothing
+            stream="foo",
+            offset=100,
+            start=1,
+            trouble="",
+            lost_sequences=(),
+            refresh=self._nothing,
+            wait_for_sequence=self._nothing,
         )
         self.mirror.copy_status = lambda: self.mirror
 

@@ -6,9 +6,8 @@ from functools import partial
 import pytest
 
 from server.config.jetstream import JetStreamOptions
-from server.extensions.jetstream.api import JetStream
+from server.extensions.jetstream.api import RETRY_DELAYS_S, JetStream
 from server.extensions.jetstream.binding import Binding, binding_of
-from server.extensions.jetstream.mirror import RETRY_DELAYS_S
 from server.extensions.jetstream.mirrors import JetStreamConnection, Mirrors
 from server.nats.connection import NatsConnection
 from server.nats.dial import Security

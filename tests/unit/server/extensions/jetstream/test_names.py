@@ -2,7 +2,8 @@
 
 import pytest
 
-from server.extensions.jetstream.names import candidates, is_legal
+from server.extensions.jetstream.names import candidates
+from server.protocol.names import is_jetstream_name
 
 NAMES = ("a.b", "a-b", "a b", "a/b", "a\\b", "<a>", "a*", "", " ", "é" * 200, "é" * 201, "a\r\nPUB x 0")
 
@@ -15,7 +16,7 @@ def test_released_names_come_first(name, released):
 def test_last_candidates_are_legal_and_distinct():
     qualifiers = [(), ("x",), ("x", "y"), ("xy",)]
     found = [candidates(name, *more) for name in NAMES for more in qualifiers]
-    assert all(is_legal(one) for names in found for one in names)
+    assert all(is_jetstream_name(one) for names in found for one in names)
     assert len({names[-1] for names in found}) == len(found)
 
 

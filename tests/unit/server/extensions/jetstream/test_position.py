@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from server.extensions.jetstream.api import time_ns
 from server.extensions.jetstream.position import (
     NO_ANCHOR,
     Anchor,
@@ -16,18 +17,22 @@ from server.extensions.jetstream.position import (
 )
 from server.extensions.jetstream.reading import StreamMessage
 from server.extensions.jetstream.status import SHOWN_RANGES_MAX, Losses
-from server.extensions.jetstream.stream_search import time_ns
 from store.machine.extension_state import VALUE_MAX_BYTES
 
 AT_TEN = Position("S", (10, 110), passed=10, highest=10, newest_ns=110, is_exact=True)
 """A source that has taken the messages 1 to 10, which JetStream stored at the times 101 to 110."""
 
 MARKER = b"NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\n\r\n"
+MIRRORED = b"NATS/1.0\r\nStan-Sequence: 2\r\n\r\n"
 
 
 def message(sequence: int, timestamp_ns: int = 0, payload: bytes | None = None, headers: bytes = b"") -> StreamMessage:
     data = b"%d" % sequence if payload is None else payload
     return StreamMessage(sequence, timestamp_ns or 100 + sequence, b"s", headers, data)
+
+
+def is_mirrored(one: StreamMessage) -> bool:
+    return one.headers == MIRRORED
 
 
 PLACES = {
@@ -59,7 +64,7 @@ def test_place_in_a_stream_without_the_anchor(
 def test_timestamps_decide_only_until_the_first_new_message() -> None:
     """O731: afterwards the sequence decides, because JetStream's clock can go back."""
     position = relocated(AT_TEN, StreamState(1, 5, 5, 105), (3, 103), NO_ANCHOR)
-    step = take(position, [message(4), message(5), message(6, 206), message(7, 50)], 9, position.has_taken)
+    step = take(position, [message(4), message(5), message(6, 206), message(7, 50)], 9, is_mirrored)
     assert (step.payloads, step.removed) == ([b"6", b"7"], [])
     assert step.position == replace(AT_TEN, anchor=(7, 50), passed=7, newest_ns=206)
     assert not AT_TEN.has_taken(message(11, 50))
@@ -69,20 +74,20 @@ def test_losses_and_markers() -> None:
     """O732: only an empty message can be a delete marker."""
     key = b"NATS/1.0\r\nKV-Operation: DEL\r\n\r\n"
     messages = [message(13, 0, b"", MARKER), message(14, 0, b"", key), message(15, 0, b""), message(16, 0, b"large")]
-    step = take(AT_TEN, [*messages, message(19, 0, b"data", key)], 4, AT_TEN.has_taken)
+    step = take(AT_TEN, [*messages, message(19, 0, b"data", key)], 4, is_mirrored)
     assert (step.payloads, step.removed, step.too_large) == ([b"", b"data"], [(11, 12), (17, 18)], [16])
     assert (step.position.losses, step.position.passed) == (Losses(5, ((11, 12), (16, 18))), 19)
 
 
 def test_a_marker_does_not_end_the_mirrored_messages() -> None:
-    messages = [message(1, 0, b"", MARKER), message(2), message(3)]
-    assert take(Position("S"), messages, 9, lambda one: one.sequence == 2).payloads == [b"3"]
+    messages = [message(1, 0, b"", MARKER), message(2, headers=MIRRORED), message(3)]
+    assert take(Position("S"), messages, 9, is_mirrored).payloads == [b"3"]
 
 
 def test_history_is_not_lost() -> None:
     """O732: the stream has 5, 7 and 10 at first. Then 7 is removed, and 11 before it is read."""
     position = beginning("S", StreamState(5, 10, 3))
-    step = take(position, [message(5), message(10), message(12)], 9, position.has_taken)
+    step = take(position, [message(5), message(10), message(12)], 9, is_mirrored)
     assert (step.payloads, step.position.losses.count) == ([b"5", b"10", b"12"], 2)
 
 

@@ -2,14 +2,16 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
 from server.errors import RequestError
 from server.extensions.jetstream import position_channel
 from server.extensions.jetstream.api import JetStream
+from server.extensions.jetstream.binding import BINDING_KEY, Binding
 from server.extensions.jetstream.mirrored import is_mirrored_from
-from server.extensions.jetstream.position import Position
+from server.extensions.jetstream.position import Position, take
 from server.extensions.jetstream.reading import StreamMessage
 from server.extensions.port import BrokerPort, Extension
 from server.nats.dial import Security
@@ -68,6 +70,25 @@ def test_mirror_without_a_binding(parts: tuple[Leader, BrokerPort]) -> None:
     assert [is_mirrored(3, stored_ns), is_mirrored(1, 5), is_mirrored(2, 0)] == [True] * 3
     others = [is_mirrored(3, 5), is_mirrored(4, stored_ns), is_mirrored(1, 5, b"bar")]
     assert [*others, is_mirrored(1, 5, has_copied=True)] == [False] * 4
+
+
+def test_mirror_with_a_binding(parts: tuple[Leader, BrokerPort]) -> None:
+    """O734: neither the messages of another cluster's mirror are skipped, nor the channel's own copied back."""
+    leader, port = parts
+    channel = leader.channel("foo")
+    channel.extension_state[BINDING_KEY] = Binding("S", offset=2).encode()
+
+    def mirrored(seq: int, timestamp_ns: int) -> StreamMessage:
+        headers = b"NATS/1.0\r\nStan-Sequence: %d\r\nStan-Timestamp: %d\r\n\r\n" % (seq, timestamp_ns)
+        return StreamMessage(seq + 2, 1, b"foo", headers, b"%d" % seq)
+
+    def copied(*messages: StreamMessage) -> list[bytes]:
+        is_mirrored = partial(is_mirrored_from, port.store, channel, "S", has_copied=False)
+        return take(Position("S", passed=messages[0].sequence - 1), messages, 9, is_mirrored).payloads
+
+    own = mirrored(3, channel.last_timestamp_ns)
+    assert copied(StreamMessage(4, 1, b"foo", b"", b"foreign"), own) == [b"foreign"]
+    assert copied(mirrored(3, 5)) + copied(own, mirrored(4, 5)) == [b"3", b"4"]
 
 
 def test_largest_payload(parts: tuple[Leader, BrokerPort]) -> None:

@@ -30,6 +30,7 @@ class Bridge:
     def __init__(self) -> None:
         self.copied = 10
         self.is_stuck = False
+        self.cluster = {"leader": "a"}
 
     def copy_status(self) -> CopyStatus:
         return CopyStatus("foo", "foo", "to", self.copied, 10 - self.copied, "")
@@ -44,7 +45,8 @@ class Bridge:
 
     async def request(self, _verb: str) -> object:
         state = {"first_seq": 1, "last_seq": self.copied, "messages": self.copied, "bytes": 0}
-        return {"state": state, "config": {"retention": "limits", "max_bytes": -1, "max_age": 0}}
+        config = {"retention": "limits", "max_bytes": -1, "max_age": 0}
+        return {"state": state, "config": config, "cluster": self.cluster}
 
     async def read_batches(self, _stream: str, first: int) -> AsyncIterator[list[StreamMessage]]:
         for seq in range(first, self.copied + 1):
@@ -108,3 +110,9 @@ def test_messages_under_an_earlier_offset_do_not_pass(bridge: Bridge) -> None:
 )
 def test_requests_that_do_not_fit_the_channel(bridge: Bridge, fields: dict[str, int], error: str) -> None:
     assert refusal(bridge.leader, VERB, **EVERYTHING | fields).startswith(error)
+
+
+def test_a_stream_without_a_leader_is_not_compared(bridge: Bridge) -> None:
+    """Any replica describes such a stream, even one that is behind."""
+    bridge.cluster = {}
+    assert "the stream has no leader" in refusal(bridge.leader, VERB, **EVERYTHING)
