@@ -62,46 +62,70 @@ class DeleteChannel(_message.Message):
     def __init__(self, channel_id: _Optional[int] = ...) -> None: ...
 
 class ReceiveChannel(_message.Message):
-    __slots__ = ("channel_id", "name", "limits", "first_seq", "origin")
+    __slots__ = ("channel_id", "name", "limits", "first_seq", "origin", "epoch")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     LIMITS_FIELD_NUMBER: _ClassVar[int]
     FIRST_SEQ_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
     channel_id: int
     name: str
     limits: Limits
     first_seq: int
     origin: str
-    def __init__(self, channel_id: _Optional[int] = ..., name: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., first_seq: _Optional[int] = ..., origin: _Optional[str] = ...) -> None: ...
+    epoch: int
+    def __init__(self, channel_id: _Optional[int] = ..., name: _Optional[str] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ..., first_seq: _Optional[int] = ..., origin: _Optional[str] = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class OfferChannel(_message.Message):
-    __slots__ = ("channel_id", "home")
+    __slots__ = ("channel_id", "home", "epoch")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     HOME_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
     channel_id: int
     home: str
-    def __init__(self, channel_id: _Optional[int] = ..., home: _Optional[str] = ...) -> None: ...
+    epoch: int
+    def __init__(self, channel_id: _Optional[int] = ..., home: _Optional[str] = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class ReleaseChannel(_message.Message):
-    __slots__ = ("channel_id", "home")
+    __slots__ = ("channel_id", "home", "epoch")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     HOME_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
     channel_id: int
     home: str
-    def __init__(self, channel_id: _Optional[int] = ..., home: _Optional[str] = ...) -> None: ...
+    epoch: int
+    def __init__(self, channel_id: _Optional[int] = ..., home: _Optional[str] = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class AdoptChannel(_message.Message):
-    __slots__ = ("channel_id", "home", "first_subscription_id", "subscriptions")
+    __slots__ = ("channel_id", "home", "first_subscription_id", "subscriptions", "epoch")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
     HOME_FIELD_NUMBER: _ClassVar[int]
     FIRST_SUBSCRIPTION_ID_FIELD_NUMBER: _ClassVar[int]
     SUBSCRIPTIONS_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
     channel_id: int
     home: str
     first_subscription_id: int
     subscriptions: bytes
-    def __init__(self, channel_id: _Optional[int] = ..., home: _Optional[str] = ..., first_subscription_id: _Optional[int] = ..., subscriptions: _Optional[bytes] = ...) -> None: ...
+    epoch: int
+    def __init__(self, channel_id: _Optional[int] = ..., home: _Optional[str] = ..., first_subscription_id: _Optional[int] = ..., subscriptions: _Optional[bytes] = ..., epoch: _Optional[int] = ...) -> None: ...
+
+class RecordOwner(_message.Message):
+    __slots__ = ("name", "home", "epoch", "group")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    HOME_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    home: str
+    epoch: int
+    group: str
+    def __init__(self, name: _Optional[str] = ..., home: _Optional[str] = ..., epoch: _Optional[int] = ..., group: _Optional[str] = ...) -> None: ...
+
+class ConfirmRestore(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class Append(_message.Message):
     __slots__ = ("channel_id", "first_seq", "count", "size", "last_timestamp_ns")
@@ -244,7 +268,7 @@ class BeginLeadership(_message.Message):
     def __init__(self, send_ahead: _Optional[int] = ...) -> None: ...
 
 class Operation(_message.Message):
-    __slots__ = ("init_cluster", "create_channel", "set_limits", "delete_channel", "append", "expire", "connect_client", "close_client", "subscribe", "close_subscription", "unsubscribe", "progress", "clean_stop", "begin_leadership", "group_progress", "receive_channel", "release_channel", "adopt_channel", "offer_channel", "set_extension_state")
+    __slots__ = ("init_cluster", "create_channel", "set_limits", "delete_channel", "append", "expire", "connect_client", "close_client", "subscribe", "close_subscription", "unsubscribe", "progress", "clean_stop", "begin_leadership", "group_progress", "receive_channel", "release_channel", "adopt_channel", "offer_channel", "set_extension_state", "record_owner", "confirm_restore")
     INIT_CLUSTER_FIELD_NUMBER: _ClassVar[int]
     CREATE_CHANNEL_FIELD_NUMBER: _ClassVar[int]
     SET_LIMITS_FIELD_NUMBER: _ClassVar[int]
@@ -265,6 +289,8 @@ class Operation(_message.Message):
     ADOPT_CHANNEL_FIELD_NUMBER: _ClassVar[int]
     OFFER_CHANNEL_FIELD_NUMBER: _ClassVar[int]
     SET_EXTENSION_STATE_FIELD_NUMBER: _ClassVar[int]
+    RECORD_OWNER_FIELD_NUMBER: _ClassVar[int]
+    CONFIRM_RESTORE_FIELD_NUMBER: _ClassVar[int]
     init_cluster: InitCluster
     create_channel: CreateChannel
     set_limits: SetLimits
@@ -285,7 +311,9 @@ class Operation(_message.Message):
     adopt_channel: AdoptChannel
     offer_channel: OfferChannel
     set_extension_state: SetExtensionState
-    def __init__(self, init_cluster: _Optional[_Union[InitCluster, _Mapping]] = ..., create_channel: _Optional[_Union[CreateChannel, _Mapping]] = ..., set_limits: _Optional[_Union[SetLimits, _Mapping]] = ..., delete_channel: _Optional[_Union[DeleteChannel, _Mapping]] = ..., append: _Optional[_Union[Append, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., connect_client: _Optional[_Union[ConnectClient, _Mapping]] = ..., close_client: _Optional[_Union[CloseClient, _Mapping]] = ..., subscribe: _Optional[_Union[Subscribe, _Mapping]] = ..., close_subscription: _Optional[_Union[CloseSubscription, _Mapping]] = ..., unsubscribe: _Optional[_Union[Unsubscribe, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., clean_stop: _Optional[_Union[CleanStop, _Mapping]] = ..., begin_leadership: _Optional[_Union[BeginLeadership, _Mapping]] = ..., group_progress: _Optional[_Union[GroupProgress, _Mapping]] = ..., receive_channel: _Optional[_Union[ReceiveChannel, _Mapping]] = ..., release_channel: _Optional[_Union[ReleaseChannel, _Mapping]] = ..., adopt_channel: _Optional[_Union[AdoptChannel, _Mapping]] = ..., offer_channel: _Optional[_Union[OfferChannel, _Mapping]] = ..., set_extension_state: _Optional[_Union[SetExtensionState, _Mapping]] = ...) -> None: ...
+    record_owner: RecordOwner
+    confirm_restore: ConfirmRestore
+    def __init__(self, init_cluster: _Optional[_Union[InitCluster, _Mapping]] = ..., create_channel: _Optional[_Union[CreateChannel, _Mapping]] = ..., set_limits: _Optional[_Union[SetLimits, _Mapping]] = ..., delete_channel: _Optional[_Union[DeleteChannel, _Mapping]] = ..., append: _Optional[_Union[Append, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., connect_client: _Optional[_Union[ConnectClient, _Mapping]] = ..., close_client: _Optional[_Union[CloseClient, _Mapping]] = ..., subscribe: _Optional[_Union[Subscribe, _Mapping]] = ..., close_subscription: _Optional[_Union[CloseSubscription, _Mapping]] = ..., unsubscribe: _Optional[_Union[Unsubscribe, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., clean_stop: _Optional[_Union[CleanStop, _Mapping]] = ..., begin_leadership: _Optional[_Union[BeginLeadership, _Mapping]] = ..., group_progress: _Optional[_Union[GroupProgress, _Mapping]] = ..., receive_channel: _Optional[_Union[ReceiveChannel, _Mapping]] = ..., release_channel: _Optional[_Union[ReleaseChannel, _Mapping]] = ..., adopt_channel: _Optional[_Union[AdoptChannel, _Mapping]] = ..., offer_channel: _Optional[_Union[OfferChannel, _Mapping]] = ..., set_extension_state: _Optional[_Union[SetExtensionState, _Mapping]] = ..., record_owner: _Optional[_Union[RecordOwner, _Mapping]] = ..., confirm_restore: _Optional[_Union[ConfirmRestore, _Mapping]] = ...) -> None: ...
 
 class Envelope(_message.Message):
     __slots__ = ("version", "time_ns", "operations")

@@ -94,6 +94,8 @@ class ReceiveChannel:
     """The sequence of the first message that will be copied."""
     origin: str
     """The name of the cluster group (the Raft cluster) that the channel is moving from."""
+    epoch: int = 0
+    """The ownership epoch that the move gives the channel. It is 0 in entries of releases before 0.4.0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +106,8 @@ class OfferChannel:
     channel_id: int
     home: str
     """The name of the cluster group (Raft cluster) that the channel is to move to. Empty withdraws the offer."""
+    epoch: int = 0
+    """The ownership epoch that the move gives the channel. It is 0 in entries of releases before 0.4.0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +121,8 @@ class ReleaseChannel:
     channel_id: int
     home: str
     """The name of the cluster group (Raft cluster) that owns the channel from now on."""
+    epoch: int = 0
+    """The ownership epoch that the move gives the channel. It is 0 in entries of releases before 0.4.0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +140,32 @@ class AdoptChannel:
     """The first of the consecutive new IDs that the moved channel's queue groups and subscriptions receive."""
     subscriptions: bytes
     """The subscriptions, queue groups and clients, as serialized by `store.machine.channel_moves.encode`."""
+    epoch: int = 0
+    """The ownership epoch that the move gives the channel. It is 0 in entries of releases before 0.4.0."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordOwner:
+    """Record a channel's owner without a move: another cluster group has reported it, or an operator has assigned it.
+
+    A stored copy of the channel becomes stale, unless this cluster group is the new owner.
+    """
+
+    level: ClassVar[int] = 4
+    name: str
+    home: str
+    """The cluster group that owns the channel, or empty if this cluster group should have the channel but lost it."""
+    epoch: int
+    """The ownership epoch. It equals the recorded one only to settle a tie between two owners."""
+    group: str
+    """The cluster group that applies this operation."""
+
+
+@dataclass(frozen=True, slots=True)
+class ConfirmRestore:
+    """Record that a restored cluster group has asked the other ones which channels have moved since its backup."""
+
+    level: ClassVar[int] = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -337,6 +369,8 @@ Operation = (
     | OfferChannel
     | ReleaseChannel
     | AdoptChannel
+    | RecordOwner
+    | ConfirmRestore
     | Append
     | Expire
     | SetExtensionState

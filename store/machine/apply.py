@@ -17,6 +17,7 @@ from store.machine import (  # noqa: F401  importing a module registers its hand
     extension_state,
     limits,
     messages,
+    owners,
     progress,
     queue_groups,
     subscriptions,

@@ -39,7 +39,7 @@ def offer(state: State, operation: OfferChannel) -> Result:
     An empty `operation.home` withdraws the offer.
     """
     channel = state.channels_by_id.get(operation.channel_id)
-    if channel is None or channel.name in state.arriving:
+    if channel is None or channel.name in state.arriving or channel.name in state.stale:
         return refusals.UNKNOWN_CHANNEL
     state.offered.pop(channel.name, None)
     if operation.home:
@@ -52,11 +52,10 @@ def offer(state: State, operation: OfferChannel) -> Result:
 def release(state: State, operation: ReleaseChannel) -> Result:
     """Commit a channel's move to another cluster group (Raft cluster) by recording that group as its owner."""
     channel = state.channels_by_id.get(operation.channel_id)
-    if channel is None or channel.name in state.arriving:
+    if channel is None or channel.name in state.arriving or channel.name in state.stale:
         return refusals.UNKNOWN_CHANNEL
-    state.homes[channel.name] = operation.home
+    state.set_owner(channel.name, operation.home, operation.epoch)
     state.offered.pop(channel.name, None)
-    state.changes.is_cluster_changed = True
     return None
 
 
@@ -124,9 +123,8 @@ def adopt(state: State, operation: AdoptChannel) -> Result:
     for part in PARTS:
         part.mark(state, channel)
     state.next_subscription_id = operation.first_subscription_id + len(groups) + len(subscriptions)
-    state.homes[channel.name] = operation.home
+    state.set_owner(channel.name, operation.home, operation.epoch)
     del state.arriving[channel.name]
-    state.changes.is_cluster_changed = True
     return None
 
 

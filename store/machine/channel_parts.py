@@ -115,10 +115,10 @@ class Limits(Part):
 class Move(Part):
     """The state of an unfinished move. `State.homes` is not included, because it outlives the channel."""
 
-    indexes = ("arriving", "offered")
+    indexes = ("arriving", "offered", "stale")
 
     def remove(self, state: State, channel: Channel) -> None:
-        for moving in (state.arriving, state.offered):
+        for moving in (state.arriving, state.offered, state.stale):
             if moving.pop(channel.name, None) is not None:
                 state.changes.is_cluster_changed = True
 

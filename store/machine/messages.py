@@ -56,6 +56,8 @@ def append(
     channel.last_timestamp_ns = max(channel.last_timestamp_ns, operation.last_timestamp_ns)
     state.tail.add(channel.tail, created)
     changes = state.changes
+    if 0 < operation.last_timestamp_ns <= state.restored_ns:  # the clock is behind the restored backup
+        state.restored_ns, changes.is_cluster_changed = operation.last_timestamp_ns - 1, True
     changes.channels.add(channel.channel_id)
     changes.blocks.append(created)
     changes.block_bytes += created.size

@@ -317,8 +317,20 @@ class State:
     homes: dict[str, str] = field(default_factory=dict)
     """The Raft cluster (cluster group) that now owns each channel that was moved between clusters, by channel name.
 
-    This overrides the configured assignment of channels (O476).
+    This overrides the configured assignment of channels (O476). An empty name means that the channel has no owner,
+    because it moved to this cluster group, which was then restored from an older backup.
     """
+    epochs: dict[str, int] = field(default_factory=dict)
+    """The ownership epochs above 1, by channel name. Use `epoch_of` to read an epoch."""
+    stale: dict[str, bool] = field(default_factory=dict)
+    """The stored channels that turned out to have another owner, by name. They are not served.
+
+    The value is True if the copy may have acknowledged messages that the owner never received.
+    """
+    is_restored: bool = False
+    """True from a restore until the other cluster groups have been asked which channels have moved since the backup."""
+    restored_ns: int = 0
+    """No message that was stored after the last restore has this timestamp or an earlier one. 0 without a restore."""
     arriving: dict[str, str] = field(default_factory=dict)
     """The channels being moved here from another Raft cluster (cluster group): channel name to that cluster's name."""
     offered: dict[str, str] = field(default_factory=dict)
@@ -336,6 +348,17 @@ class State:
     tail: Tail = field(default_factory=Tail)
     changes: Changes = field(default_factory=Changes)
     """The records that have changed in memory and have yet to be passed to the storage backend (LMDB or SQL)."""
+
+    def epoch_of(self, name: str) -> int:
+        """Return a channel's ownership epoch: 0 if it never moved, and 1 if only releases before 0.4.0 moved it."""
+        return self.epochs.get(name, 1) if name in self.homes else 0
+
+    def set_owner(self, name: str, home: str, epoch: int) -> None:
+        """Record the cluster group that owns a channel. An `epoch` of 0, from an earlier release, keeps the epoch."""
+        self.homes[name] = home
+        if epoch > 1:
+            self.epochs[name] = epoch
+        self.changes.is_cluster_changed = True
 
     def use_level(self, level: int) -> None:
         """Record that the log or the state now contains something that only releases with this feature level know."""

@@ -9,6 +9,7 @@ from store.entries.operations import (
     CleanStop,
     CloseClient,
     CloseSubscription,
+    ConfirmRestore,
     CreateChannel,
     DeleteChannel,
     Expire,
@@ -20,6 +21,7 @@ from store.entries.operations import (
     Operation,
     Progress,
     ReceiveChannel,
+    RecordOwner,
     ReleaseChannel,
     SetExtensionState,
     SetLimits,
@@ -149,6 +151,9 @@ class RandomLog:
             return AdoptChannel(
                 arriving.channel_id, "here", state.next_subscription_id, channel_moves.encode(state, source)[1]
             )
+        if random.random() < 0.2:
+            owner = RecordOwner(random.choice(CHANNELS), random.choice(["here", "there"]), random.randint(1, 5), "here")
+            return random.choice([owner, owner, ConfirmRestore()])
         if random.random() < 0.3:
             return OfferChannel(random.choice([*state.channels_by_id, 99]), random.choice(["there", ""]))
         if random.random() < 0.5:

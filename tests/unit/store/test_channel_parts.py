@@ -37,6 +37,7 @@ from tests.unit.store.sql.test_collect import begin
 CLUSTER_WIDE = {
     *("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "used_level"),
     *("progress_is_exact", "configuration", "former_subjects", "homes", "clients", "clients_by_conn_id", "changes"),
+    *("epochs", "is_restored", "restored_ns"),
 }
 CACHES = {"tail", "head", "hidden"}
 FIELDS = [name for part in PARTS for name in part.fields]
@@ -79,7 +80,7 @@ def test_every_field_and_table_is_exercised():
     """The tests below can only notice the loss of something that `full` contains."""
     state, empty = full().state, Channel(0, "", UNLIMITED)
     assert [name for name in STORED_FIELDS if getattr(state.channels["foo"], name) == getattr(empty, name)] == []
-    assert [name for name in INDEXES if not getattr(state, name)] == ["arriving"]  # it excludes `offered`
+    assert [name for name in INDEXES if not getattr(state, name)] == ["arriving", "stale"]  # they exclude `offered`
     written = {name for name, items in collect(state, 1, 1).records.items() if items}
     assert {*written, layout.MESSAGES} == set(layout.DATABASES)
     schema = (Path(store.sql.__file__).parent / "schema" / "postgres.sql").read_text()
