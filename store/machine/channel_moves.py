@@ -8,6 +8,7 @@ Each cluster group has its own log, and a move writes to both:
 4. AdoptChannel (recipient) activates the copy, after the recipient has fetched the remaining data.
 """
 
+from collections.abc import Mapping
 from itertools import count
 
 from store.entries.operations import AdoptChannel, OfferChannel, Operation, ReceiveChannel, ReleaseChannel
@@ -64,15 +65,18 @@ def required_level(channel: Channel) -> int:
     return max(part.level(channel) for part in PARTS)
 
 
-def encode(state: State, channel: Channel) -> tuple[int, bytes]:
+def encode(state: State, channel: Channel, counts: Mapping[int, Mapping[int, int]] | None = None) -> tuple[int, bytes]:
     """Serialize everything that moves with a channel, except its messages.
 
     Return the number of subscription IDs that the recipient must allocate, and the bytes for `restoring_operations` and
-    `AdoptChannel.subscriptions`.
+    `AdoptChannel.subscriptions`. `counts` holds the leader's redelivery counts, by subscription or queue group ID.
     """
     content = pb.Handover()
     for part in PARTS:
         part.hand_over(state, channel, content)
+    if counts:
+        for record in (*content.groups, *(one for one in content.subscriptions if one.progress)):  # no queue members
+            record.redelivery_counts.update(counts.get(record.number, {}))
     return len(content.subscriptions) + len(content.groups), content.SerializeToString()
 
 
@@ -80,6 +84,13 @@ def restoring_operations(channel: Channel, content: bytes) -> list[Operation]:
     """Return the operations that the recipient must commit before it adopts its copy `channel` with `content`."""
     handover = pb.Handover.FromString(content)
     return [operation for part in PARTS for operation in part.restore(channel, handover)]
+
+
+def redelivery_counts_of(content: bytes, first_id: int) -> dict[int, dict[int, int]]:
+    """Return the `counts` that were passed to `encode`, by the IDs that an adoption allocates from `first_id`."""
+    handover = pb.Handover.FromString(content)
+    records = enumerate((*handover.groups, *handover.subscriptions), first_id)
+    return {number: dict(record.redelivery_counts) for number, record in records if record.redelivery_counts}
 
 
 def clients_of(content: bytes) -> list[str]:

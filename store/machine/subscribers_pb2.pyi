@@ -109,14 +109,23 @@ class ExtensionState(_message.Message):
 class Handover(_message.Message):
     __slots__ = ("clients", "groups", "subscriptions", "extension_state")
     class Record(_message.Message):
-        __slots__ = ("number", "content", "progress")
+        __slots__ = ("number", "content", "progress", "redelivery_counts")
+        class RedeliveryCountsEntry(_message.Message):
+            __slots__ = ("key", "value")
+            KEY_FIELD_NUMBER: _ClassVar[int]
+            VALUE_FIELD_NUMBER: _ClassVar[int]
+            key: int
+            value: int
+            def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
         NUMBER_FIELD_NUMBER: _ClassVar[int]
         CONTENT_FIELD_NUMBER: _ClassVar[int]
         PROGRESS_FIELD_NUMBER: _ClassVar[int]
+        REDELIVERY_COUNTS_FIELD_NUMBER: _ClassVar[int]
         number: int
         content: bytes
         progress: bytes
-        def __init__(self, number: _Optional[int] = ..., content: _Optional[bytes] = ..., progress: _Optional[bytes] = ...) -> None: ...
+        redelivery_counts: _containers.ScalarMap[int, int]
+        def __init__(self, number: _Optional[int] = ..., content: _Optional[bytes] = ..., progress: _Optional[bytes] = ..., redelivery_counts: _Optional[_Mapping[int, int]] = ...) -> None: ...
     CLIENTS_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     SUBSCRIPTIONS_FIELD_NUMBER: _ClassVar[int]

@@ -51,8 +51,11 @@ class Engine:
     """The subscriptions that are being delivered to. Each has one ack window in `core`, and one current dispatcher."""
     _groups: dict[GroupKey, QueueGroupDispatcher] = field(default_factory=dict)
     _by_channel: dict[int, dict[int, Dispatcher]] = field(default_factory=dict)
-    _offline_counts: dict[int, dict[int, int]] = field(default_factory=dict)
-    """The redelivery counts of offline durables and durable queue groups, by ID and sequence (B271)."""
+    offline_counts: dict[int, dict[int, int]] = field(default_factory=dict)
+    """The redelivery counts of subscriptions and queue groups that have no dispatcher, by ID and sequence (B271).
+
+    They are offline durables, or belong to a channel that is moving.
+    """
     _reporting: list[Dispatcher] = field(default_factory=list)
     """The subscriptions and queue groups whose deliveries and acks are next in line to be replicated.
 
@@ -126,14 +129,15 @@ class Engine:
         other cluster continues them.
         """
         dispatchers = tuple(self._by_channel.get(channel.channel_id, {}).values())
-        progress = [operation for dispatcher in dispatchers if (operation := dispatcher.progress()) is not None]
+        # One operation holds a limited number of delivery counts, so a dispatcher may need several.
+        progress = [operation for dispatcher in dispatchers for operation in iter(dispatcher.progress, None)]
         for number in channel.subscription_ids:
             known = self._by_subscription.pop(number, None)
             if known is not None:
                 self.core.remove_window(known[0].ack_inbox.encode())
                 self.context.probes.remove(number)
         for dispatcher in dispatchers:
-            self._drop(dispatcher, keep_counts=False)
+            self._drop(dispatcher, keep_counts=True)
         return progress
 
     def resume_all(self) -> None:
@@ -239,7 +243,7 @@ class Engine:
 
     def forget(self, key: int) -> None:
         """Discard the saved redelivery counts of a subscription or queue group that was removed permanently."""
-        self._offline_counts.pop(key, None)
+        self.offline_counts.pop(key, None)
 
     def stop_all(self) -> None:
         """Stop all deliveries and timers because this node's leadership is ending (B395, B396).
@@ -282,7 +286,7 @@ class Engine:
             self.dispatchers,
         ):
             yield from clear_in_steps(kept)
-        self._offline_counts.clear()
+        self.offline_counts.clear()
         self._reporting.clear()
         self._losing_members.clear()
 
@@ -387,7 +391,7 @@ class Engine:
         dispatcher = PlainDispatcher(
             subscriber, self.context.store.state.channels_by_id[record.channel_id], window, self.context
         )
-        window.counts = self._offline_counts.pop(record.subscription_id, {})
+        window.counts = self.offline_counts.pop(record.subscription_id, {})
         self._register(dispatcher)
         return dispatcher
 
@@ -396,7 +400,7 @@ class Engine:
         dispatcher = QueueGroupDispatcher(
             state.groups[member.group_id], state.channels_by_id[member.channel_id], channel, self.context
         )
-        dispatcher.window.counts = self._offline_counts.pop(member.group_id, {})
+        dispatcher.window.counts = self.offline_counts.pop(member.group_id, {})
         self._groups[group_key(member)] = dispatcher
         self._register(dispatcher)
         return dispatcher
@@ -422,4 +426,4 @@ class Engine:
         if type(dispatcher) is QueueGroupDispatcher:
             del self._groups[dispatcher.channel.channel_id, dispatcher.record.durable_name, dispatcher.record.name]
         if keep_counts and dispatcher.counts:
-            self._offline_counts[dispatcher.key] = dispatcher.counts
+            self.offline_counts[dispatcher.key] = dispatcher.counts

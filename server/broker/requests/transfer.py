@@ -142,6 +142,10 @@ class ChannelTransfer:
             self._batches.add(progress)
         self._batches.add(ReleaseChannel(channel.channel_id, home), done)
 
+    def encode(self, channel: Channel) -> tuple[int, bytes]:
+        """Call `channel_moves.encode`, and include the redelivery counts once the channel is released."""
+        return channel_moves.encode(self._state, channel, self._engine.offline_counts)
+
     def discard(self, channel: Channel) -> None:
         """Delete a frozen channel with its subscriptions."""
         cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
@@ -176,6 +180,8 @@ class ChannelTransfer:
         unknown = [one for one in channel_moves.clients_of(subscriptions) if unapplied.client(one) is None]
 
         def adopted(result: Result) -> None:
+            if not isinstance(result, Refusal):
+                self._engine.offline_counts.update(channel_moves.redelivery_counts_of(subscriptions, first_id))
             for client in () if isinstance(result, Refusal) else filter(None, map(unapplied.client, unknown)):
                 if earlier.get(client.client_id) == client.conn_id:
                     self._clients.departures.begin(client.client_id, lambda _result: None)

@@ -83,6 +83,18 @@ class Mirrors(Extension):
         self._sources = [Source(name, stream, port, self._jetstream) for name, stream in options.sources().items()]
         port.feeds.update((source.name, source.feed) for source in self._sources)
         port.unexpiring.update(POSITION_CHANNEL_PREFIX + source.name for source in self._sources)
+        port.requirements.append(self._settings_of)
+
+    def _settings_of(self, name: str) -> list[str]:
+        """Return the settings that decide whether the channel is copied, and to or from which stream."""
+        domain = f'jetstream domain "{self._options.domain}"'
+        if (feed := self._port.feeds.get(name)) is not None:
+            return [feed.setting, domain]
+        if not self._is_mirrored(name):
+            return []
+        stream = self._stream_names.get(name)
+        naming = f'jetstream streams "{name}={stream}"' if stream else f'the default stream name for "{name}"'
+        return [f'jetstream mirror "{name}"', naming, f'jetstream prefix "{self._options.prefix}"', domain]
 
     def start(self) -> Iterator[None]:
         """Start all configured sources. The mirrors of existing channels follow in the background."""

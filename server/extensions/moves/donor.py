@@ -165,10 +165,9 @@ class Donor(Side):
                 await self.port.commit(OfferChannel(channel.channel_id, recipient))  # refused if it is being deleted
             try:
                 level = channel_moves.required_level(channel)
-                feed = self.port.feeds.get(name)
                 answer = await self.request(
                     recipient, "offer", channel=name, origin=self.group, first=channel.first_seq, required_level=level,
-                    feed=feed and feed.setting,
+                    settings=self.port.required_settings(name),
                 )  # fmt: skip
             except (NoResponseError, RequestError) as error:
                 text = error.wire_text if isinstance(error, RequestError) else str(error)
@@ -219,7 +218,7 @@ class Donor(Side):
         """
         channel, offset = self._channel(request), request["offset"]
         if not offset:
-            self._subscriptions[channel.name] = channel_moves.encode(self.state, channel)
+            self._subscriptions[channel.name] = self.transfer.encode(channel)
         ids, content = self._subscriptions.get(channel.name, (0, b""))
         chunk = content[offset : offset + min(CHUNK_MAX_BYTES, self.port.max_payload // 2)]
         data = b64encode(chunk).decode()

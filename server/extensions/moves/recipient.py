@@ -118,16 +118,9 @@ class Recipient(Side):
         elif self.transfer.exists(name):
             raise RequestError(f'group "{self.group}" has an old channel "{name}"', field="channel", value=name)
         elif name not in self._moving:
-            self._require_feed(name, request.get("feed"))
+            self.port.require_settings(name, request.get("settings", ()))
             self._claim_level(name, request.get("required_level", 0))
             self.transfer.create(name, request["first"], origin, received)
-
-    def _require_feed(self, name: str, setting: str | None) -> None:
-        """Raise RequestError unless this cluster group would continue to fill the offered channel as the donor does."""
-        feed = self.port.feeds.get(name)
-        if setting and (feed is None or feed.setting != setting):
-            text = f'group "{self.group}" lacks {setting}: add that setting to its nodes first'
-            raise RequestError(text, field="channel", value=name)
 
     def _claim_level(self, name: str, level: int) -> None:
         """Raise RequestError unless this cluster group can use the feature level that the offered channel needs."""
