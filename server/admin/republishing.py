@@ -13,9 +13,10 @@ from server.admin.connection_options import ClusterAddress
 from server.admin.data_requests import DataLink, run_requests, send_request
 from server.admin.output import clean, fail, progress
 from server.admin.retries import UnknownOutcomeError
+from server.config.units import quote
 from server.errors import ServerError
 from server.protocol import responses
-from server.protocol.data_requests import CopyMessages, ReadMessages, ReplayDeadLetters
+from server.protocol.data_requests import CopyMessages, ReadMessages, ReplayDeadLetters, Republished
 
 
 def stored_range(address: ClusterAddress, channel: str, first: int | None, last: int | None) -> tuple[int, int]:
@@ -64,9 +65,8 @@ def republish(
                     ) from error
                 next_sequence, last = reply.next, reply.last
                 count = next_sequence - begin if request.is_idempotent else count + reply.count
-                for first, end, text in reply.damage:
-                    print(f"stan-admin: skipped unreadable messages {first} to {end}: {clean(text)}", file=sys.stderr)
-                    is_complete = False
+                _warn(reply)
+                is_complete = is_complete and not reply.damage
                 reason = reply.stopped
                 if reason in responses.LOST and (request.is_idempotent or not reply.uncertain):
                     reason = ""
@@ -82,6 +82,15 @@ def republish(
 
     run_requests(address, run)
     return count, is_complete
+
+
+def _warn(reply: Republished) -> None:
+    """Print which messages were skipped and, after the last request, which outboxes are not empty yet."""
+    for first, end, text in reply.damage:
+        print(f"stan-admin: skipped unreadable messages {first} to {end}: {clean(text)}", file=sys.stderr)
+    for name in reply.outboxes if reply.stopped or reply.next > reply.last else ():
+        text = f"some messages are still in {quote(name)}, and will be forwarded when their cluster group responds"
+        print(f"stan-admin: {clean(text)}", file=sys.stderr)
 
 
 @contextmanager

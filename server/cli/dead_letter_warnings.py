@@ -28,7 +28,7 @@ _PLACEHOLDER: Final = "/"
 """The token that replaces wildcards in sample names. No channel name contains a slash, so only wildcards match it."""
 
 
-def warnings(limits: StoreLimits, *, is_partitioned: bool) -> tuple[str, ...]:
+def warnings(limits: StoreLimits, *, is_partitioned: bool, is_cluster_group: bool = False) -> tuple[str, ...]:
     """Return the warnings about the dead-letter settings in `limits`, at most one for each kind of problem."""
     rules = limits.rules()
     entries = {name: rules.limits_of_entry(name) for name in rules.entries()}
@@ -43,7 +43,8 @@ def warnings(limits: StoreLimits, *, is_partitioned: bool) -> tuple[str, ...]:
     found: list[str] = []
     if dropped:
         found.append(f"Messages are dropped after max_deliveries, because dead_letters is not set for: {dropped}")
-    if is_partitioned and (unlisted := _format_list(_unlisted(rules, entries))):
+    # A cluster group forwards dead letters to the other cluster groups, whose lists are not known here.
+    if is_partitioned and not is_cluster_group and (unlisted := _format_list(_unlisted(rules, entries))):
         found.append(
             "Dead letters cannot be stored, because their channel is not in this server's store_limits.channels: "
             f"{unlisted}"

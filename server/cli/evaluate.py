@@ -154,7 +154,9 @@ def _build_options(
         *_warnings(given, options),
         *_ineffective(given, files),
         *unused.warnings(values.by_target, options),
-        *dead_letter_warnings.warnings(options.limits, is_partitioned=options.partitioning),
+        *dead_letter_warnings.warnings(
+            options.limits, is_partitioned=options.partitioning, is_cluster_group=bool(options.cluster_group)
+        ),
         *(file_options.warnings(file_fields, is_clustered=is_clustered) if options.store == "FILE" else ()),
         *(options.sql.warnings() if options.store == "SQL" else ()),
         *((files.misplaced,) if files.misplaced and not options.jetstream.is_used else ()),

@@ -15,6 +15,7 @@ from server.broker.ingest.message_size import stored_bytes
 from server.broker.outgoing_requests import Requests
 from server.broker.requests.administration import Administration
 from server.broker.requests.channels import Channels, Feed
+from server.broker.requests.destinations import Destinations
 from server.broker.requests.partition import Partition
 from server.broker.requests.publish import PublishGate
 from server.broker.requests.transfer import ChannelTransfer
@@ -91,6 +92,8 @@ class BrokerPort:
     """Waits until NATS has processed all earlier subscriptions. Raises NatsUnavailableError."""
     observe: Callable[[Callable[[int], None]], None]
     """Registers a callback for applied entries. It receives the ID of each channel that has new messages to read."""
+    destinations: Destinations = field(kw_only=True)
+    """Resolves the channel to which `append` must write a message that may be meant for another cluster group."""
     requirements: list[Callable[[str], Iterable[str]]] = field(default_factory=list, kw_only=True)
     """The functions behind `required_settings`. An extension adds its own when it is built."""
 
@@ -108,7 +111,18 @@ class BrokerPort:
 
     def serves(self, name: str) -> bool:
         """Return whether this server is responsible for the channel. Without partitioning, it always is."""
+        if self._channels.is_outbox(name):
+            return name in self._channels.by_name
         return self._partition is None or self._partition.has(name)
+
+    def is_frozen(self, name: str) -> bool:
+        """Return whether the channel is stored but not served, because it is moving or being deleted."""
+        return name in self._channels.frozen
+
+    def backlog(self, name: str) -> int:
+        """Return the number of messages in a channel, including those that are not applied yet."""
+        live, stored = self._channels.by_name.get(name), self.store.state.channels.get(name)
+        return 0 if live is None else live.seq + 1 - (1 if stored is None else stored.first_seq)
 
     def limits_of(self, name: str) -> EffectiveLimits:
         """Return the configured limits of an existing channel."""

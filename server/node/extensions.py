@@ -4,6 +4,7 @@ from collections.abc import Collection
 
 from server.extensions.jetstream.mirrors import JetStreamConnection, Mirrors
 from server.extensions.moves.service import Moves
+from server.extensions.outbox.service import Outboxes
 from server.extensions.port import BrokerPort, Extension
 
 
@@ -15,7 +16,7 @@ def build_extensions(
     if jetstream is not None:
         extensions.append(Mirrors(port, jetstream))
     if port.transfer is not None and port.options.cluster_group:
-        extensions.append(Moves(port, port.transfer))
+        extensions += Moves(port, port.transfer), Outboxes(port)
     if port.options.allow_data_requests:
         from server.extensions.data_api.service import DataApi  # noqa: PLC0415  its models would slow every start
 

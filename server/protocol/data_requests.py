@@ -231,6 +231,8 @@ class Republished(Reply):
     """The error that ended the request early."""
     uncertain: int = 0
     """It is unknown whether the messages from `next` to just before this sequence were also republished."""
+    outboxes: list[str] = Field(default_factory=list)
+    """The outboxes that still hold republished messages for the channels of other cluster groups."""
 
 
 class CopyMessages(Request[Republished]):

@@ -60,6 +60,9 @@ def read_only(setting: str) -> str:
     return f"stan: publish refused, the channel is filled only by {setting}"
 
 
+OUTBOX_IS_READ_ONLY = read_only("the server")
+
+
 def case_conflict(name: str, existing: str) -> str:
     """Return the error for a channel name that differs from an existing one only in case (B63).
 

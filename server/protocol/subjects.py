@@ -5,6 +5,10 @@ from dataclasses import dataclass, field
 INTERNAL_CHANNEL_PREFIX = "_STAN."
 """Name prefix of the channels that the server uses internally."""
 
+OUTBOX_PREFIX = "_STAN.outbox."
+"""Name prefix of the internal channels that hold messages for other cluster groups. The name of the sending cluster
+group, a dot and the name of the target channel follow it."""
+
 DEFAULT_DISCOVER_PREFIX = "_STAN.discover"
 
 

@@ -1,8 +1,12 @@
 """Scripted situations in which delivery counts, dead letters and replayed messages cross cluster groups."""
 
+from collections.abc import Callable
+
+from server.extensions.outbox.sender import IDLE_S
+from store.machine.state import State
 from tests.support.history import Kind, Received, Recording
 
-from .client import SUBJECTS, Client, Subscription
+from .client import SUBJECTS, Client, Subscription, unique_id
 from .scenarios import Scenario, scenario
 from .violation import ViolationError
 
@@ -45,3 +49,139 @@ def move_with_redelivery_counts(world: Scenario) -> None:
     for counts in map(_counts, recordings):
         if len(counts) < 5 or counts != list(range(len(counts))):
             raise ViolationError("O795", f"the redelivery counts were {counts}")
+
+
+def _state(world: Scenario, index: int) -> State:
+    return world.groups[index].leader().store.state
+
+
+def _last_seq(world: Scenario, index: int, name: str) -> int:
+    channel = _state(world, index).channels.get(name)
+    return 0 if channel is None else channel.last_seq
+
+
+def _crash(world: Scenario, index: int) -> None:
+    group = world.groups[index]
+    leader = group.leader()
+    leader.kill()
+    group.start(leader.host)
+    world.until(lambda: group.leader() and group.leader().serves_clients, f"{group.name} has no leader")
+
+
+def _expect(world: Scenario, name: str, wanted: list[str], *, order: Callable[[list[str]], list[str]] = list) -> None:
+    """Wait until the channel has as many messages as `wanted`, and then for any duplicates, and compare."""
+    world.settle(lambda: "" if len(world._read(name)) >= len(wanted) else f"{name} lacks messages")
+    world.wait(3.0)
+    if order(found := [unique_id(one.data) for one in world._read(name)]) != order(wanted):
+        raise ViolationError("O796", f"{name} has {found}, expected {wanted}")
+
+
+def _worker(world: Scenario) -> tuple[Client, Recording]:
+    """Connect a client that subscribes to `jobs`, after `dead.jobs` has moved to the second cluster group."""
+    client, recording = _connect(world), world.record("jobs", Kind.DURABLE, ack_wait_s=1)
+    creator = Subscription(client, world.record("dead.jobs", Kind.PLAIN))
+    world.do(creator.open())
+    world.do(creator.end(SUBJECTS.unsubscribe))
+    _move(world, client, "dead.jobs", 1)
+    world.do(Subscription(client, recording).open())
+    return client, recording
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def crashes_while_dead_letters_are_forwarded(world: Scenario) -> None:
+    """Either leader dies just after the outbox or the target has stored a dead letter, which is stored once (O796)."""
+    world.network.places |= {"eu1": 0.0, "us1": 0.02}
+    (client, _), poison = _worker(world), []
+    for victim, index, name in [
+        (v, *at) for v in (0, 1) for at in ((0, "_STAN.outbox.eu.dead.jobs"), (1, "dead.jobs"))
+    ]:
+        before = _last_seq(world, index, name)
+        poison.append(client.publish("jobs", is_poison=True))
+        world.until(lambda: _last_seq(world, index, name) > before, f"{name} stored nothing", 20.0)  # noqa: B023
+        _crash(world, victim)
+        _expect(world, "dead.jobs", poison)
+
+
+@scenario(node_counts=(1, 1), weather="rough", has_global_dead_letters=True)
+def dead_letters_while_both_channels_move(world: Scenario) -> None:
+    """Messages become dead letters all the time, while each of the two channels moves there and back (O796)."""
+    world.network.places |= {"eu1": 0.0, "us1": 0.02}
+    (client, _), poison = _worker(world), []
+
+    def publish(left: int) -> None:
+        poison.append(client.publish("jobs", is_poison=True))
+        if left:
+            world.time.later(0.1, publish, left - 1)
+
+    publish(80)
+    world.wait(3.0)
+    for name, to in (("dead.jobs", 0), ("jobs", 1), ("dead.jobs", 1), ("jobs", 0)):
+        _move(world, client, name, to)
+        world.wait(1.2)
+    world.until(lambda: len(poison) > 80 and not client.open, "the publishes did not finish")
+    _expect(world, "dead.jobs", [unique_id(one.data) for one in world._read("jobs")], order=sorted)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def late_batch_of_an_outbox(world: Scenario) -> None:
+    """A batch is repeated because the link is slow, and its target moves to the sender meanwhile (O796)."""
+    client, _ = _worker(world)
+    poison = [client.publish("jobs", is_poison=True)]
+    _expect(world, "dead.jobs", poison)
+    world.network.slow("us1", "eu1", 2.5)
+    poison.append(client.publish("jobs", is_poison=True))
+    world.until(lambda: _last_seq(world, 1, "dead.jobs") == 2, "the dead letter was not forwarded")
+    world.wait(1.5)
+    world.network.slow("us1", "eu1", 0.0)
+    _move(world, client, "dead.jobs", 0)
+    _expect(world, "dead.jobs", poison)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def dead_letters_without_an_owner(world: Scenario) -> None:
+    """While the target's cluster group is down, the message is redelivered. An idle outbox is deleted (O797)."""
+    client, recording = _worker(world)
+    host, outbox = world.groups[1].leader().host, "_STAN.outbox.eu.dead.jobs"
+    host.process.kill()
+    poison = [client.publish("jobs", is_poison=True)]
+    world.wait(12.0)
+    if len(_counts(recording)) < 4 or outbox in _state(world, 0).channels:
+        raise ViolationError("O797", f"the deliveries were {_counts(recording)}, or the outbox was used")
+    world.groups[1].start(host)
+    world.until(world.groups[1].leader, "us has no leader")
+    _expect(world, "dead.jobs", poison)
+    world.wait(IDLE_S)
+    if outbox in _state(world, 0).channels:
+        raise ViolationError("O797", "the idle outbox still exists")
+    poison.append(client.publish("jobs", is_poison=True))  # it has the same sequence in the new outbox
+    _expect(world, "dead.jobs", poison)
+
+
+@scenario(node_counts=(1, 1), weather="rough", max_deliveries=1)
+def replay_across_cluster_groups(world: Scenario) -> None:
+    """A replay repeats nothing although its leader dies and the dead-letter channel moves (O796)."""
+    world.network.places |= {"eu1": 0.0, "us1": 0.02}
+    client, worker = _connect(world), Client(world, "worker", is_judged=False)
+    world.do(worker.connect())
+    world.do(Subscription(worker, world.record("scratch", Kind.DURABLE, ack_wait_s=1)).open())
+    poison = [client.publish("scratch", is_poison=True) for _ in range(6)]
+    world.until(lambda: _last_seq(world, 0, "dead.scratch") == 6, "there are no dead letters")
+    world.do(worker.close())
+    _move(world, client, "scratch", 1)  # where it has no limits
+    order = [unique_id(one.data) for one in world._read("dead.scratch")]
+
+    async def replay(last: int) -> None:
+        request = {"channel": "dead.scratch", "last": last}
+        while (await client.command("change.dead_letters.replay", **request) or {"next": 0})["next"] <= last:
+            pass
+
+    replaying = world.loop.run(replay(3))
+    world.until(lambda: _last_seq(world, 1, "scratch") > 6, "nothing was replayed")
+    _crash(world, 0)
+    world.until(replaying.done, "the replay did not finish")
+    world.do(client.command("change.channels.move", channel="dead.scratch", to="us"))
+    world.until(lambda: _last_seq(world, 1, "dead.scratch") == 6, "nothing was copied")
+    world.do(replay(5))
+    world.until(lambda: "dead.scratch" not in _state(world, 0).channels, "dead.scratch did not move")
+    world.do(replay(6))
+    _expect(world, "scratch", poison + order)

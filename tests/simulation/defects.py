@@ -28,6 +28,8 @@ from server.broker.ingest.core import Core
 from server.broker.requests.partition import ChannelRequest, Partition
 from server.extensions.moves.recipient import Recipient
 from server.extensions.moves.transit import IncomingTransit, OutgoingTransit
+from server.extensions.outbox.outbox_pb2 import Position
+from server.extensions.outbox.receiver import Receiver
 from store.machine import subscribers
 from store.machine.state import Subscription
 
@@ -444,6 +446,12 @@ DEFECTS: Final[dict[str, Defect]] = {
         lambda: [(DeadLetterChannels, "append", _append_later)],
         "crash_at_a_dead_letter",
         ("R19",),
+    ),
+    "forgotten_outbox_position": Defect(
+        "the target of an outbox does not remember what it has stored",
+        lambda: [(Receiver, "_position", lambda *_request: Position(channel_id=1))],
+        "crashes_while_dead_letters_are_forwarded",
+        ("O796",),
     ),
     "ack_after_its_letter": Defect(
         "a message is acked in a later entry than the one that publishes its dead letter",

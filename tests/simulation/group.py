@@ -48,6 +48,8 @@ class Group:
             secret="secret of the cluster" if profile.has_secret else "",
         )
         channels = {name: one for name, one in profile.limits().items() if not self.name or name in LISTS[self.name]}
+        is_global = profile.has_global_dead_letters and self.name == "us"
+        inherited = {"max_deliveries": profile.max_deliveries, "dead_letters": "dead.jobs"} if is_global else {}
         return Options(
             cluster_id=CLUSTER_ID,
             store="FILE",
@@ -55,7 +57,7 @@ class Group:
             nats_urls=("nats://127.0.0.1:1",),
             partitioning=bool(self.name),
             allow_data_requests=True,
-            limits=StoreLimits(channels=channels),
+            limits=StoreLimits(channels=channels, **inherited),
             cluster=cluster if self.name or len(self.hosts) > 1 else None,
         )
 

@@ -61,6 +61,8 @@ class Profile:
     max_msgs: int = 0
     max_age_s: int = 0
     max_deliveries: int = 2
+    has_global_dead_letters: bool = False
+    """Whether the second cluster group has the settings of `jobs` as global limits, so that `jobs` can move."""
 
     places: tuple[float, ...] = (0.0,)
     """The possible positions of NATS servers. See `Network.places`."""

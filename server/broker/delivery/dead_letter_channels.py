@@ -28,8 +28,8 @@ class DeadLetterChannels:
     batches: Batches
     storable: Callable[[PubMsg, str], LiveChannel]
     """Returns the named channel if the message could be published there now. Otherwise raises RequestError."""
-    is_local: Callable[[str], bool]
-    """Returns whether a channel name belongs to this server, not to another one with the same cluster ID (B140)."""
+    resolve: Callable[[str, str, bytes], str | None]
+    """`Destinations.resolve`, which knows how to reach the channels of other cluster groups (O796)."""
     monotonic_ns: Callable[[], int]
     _limit: RateLimit = field(default_factory=lambda: RateLimit(LOG_INTERVAL_NS))
 
@@ -41,20 +41,23 @@ class DeadLetterChannels:
         """
         return self.batches.waiting_bytes < WAITING_MAX_BYTES // 2
 
-    def append(self, name: str, letter: DeadLetter, data: bytes) -> bool:
+    def append(self, name: str, letter: DeadLetter, data: bytes) -> bool | None:
         """Queue a message that exceeded `max_deliveries` for publishing to the dead-letter channel `name`.
 
-        Return False if it is refused, and log the reason. The caller must add the acknowledgement of the source message
-        before it yields to the event loop, so that both are in the same log entry.
+        Return False if it is refused, and log the reason. Return None if the caller must try again later. Otherwise it
+        must add the acknowledgement of the source message before it yields to the event loop, so that both are in the
+        same log entry.
         """
         if self.batches.is_stopped:
             return False
         reply = letter.encode()
-        if not names.is_channel(name) or not self.is_local(name):
-            self._refused(name, letter, "the channel name is invalid or belongs to another partition")
+        if not names.is_channel(name):
+            self._refused(name, letter, "the channel name is invalid")
             return False
         try:
-            channel = self.storable(PubMsg(subject=name, reply=reply, data=data), name)
+            if (local := self.resolve(name, reply, data)) is None:
+                return None
+            channel = self.storable(PubMsg(subject=local, reply=reply, data=data), local)
         except RequestError as error:
             self._refused(name, letter, error.wire_text)
             return False

@@ -99,7 +99,7 @@ class DeadLettering:
         is_accepted = context.dead_letter_channels.append(target, letter, stored.data)
         if is_accepted:
             moved.append(seq)
-        return is_accepted
+        return is_accepted is not False  # None: the channel's owner has not answered yet, so the message waits
 
     def _acknowledge(self, moved: list[int]) -> None:
         """Acknowledge the dead-lettered messages `moved` on behalf of their subscriber.

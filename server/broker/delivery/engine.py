@@ -129,8 +129,10 @@ class Engine:
         other cluster continues them.
         """
         dispatchers = tuple(self._by_channel.get(channel.channel_id, {}).values())
-        # One operation holds a limited number of delivery counts, so a dispatcher may need several.
-        progress = [operation for dispatcher in dispatchers for operation in iter(dispatcher.progress, None)]
+        progress: list[AnyProgress] = []
+        for dispatcher in dispatchers:
+            while (operation := dispatcher.progress()) is not None:  # each holds a limited number of delivery counts
+                progress.append(operation)
         for number in channel.subscription_ids:
             known = self._by_subscription.pop(number, None)
             if known is not None:

@@ -12,6 +12,7 @@ from server.broker.retention import removal_steps
 from server.config.channel_limits import EffectiveLimits, LimitRules
 from server.errors import RequestError
 from server.protocol import responses
+from server.protocol.subjects import OUTBOX_PREFIX
 from server.runtime.logs.output import RepeatedLine
 from server.runtime.time_slices import clear_in_steps
 from store.entries.operations import CreateChannel, DeleteChannel, LeaderLimits, Limits, ReceiveChannel, SetLimits
@@ -102,6 +103,13 @@ class Channels:
         """Return the channel, or None if it does not exist or is frozen."""
         return None if name in self.frozen else self.by_name.get(name)
 
+    def is_outbox(self, name: str) -> bool:
+        """Return whether the name is that of a channel in which a cluster group keeps messages for another (O796)."""
+        return bool(self.group) and name.startswith(OUTBOX_PREFIX)
+
+    def _configured_limits(self, name: str) -> EffectiveLimits:
+        return EffectiveLimits(0, 0, 0, 0, 0) if self.is_outbox(name) else self.rules.limits_of(name)
+
     def limits_of(self, name: str) -> EffectiveLimits:
         """Return the effective limits of a known channel, even while it is being created or deleted (B333)."""
         return self._limits[name]
@@ -134,7 +142,7 @@ class Channels:
         for name, channel in tuple(self.by_name.items()):
             if self.by_name.get(name) is channel:
                 before = self.stored_limits(name)  # the limits after all proposed entries are applied
-                self._limits[name] = self.rules.limits_of(name)
+                self._limits[name] = self._configured_limits(name)
                 limits = self.stored_limits(name)
                 if limits != before:
                     self.batches.add_sequentially(self._limit_operations(channel, limits), lambda _: None)
@@ -220,7 +228,7 @@ class Channels:
     def _remember(self, channel: LiveChannel) -> None:
         self.by_name[channel.name] = channel
         self.by_folded_name[channel.name.lower()] = channel.name
-        self._limits[channel.name] = self.rules.limits_of(channel.name)
+        self._limits[channel.name] = self._configured_limits(channel.name)
 
     def _forget(self, name: str) -> None:
         for known, key in ((self.by_name, name), (self.by_folded_name, name.lower()), (self._limits, name)):

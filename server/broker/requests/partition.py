@@ -22,6 +22,7 @@ from server.config.units import quote
 from server.nats.message import Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import PubMsg
+from server.protocol.subjects import OUTBOX_PREFIX
 
 logger = logging.getLogger(__name__)
 
@@ -164,7 +165,7 @@ class Partition:
 
     def warn_of_others(self, channels: Iterable[str]) -> None:
         """Log a warning if any of the stored `channels` is not in this server's channel list."""
-        others = sorted(channel for channel in channels if not self.has(channel))
+        others = sorted(channel for channel in channels if not (self.has(channel) or channel.startswith(OUTBOX_PREFIX)))
         if others:
             logger.warning(
                 "Stored channels that are not in the channel list of this server receive no new messages: "

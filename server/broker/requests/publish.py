@@ -74,6 +74,8 @@ class PublishGate:
             raise UnknownClientError(responses.INVALID_PUBLISH, field="clientID", value=message.clientID)
 
     def _check_writable(self, name: str) -> None:
+        if self.channels.is_outbox(name):
+            raise RequestError(responses.OUTBOX_IS_READ_ONLY, field="subject", value=name)
         if (feed := self.channels.feeds.get(name)) is not None and feed.refuses_publishes:
             raise RequestError(responses.read_only(feed.setting), field="subject", value=name)
 

@@ -3,6 +3,8 @@
 Messages are proposed in chunks, and a chunk never spans log entries. Clients are served between chunks, and the number
 of chunks awaiting commit is bounded. A request runs for at most REQUEST_BUDGET_NS and then reports its progress, so
 that the caller can continue with another request.
+
+A message for a channel of another cluster group is appended to an outbox, from which it is forwarded (O796).
 """
 
 from dataclasses import dataclass, field
@@ -24,6 +26,12 @@ from store.machine.state import Channel, Refusal, Result
 
 REQUEST_BUDGET_NS: Final = 1_000_000_000
 """Time after which a request stops adding chunks, in nanoseconds."""
+
+FORWARDING_WAIT_NS: Final = 5_000_000_000
+"""Time beyond its budget for which a copy's or replay's last request waits for outboxes to empty, in nanoseconds."""
+
+POLL_INTERVAL_S: Final = 0.02
+"""Interval at which a request checks whether a channel move or another cluster group still holds it up, in seconds."""
 
 CHUNK_MAX_BYTES: Final = 1024 * 1024
 CHUNK_MAX_COUNT: Final = 500
@@ -47,7 +55,8 @@ def handlers(port: BrokerPort) -> Handlers:
 
     def copy(request: CopyMessages, done: Respond[Republished]) -> None:
         channel, first = port.admin.channel(request.channel), request.first
-        _check_target(port, request.target)
+        _check_name(port, request.target)
+        port.destinations.resolve(request.target, "", b"")
         if first != 1:  # stan-admin 0.2.0 sends 1 by default, even for a channel that has never had a message
             sequence("first", first, channel)
         last = sequence("last", request.last, channel)
@@ -98,6 +107,9 @@ class Republisher:
     leadership was lost, or 0 if there are none."""
     _is_ended: bool = False
     """Whether the last chunk of this request has been proposed."""
+    _must_wait: bool = False
+    """Whether the latest attempt to add a chunk found the source moving, or the next message's channel not ready."""
+    _outboxes: set[str] = field(default_factory=set)
     _deadline_ns: int = 0
 
     @property
@@ -118,12 +130,18 @@ class Republisher:
     def advance(self) -> None:
         """Add the next chunk of messages to the pending log entry, or finish the request if none are left."""
         if self._is_ended:
+            self._reply_if_finished()
             return
         shell, begin = self.port.shell, self._position
         self._reason = self._reason or self._stop_reason()
         is_budget_spent = self.port.shell.monotonic_ns() >= self._deadline_ns or len(self._damage) >= DAMAGE_MAX
-        count = 0 if self._reason or is_budget_spent or begin > self.last_seq else self._add_chunk()
+        is_over = self._reason or is_budget_spent or begin > self.last_seq or not self.port.serves(self.source.name)
+        self._must_wait = not is_over and self.port.is_frozen(self.source.name)
+        count = 0 if is_over or self._must_wait else self._add_chunk()
         next_position = self._position
+        if next_position == begin and self._must_wait:
+            shell.call_later(POLL_INTERVAL_S, self.advance)
+            return
         if next_position == begin:
             self._is_ended = True
             self._reply_if_finished()
@@ -149,9 +167,11 @@ class Republisher:
     def _stop_reason(self) -> str:
         if self.port.shell.is_stopping:
             return responses.NOT_LEADER
-        return (
-            "" if self.port.admin.is_open(self.source) else f"channel {format_value(self.source.name)} is being deleted"
-        )
+        port, name = self.port, self.source.name
+        is_moving = name in port.store.state.offered or name in port.store.state.homes
+        if port.admin.is_open(self.source) or not port.serves(name) or (is_moving and port.is_frozen(name)):
+            return ""  # after a move, the caller continues with the channel's new owner
+        return f"channel {format_value(name)} is being deleted"
 
     def _refused(self, text: str, next_position: int) -> None:
         """Record the error `text` of a chunk of republished messages that ends before source sequence `next_position`.
@@ -176,7 +196,9 @@ class Republisher:
         count = 0
         for message in found[: max(self.last_seq + 1 - seq, 0)]:
             try:
-                self._add(message)
+                if not self._add(message):
+                    self._must_wait = True
+                    break
             except RequestError as error:
                 self._reason = f"message {self._position}: {error.wire_text}"
                 break
@@ -196,8 +218,11 @@ class Republisher:
         self._position = next_position
         return ""
 
-    def _add(self, encoded: bytes) -> None:
-        """Add one message to the pending log entry, with the same checks as a client's publish. Raises RequestError."""
+    def _add(self, encoded: bytes) -> bool:
+        """Add one message to the pending log entry, with the same checks as a client's publish. Raises RequestError.
+
+        Return False if the message must wait until its channel can be reached.
+        """
         try:
             message = MsgProto.FromString(encoded)
         except DecodeError:  # the original server accepts such a message (B29), and an import keeps it
@@ -208,12 +233,22 @@ class Republisher:
             name, reply = letter.channel, letter.reply
         else:
             raise RequestError("not a dead letter", field="reply", value=message.reply)
-        _check_target(self.port, name)
-        self.port.append(name, reply, message.data)
+        _check_name(self.port, name)
+        if (local := self.port.destinations.resolve(name, reply, message.data)) is None:
+            return False
+        self.port.append(local, reply, message.data)
+        if local != name:
+            self._outboxes.add(local)
+        return True
 
     def _reply_if_finished(self) -> None:
-        """Send the reply once the last chunk has been applied or refused."""
-        if self._chunks_in_flight or not self._is_ended:
+        """Send the reply once the last chunk has been applied or refused, and has had time to be forwarded."""
+        if self._chunks_in_flight or not self._is_ended or self not in self.running:
+            return
+        shell, outboxes = self.port.shell, sorted(filter(self.port.backlog, self._outboxes))
+        is_last = self.next_seq > self.last_seq and not shell.is_stopping
+        if outboxes and is_last and shell.monotonic_ns() < self._deadline_ns + FORWARDING_WAIT_NS:
+            shell.call_later(POLL_INTERVAL_S, self._reply_if_finished)
             return
         self.running.remove(self)
         self.done(
@@ -224,13 +259,12 @@ class Republisher:
                 damage=self._damage,
                 stopped=self._reason,
                 uncertain=self._uncertain,
+                outboxes=outboxes,
             )
         )
 
 
-def _check_target(port: BrokerPort, name: str) -> None:
-    """Raise RequestError if `name` is not a valid channel name, or if the channel belongs to another server."""
+def _check_name(port: BrokerPort, name: str) -> None:
+    """Raise RequestError if `name` is not a valid channel name."""
     if not (names.is_channel(name) or name in port.store.state.channels):
         raise InvalidValueError("channel", name, CHANNEL_ALLOWED)
-    if not port.serves(name):
-        raise RequestError(f"channel {format_value(name)} belongs to another server", field="channel", value=name)

@@ -18,6 +18,7 @@ from server.extensions.jetstream.streams import Destination, limit_former_mirror
 from server.extensions.port import BrokerPort, Extension, Handlers
 from server.nats.connection import ConnectOptions
 from server.nats.link import Link
+from server.protocol.subjects import OUTBOX_PREFIX
 from store.machine.state import Channel
 
 logger = logging.getLogger(__name__)
@@ -149,9 +150,9 @@ class Mirrors(Extension):
     def _is_mirrored(self, name: str) -> bool:
         """Return whether a configured mirror pattern matches the channel.
 
-        Channels that have a source, and the channels that store source positions, are never mirrored.
+        Channels that have a source, the channels that store source positions, and outboxes are never mirrored.
         """
-        if name in self._options.sources() or name.startswith(POSITION_CHANNEL_PREFIX):
+        if name in self._options.sources() or name.startswith((POSITION_CHANNEL_PREFIX, OUTBOX_PREFIX)):
             return False
         return self._rules.limits_of(name).max_msgs > 0
 

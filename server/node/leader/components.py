@@ -22,6 +22,7 @@ from server.broker.requests.administration import Administration
 from server.broker.requests.awaiting_connect import EarlyRequests
 from server.broker.requests.channels import Channels
 from server.broker.requests.clients import Clients
+from server.broker.requests.destinations import Destinations
 from server.broker.requests.disconnects import Disconnects
 from server.broker.requests.partition import Partition
 from server.broker.requests.publish import PublishGate
@@ -157,9 +158,9 @@ class Components:
             self.early = EarlyRequests(shell)
             channels = Ownership(options.limits.channels, options.cluster_group, lambda: state.homes)
             self.partition = Partition(channels, self.gate, self.early, core)
-        is_local = self.partition.has if self.partition is not None else bool  # `bool` accepts every non-empty name
+        destinations = Destinations(self.partition)
         self.delivery.dead_letter_channels = DeadLetterChannels(
-            self.batches, self.gate.storable, is_local, monotonic_ns
+            self.batches, self.gate.storable, destinations.resolve, monotonic_ns
         )
         self.subscriptions = Subscriptions(
             store, core, self.channels, self.batches, self.engine, outbox, self.refused, self.unapplied, self.sweeper,
@@ -209,5 +210,6 @@ class Components:
         port = BrokerPort(
             options, store, shell, admin, transfer, core, self.batches, self.channels, self.gate, self.partition,
             self.requests, listener.listen, ports.connection.barrier, self.applied.observers.append,
+            destinations=destinations,
         )  # fmt: skip
         self.extensions = ports.extensions(port)

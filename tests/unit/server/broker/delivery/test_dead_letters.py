@@ -195,7 +195,7 @@ def test_what_cannot_move_comes_again_and_the_log_says_why(reason, caplog):
         text = {
             "too many channels": TOO_MANY_CHANNELS,
             "disk": "stan: disk is full",
-            "name": "the channel name is invalid or belongs to another partition",
+            "name": "the channel name is invalid",
             "size": "stan: invalid publish request",
         }[reason]
         assert len(lines) == 1

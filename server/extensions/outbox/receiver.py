@@ -1,0 +1,101 @@
+"""Stores the batches that cluster groups forward from their outboxes to the channels of this one."""
+
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from server.errors import RequestError
+from server.extensions.outbox.outbox_pb2 import Batch, Position, Receipt
+from server.extensions.outbox.wire import VERSION, subject_prefix
+from server.extensions.port import BrokerPort
+from server.nats.message import Message
+from server.protocol import names
+from server.protocol.stan_pb2 import MsgProto
+from server.protocol.subjects import OUTBOX_PREFIX
+from store.entries.operations import SetExtensionState
+from store.machine.extension_state import KEYS_MAX
+from store.machine.state import Refusal, Result
+
+KEY_PREFIX: Final = "outbox."
+"""The beginning of a position's key in the extension state. The name of the sending cluster group follows it."""
+
+SENDERS_MAX: Final = KEYS_MAX - 8
+"""The number of cluster groups that can forward to one channel. The remaining keys are left to other extensions."""
+
+
+@dataclass(slots=True)
+class Receiver:
+    """Answers the batches for the channels that are served here, and ignores the others."""
+
+    port: BrokerPort
+    _waiting: dict[str, dict[str, Message]] = field(default_factory=dict)
+    """For each channel whose latest batch is not applied yet, the newest request of each sender that must wait."""
+
+    def handle(self, message: Message) -> None:
+        """Handle a request. It gets no reply while its channel is frozen, so the sender repeats it."""
+        port = self.port
+        route = message.subject.decode(errors="replace").removeprefix(subject_prefix(port.options.cluster_id))
+        sender, _, name = route.partition(".")
+        if not port.serves(name) or port.is_frozen(name):
+            return
+        if name in self._waiting:
+            self._waiting[name][sender] = message
+            return
+        try:
+            self._store(sender, name, Batch.FromString(message.payload), message.reply)
+        except DecodeError:
+            port.send(message.reply, Receipt(error="the request is not a valid batch").SerializeToString())
+        except RequestError as error:
+            port.send(message.reply, Receipt(error=error.wire_text).SerializeToString())
+
+    def _store(self, sender: str, name: str, batch: Batch, reply: bytes) -> None:
+        """Store `batch` if it follows the current position, and reply with the position. Raises RequestError."""
+        port, key = self.port, KEY_PREFIX + sender
+        position = self._position(sender, name, batch.version)
+        messages = [MsgProto.FromString(one) for one in batch.messages] if batch.after == position else []
+        channel_id, last_seq, count = 0, 0, 0
+        for one in messages:
+            try:
+                channel_id, last_seq = port.append(name, one.reply, one.data)
+            except RequestError:
+                if not count:
+                    raise
+                break  # the next batch begins with this message, and is refused
+            count += 1
+        if not count:
+            port.send(reply, Receipt(position=position).SerializeToString())
+            return
+        position = Position(sequence=messages[count - 1].sequence, timestamp_ns=messages[count - 1].timestamp)
+
+        def applied(result: Result) -> None:
+            waiting = self._waiting.pop(name)
+            if not isinstance(result, Refusal):
+                port.send(reply, Receipt(position=position).SerializeToString())
+            for request in waiting.values():
+                port.shell.call_soon(partial(self.handle, request))
+
+        self._waiting[name] = {}
+        port.propose(SetExtensionState(channel_id, key, position.SerializeToString(), last_seq), applied)
+
+    def _position(self, sender: str, name: str, version: int) -> Position:
+        """Return the sender's position in the channel, which is created if necessary.
+
+        Raises RequestError unless both a message and a new position could be stored.
+        """
+        port, key = self.port, KEY_PREFIX + sender
+        channel = port.store.state.channels.get(name)
+        values = {} if channel is None else channel.extension_state
+        if version != VERSION:
+            text = f"protocol version {version} is not supported, allowed: {VERSION}"
+        elif name.startswith(OUTBOX_PREFIX) or not names.is_channel(f"{OUTBOX_PREFIX}{sender}.{name}"):
+            text = "the channel name is invalid"
+        elif key not in values and sum(one.startswith(KEY_PREFIX) for one in values) >= SENDERS_MAX:
+            text = f"the channel already receives messages from the maximum of {SENDERS_MAX} cluster groups"
+        else:
+            text = port.claim_level(SetExtensionState.level)
+        if text:
+            raise RequestError(text, field="channel", value=name)
+        channel_id = port.check_append(name, "", b"")
+        return Position.FromString(values[key]) if key in values else Position(channel_id=channel_id)

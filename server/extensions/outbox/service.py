@@ -1,0 +1,86 @@
+"""Decides which of the server's own messages go through an outbox, and runs the senders and the receiver."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from server.errors import RequestError
+from server.extensions.outbox.receiver import Receiver
+from server.extensions.outbox.sender import Sender
+from server.extensions.outbox.wire import ENVELOPE_BYTES, subject_prefix
+from server.extensions.port import BrokerPort, Extension
+from server.protocol import names, responses
+from server.protocol.subjects import OUTBOX_PREFIX
+from store.entries.operations import SetExtensionState
+
+RESTART_S: Final = 5.0
+"""Delay in seconds before a sender is restarted after an unexpected exception."""
+
+MARK_KEY: Final = "outbox"
+"""The key of a value that every outbox has. It puts the feature level into the log, so that a release which would apply
+limits to the outbox, and never forward it, refuses the data."""
+
+
+class Outboxes(Extension):
+    """Forwards messages to the channels of other cluster groups, and receives theirs, for one leadership."""
+
+    def __init__(self, port: BrokerPort) -> None:
+        self._port = port
+        self._senders: dict[str, Sender] = {}
+        """The running senders, by the name of their outbox."""
+        self._marked: set[int] = set()
+        """The IDs of the outboxes whose mark is proposed but not applied."""
+        port.destinations.route = self._route
+
+    def listen(self) -> None:
+        self._port.listen(f"{subject_prefix(self._port.options.cluster_id)}>", Receiver(self._port).handle)
+
+    def start(self) -> Iterator[None]:
+        """Resume forwarding the outboxes that earlier leaders have left."""
+        self._port.observe(self._note)
+        for name in tuple(self._port.store.state.channels):
+            if name.startswith(OUTBOX_PREFIX):
+                self._sender(name)
+            yield
+
+    def _note(self, channel_id: int) -> None:
+        channel = self._port.store.state.channels_by_id.get(channel_id) if self._senders else None
+        if channel is not None and (sender := self._senders.get(channel.name)) is not None:
+            sender.wake()
+
+    def _sender(self, name: str) -> Sender:
+        if name not in self._senders:
+            sender = self._senders[name] = Sender(self._port, name)
+
+            async def run() -> None:
+                await sender.run()
+                del self._senders[name]
+
+            self._port.shell.start(run, f'Forwarding messages to channel "{sender.target}"', retry_s=RESTART_S)
+        return self._senders[name]
+
+    def _route(self, target: str, size: int) -> str | None:
+        """Implement `Destinations.route`. An outbox accepts messages only while the target's owner is responding."""
+        port, name = self._port, f"{OUTBOX_PREFIX}{self._port.options.cluster_group}.{target}"
+        if target.startswith(OUTBOX_PREFIX):
+            raise RequestError(responses.OUTBOX_IS_READ_ONLY, field="channel", value=target)
+        if port.serves(target) and not port.backlog(name):  # a message must not overtake those in the outbox
+            return None if port.is_frozen(target) else target
+        if not names.is_channel(name):
+            text = f'the name of its outbox, "{name}", exceeds {names.NAME_MAX_BYTES} bytes'
+            raise RequestError(text, field="channel", value=target)
+        if size + ENVELOPE_BYTES > port.data_max_bytes(name, 1):
+            raise RequestError(responses.MAX_PAYLOAD, field="data", value=size)
+        sender = self._sender(name)
+        sender.wake()
+        if trouble := sender.trouble or port.claim_level(SetExtensionState.level):
+            raise RequestError(trouble, field="channel", value=target)
+        if not sender.is_ready:
+            return None
+        self._mark(name, port.check_append(name, "", b""))
+        return name
+
+    def _mark(self, name: str, channel_id: int) -> None:
+        channel = self._port.store.state.channels.get(name)
+        if channel_id not in self._marked and (channel is None or MARK_KEY not in channel.extension_state):
+            self._marked.add(channel_id)
+            self._port.propose(SetExtensionState(channel_id, MARK_KEY, b"1"), lambda _: self._marked.remove(channel_id))
