@@ -178,10 +178,18 @@ class ConnectClient(_message.Message):
     def __init__(self, client_id: _Optional[str] = ..., conn_id: _Optional[bytes] = ..., heartbeat_inbox: _Optional[str] = ..., protocol: _Optional[int] = ..., ping_interval_s: _Optional[int] = ..., ping_max_out: _Optional[int] = ...) -> None: ...
 
 class CloseClient(_message.Message):
-    __slots__ = ("client_id",)
+    __slots__ = ("client_id", "is_recorded")
     CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
+    IS_RECORDED_FIELD_NUMBER: _ClassVar[int]
     client_id: str
-    def __init__(self, client_id: _Optional[str] = ...) -> None: ...
+    is_recorded: bool
+    def __init__(self, client_id: _Optional[str] = ..., is_recorded: _Optional[bool] = ...) -> None: ...
+
+class RecordClosedConnections(_message.Message):
+    __slots__ = ("digests",)
+    DIGESTS_FIELD_NUMBER: _ClassVar[int]
+    digests: bytes
+    def __init__(self, digests: _Optional[bytes] = ...) -> None: ...
 
 class Subscribe(_message.Message):
     __slots__ = ("subscription_id", "channel_id", "client_id", "inbox", "ack_inbox", "durable_name", "queue_group", "max_in_flight", "ack_wait_s", "last_sent")
@@ -268,7 +276,7 @@ class BeginLeadership(_message.Message):
     def __init__(self, send_ahead: _Optional[int] = ...) -> None: ...
 
 class Operation(_message.Message):
-    __slots__ = ("init_cluster", "create_channel", "set_limits", "delete_channel", "append", "expire", "connect_client", "close_client", "subscribe", "close_subscription", "unsubscribe", "progress", "clean_stop", "begin_leadership", "group_progress", "receive_channel", "release_channel", "adopt_channel", "offer_channel", "set_extension_state", "record_owner", "confirm_restore")
+    __slots__ = ("init_cluster", "create_channel", "set_limits", "delete_channel", "append", "expire", "connect_client", "close_client", "subscribe", "close_subscription", "unsubscribe", "progress", "clean_stop", "begin_leadership", "group_progress", "record_closed_connections", "receive_channel", "release_channel", "adopt_channel", "offer_channel", "set_extension_state", "record_owner", "confirm_restore")
     INIT_CLUSTER_FIELD_NUMBER: _ClassVar[int]
     CREATE_CHANNEL_FIELD_NUMBER: _ClassVar[int]
     SET_LIMITS_FIELD_NUMBER: _ClassVar[int]
@@ -284,6 +292,7 @@ class Operation(_message.Message):
     CLEAN_STOP_FIELD_NUMBER: _ClassVar[int]
     BEGIN_LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
     GROUP_PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    RECORD_CLOSED_CONNECTIONS_FIELD_NUMBER: _ClassVar[int]
     RECEIVE_CHANNEL_FIELD_NUMBER: _ClassVar[int]
     RELEASE_CHANNEL_FIELD_NUMBER: _ClassVar[int]
     ADOPT_CHANNEL_FIELD_NUMBER: _ClassVar[int]
@@ -306,6 +315,7 @@ class Operation(_message.Message):
     clean_stop: CleanStop
     begin_leadership: BeginLeadership
     group_progress: GroupProgress
+    record_closed_connections: RecordClosedConnections
     receive_channel: ReceiveChannel
     release_channel: ReleaseChannel
     adopt_channel: AdoptChannel
@@ -313,7 +323,7 @@ class Operation(_message.Message):
     set_extension_state: SetExtensionState
     record_owner: RecordOwner
     confirm_restore: ConfirmRestore
-    def __init__(self, init_cluster: _Optional[_Union[InitCluster, _Mapping]] = ..., create_channel: _Optional[_Union[CreateChannel, _Mapping]] = ..., set_limits: _Optional[_Union[SetLimits, _Mapping]] = ..., delete_channel: _Optional[_Union[DeleteChannel, _Mapping]] = ..., append: _Optional[_Union[Append, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., connect_client: _Optional[_Union[ConnectClient, _Mapping]] = ..., close_client: _Optional[_Union[CloseClient, _Mapping]] = ..., subscribe: _Optional[_Union[Subscribe, _Mapping]] = ..., close_subscription: _Optional[_Union[CloseSubscription, _Mapping]] = ..., unsubscribe: _Optional[_Union[Unsubscribe, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., clean_stop: _Optional[_Union[CleanStop, _Mapping]] = ..., begin_leadership: _Optional[_Union[BeginLeadership, _Mapping]] = ..., group_progress: _Optional[_Union[GroupProgress, _Mapping]] = ..., receive_channel: _Optional[_Union[ReceiveChannel, _Mapping]] = ..., release_channel: _Optional[_Union[ReleaseChannel, _Mapping]] = ..., adopt_channel: _Optional[_Union[AdoptChannel, _Mapping]] = ..., offer_channel: _Optional[_Union[OfferChannel, _Mapping]] = ..., set_extension_state: _Optional[_Union[SetExtensionState, _Mapping]] = ..., record_owner: _Optional[_Union[RecordOwner, _Mapping]] = ..., confirm_restore: _Optional[_Union[ConfirmRestore, _Mapping]] = ...) -> None: ...
+    def __init__(self, init_cluster: _Optional[_Union[InitCluster, _Mapping]] = ..., create_channel: _Optional[_Union[CreateChannel, _Mapping]] = ..., set_limits: _Optional[_Union[SetLimits, _Mapping]] = ..., delete_channel: _Optional[_Union[DeleteChannel, _Mapping]] = ..., append: _Optional[_Union[Append, _Mapping]] = ..., expire: _Optional[_Union[Expire, _Mapping]] = ..., connect_client: _Optional[_Union[ConnectClient, _Mapping]] = ..., close_client: _Optional[_Union[CloseClient, _Mapping]] = ..., subscribe: _Optional[_Union[Subscribe, _Mapping]] = ..., close_subscription: _Optional[_Union[CloseSubscription, _Mapping]] = ..., unsubscribe: _Optional[_Union[Unsubscribe, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., clean_stop: _Optional[_Union[CleanStop, _Mapping]] = ..., begin_leadership: _Optional[_Union[BeginLeadership, _Mapping]] = ..., group_progress: _Optional[_Union[GroupProgress, _Mapping]] = ..., record_closed_connections: _Optional[_Union[RecordClosedConnections, _Mapping]] = ..., receive_channel: _Optional[_Union[ReceiveChannel, _Mapping]] = ..., release_channel: _Optional[_Union[ReleaseChannel, _Mapping]] = ..., adopt_channel: _Optional[_Union[AdoptChannel, _Mapping]] = ..., offer_channel: _Optional[_Union[OfferChannel, _Mapping]] = ..., set_extension_state: _Optional[_Union[SetExtensionState, _Mapping]] = ..., record_owner: _Optional[_Union[RecordOwner, _Mapping]] = ..., confirm_restore: _Optional[_Union[ConfirmRestore, _Mapping]] = ...) -> None: ...
 
 class Envelope(_message.Message):
     __slots__ = ("version", "time_ns", "operations")

@@ -232,6 +232,17 @@ class CloseClient:
 
     level: ClassVar[int] = 1
     client_id: str
+    is_recorded: bool = False
+    """Whether to add the connection to the record of closed connections, which only cluster groups keep (O790)."""
+
+
+@dataclass(frozen=True, slots=True)
+class RecordClosedConnections:
+    """Add connections that another cluster group knew to the record of closed connections (O791)."""
+
+    level: ClassVar[int] = 4
+    digests: bytes
+    """The concatenated digests of the connections. See `store.machine.closed_connections`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -376,6 +387,7 @@ Operation = (
     | SetExtensionState
     | ConnectClient
     | CloseClient
+    | RecordClosedConnections
     | Subscribe
     | CloseSubscription
     | Unsubscribe

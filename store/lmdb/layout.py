@@ -6,6 +6,7 @@
 | meta | `archived` and u64 channel ID | record: first sequence that is not yet archived, u64 |
 | meta | `limits` and u64 channel ID | record: limits that only the leader enforces |
 | meta | `extension` and u64 channel ID | record: the channel's extension state |
+| meta | `closed` and u64 page number | record: digests of closed client connections |
 | channels, clients, subscriptions, progress, groups, group_progress | u64 big-endian ID (clients: number) | record |
 | messages | u64 channel ID, u64 first sequence, both big-endian | block |
 
@@ -40,6 +41,8 @@ LIMITS_KEY: Final = b"limits"
 """Key prefix of the limits that only the leader enforces. Earlier releases preserve these records but ignore them."""
 
 EXTENSION_KEY: Final = b"extension"
+
+CLOSED_KEY: Final = b"closed"
 
 ID_KEY: Final = struct.Struct(">Q")
 MESSAGE_KEY: Final = struct.Struct(">QQ")

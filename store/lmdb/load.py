@@ -61,6 +61,8 @@ def load(environment: Environment, on_damage: OnDamage = refuse) -> tuple[State,
                 _channel(state, channel_id, "extension state", path).extension_state = extension_state.decode(content)
         for number, content in _contents(environment, transaction, layout.CLIENTS, on_damage):
             state.add_client(subscribers.decode_client(number, content))  # ascending, so the newest record wins
+        for number, content in _contents(environment, transaction, layout.META, on_damage, layout.CLOSED_KEY):
+            state.closed.load(number, content)
         progress = dict(_contents(environment, transaction, layout.GROUP_PROGRESS, on_damage))
         for group_id, content in _contents(environment, transaction, layout.GROUPS, on_damage):
             with _report_damage(on_damage):

@@ -156,7 +156,7 @@ def _write_records(environment: Environment, state: State, index: int, term: int
             database = environment.databases[name]
             if name == layout.META:
                 for key in list(transaction.cursor(database).iternext(values=False)):
-                    if key.startswith((layout.LIMITS_KEY, layout.EXTENSION_KEY)):
+                    if key.startswith((layout.LIMITS_KEY, layout.EXTENSION_KEY, layout.CLOSED_KEY)):
                         transaction.delete(key, db=database)
             else:
                 transaction.drop(database, delete=False)

@@ -150,6 +150,7 @@ PARTS: Final = (Subscribers(), ExtensionState(), Limits(), Move(), Messages())
 def mark_all(state: State) -> None:
     """Replace `state.changes`, so that the next transaction writes the whole state except the messages."""
     state.changes = Changes(is_cluster_changed=True, clients={one.number: one for one in state.clients.values()})
+    state.changes.closed.update(state.closed.pages)
     for channel in state.channels.values():
         for part in PARTS:
             part.mark(state, channel)

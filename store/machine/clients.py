@@ -1,9 +1,11 @@
 """Registers and unregisters clients (B44, B345). Pure."""
 
-from store.entries.operations import CloseClient, ConnectClient
-from store.machine import refusals, subscriptions
+from collections.abc import Iterable, Sequence
+
+from store.entries.operations import CloseClient, ConnectClient, RecordClosedConnections
+from store.machine import closed_connections, refusals, subscriptions
 from store.machine.handlers import applies
-from store.machine.state import Client, Result, State
+from store.machine.state import Client, Result, State, Subscription
 
 
 @applies(ConnectClient)
@@ -44,4 +46,35 @@ def close(state: State, operation: CloseClient, time_ns: int = 0) -> Result:
     if state.clients_by_conn_id.get(client.conn_id) is client:  # a later client may use the same conn_id (B46)
         del state.clients_by_conn_id[client.conn_id]
     state.changes.clients[client.number] = None
+    if operation.is_recorded:
+        state.closed.add([client.digest], state.changes.closed)
     return None
+
+
+@applies(RecordClosedConnections)
+def record_closed(state: State, operation: RecordClosedConnections) -> Result:
+    """Record connections as closed. The leader closes those that are registered with separate operations."""
+    state.closed.add(closed_connections.split(operation.digests), state.changes.closed)
+    return None
+
+
+def add_moved(state: State, owners: Iterable[Client], moved: Sequence[Subscription], time_ns: int) -> None:
+    """Add the subscriptions of a moved channel, and close those whose connection is not registered here.
+
+    `owners` are the connections to which the online subscriptions belonged in the donor.
+    """
+    registered = state.clients
+    closed = {
+        one.client_id: one
+        for one in owners
+        if one.client_id not in registered or registered[one.client_id].digest != one.digest
+    }
+    successors = {client_id: registered[client_id] for client_id in closed if client_id in registered}
+    registered.update(closed)  # an online subscription can only be added to its client
+    for subscription in moved:
+        state.add_subscription(subscription)
+    for client_id, client in closed.items():
+        subscriptions.end(state, [state.subscriptions[one] for one in client.subscription_ids], time_ns)
+        if client_id not in successors:
+            del registered[client_id]
+    registered.update(successors)

@@ -10,6 +10,7 @@ from store.entries.holders import Holders
 from store.entries.operations import Limits, Subscribe
 from store.entries.ranges import Ranges
 from store.entries.tallies import Tallies
+from store.machine.closed_connections import ClosedConnections, digest
 from store.machine.tail import Block, ChannelTail, Tail
 
 
@@ -39,6 +40,11 @@ class Client:
     """A serial number that increases with every registration in the cluster. It is the key of the stored record."""
     subscription_ids: dict[int, None] = field(default_factory=dict)
     """The IDs of the client's online subscriptions, in the order they came online. Not persisted."""
+
+    @property
+    def digest(self) -> bytes:
+        """The value that distinguishes this connection from others with the same client ID."""
+        return digest(self.heartbeat_inbox, self.conn_id)
 
 
 @dataclass(slots=True)
@@ -254,6 +260,8 @@ class Changes:
     """The deleted channels, as they were at the time of deletion."""
     clients: dict[int, Client | None] = field(default_factory=dict)
     """The changed clients, keyed by `Client.number`. The value is None if the client was unregistered."""
+    closed: set[int] = field(default_factory=set)
+    """The numbers of the changed pages of `State.closed`."""
     subscriptions: set[int] = field(default_factory=set)
     removed: list[Subscription] = field(default_factory=list, compare=False)
     """References to the removed subscriptions, which delay their deallocation until the changes are persisted.
@@ -283,6 +291,7 @@ class Changes:
             + len(self.limits)
             + len(self.extension_state)
             + len(self.clients)
+            + len(self.closed)
             + len(self.subscriptions)
             + len(self.progress)
             + len(self.groups)
@@ -339,6 +348,7 @@ class State:
     clients: dict[str, Client] = field(default_factory=dict)
     clients_by_conn_id: dict[bytes, Client] = field(default_factory=dict)
     """The clients, keyed by connection ID. If several use the same ID, the most recent one is listed (B46)."""
+    closed: ClosedConnections = field(default_factory=ClosedConnections)
     channels: dict[str, Channel] = field(default_factory=dict)
     channels_by_id: dict[int, Channel] = field(default_factory=dict)
     subscriptions: dict[int, Subscription] = field(default_factory=dict)

@@ -23,6 +23,14 @@ class Client(_message.Message):
     ping_max_out: int
     def __init__(self, client_id: _Optional[str] = ..., conn_id: _Optional[bytes] = ..., heartbeat_inbox: _Optional[str] = ..., protocol: _Optional[int] = ..., ping_interval_s: _Optional[int] = ..., ping_max_out: _Optional[int] = ...) -> None: ...
 
+class ClientView(_message.Message):
+    __slots__ = ("closed", "clients")
+    CLOSED_FIELD_NUMBER: _ClassVar[int]
+    CLIENTS_FIELD_NUMBER: _ClassVar[int]
+    closed: bytes
+    clients: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, closed: _Optional[bytes] = ..., clients: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
 class Subscription(_message.Message):
     __slots__ = ("channel_id", "client_id", "inbox", "ack_inbox", "durable_name", "queue_group", "max_in_flight", "ack_wait_s", "is_online", "suspect_to", "group_id", "slot", "tallies", "lost", "offline_since_ns")
     CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]

@@ -15,6 +15,7 @@ from store.sql import rows_pb2 as pb
 from store.sql.counts import CountRows
 from store.sql.pending import PendingChanges, PendingTable
 from store.sql.rows import (
+    CLOSED_SUBID,
     EXTENSION_SUBID,
     REST_ID,
     ChannelRow,
@@ -138,6 +139,10 @@ class Tables:
             channel = state.channels_by_id.get(number)
             if channel is not None and channel.extension_state:
                 batch.pending.rows.append((EXTENSION_SUBID + number, 1, 0, 0, extension_state.encode(channel), None))
+        for number in changes.closed:
+            batch.pending.removed.add(CLOSED_SUBID + number)
+            if page := state.closed.pages.get(number):
+                batch.pending.rows.append((CLOSED_SUBID + number, 1, 0, 0, page, None))
         batch.last_sent = [
             (self.subscriptions[number].channel_id, number, last_sent)
             for number, last_sent in batch.pending.last_sent.items()

@@ -23,7 +23,16 @@ from store.sql import rows_pb2 as pb
 from store.sql.collect import SubscriptionRow, Tables
 from store.sql.counts import SUBID_OFFSET
 from store.sql.pending import PendingRow
-from store.sql.rows import EXTENSION_SUBID, REST_ID, ChannelRow, decode_channel, decode_client, decode_info, group_names
+from store.sql.rows import (
+    CLOSED_SUBID,
+    EXTENSION_SUBID,
+    REST_ID,
+    ChannelRow,
+    decode_channel,
+    decode_client,
+    decode_info,
+    group_names,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -115,6 +124,8 @@ def load(rows: StoredRows, *, is_caching: bool) -> tuple[State, Tables]:
         _take_over(state, rows, stored)
     tables.counts.recover(state, pending_rows)
     _load_extension_state(state, pending_rows)
+    for subid in sorted(one for one in pending_rows if CLOSED_SUBID <= one < 2 * CLOSED_SUBID):
+        state.closed.load(subid - CLOSED_SUBID, bytes(pending_rows[subid][0][4] or b""))
     tables.first_seqs = {channel_id: channel.first_seq for channel_id, channel in state.channels_by_id.items()}
     return state, tables
 

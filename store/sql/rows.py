@@ -30,6 +30,9 @@ EXTENSION_SUBID: Final = 1 << 61
 No subscription has such an ID, so earlier releases and the original Go server leave the row alone.
 """
 
+CLOSED_SUBID: Final = 1 << 60
+"""Offset added to the number of a page of closed connections to form the `subid` of its row in SubsPending."""
+
 _POSITION: Final = codec_of(
     State, pb.Position, "applied_index", "applied_term", "node_id", "incarnation", "is_clustered"
 )

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 from google.protobuf.message import DecodeError
 
 from server.broker.heartbeats.sender import HeartbeatSender
-from server.broker.ingest.batches import Batches
+from server.broker.ingest.batches import Batches, Done
 from server.broker.outgoing_requests import Requests
 from server.broker.requests.awaiting_connect import EarlyRequests
 from server.broker.requests.disconnects import Disconnects
@@ -29,12 +29,19 @@ from server.protocol.stan_pb2 import (
 from server.protocol.subjects import Subjects
 from store.entries.operations import ConnectClient
 from store.machine import refusals
+from store.machine.closed_connections import digest
 from store.machine.state import Client, Refusal, Result
 
 logger = logging.getLogger(__name__)
 
 DUPLICATE_PROBE_S: Final = 0.5
 """Time in which a registered client must reply when another client connects with its ID, in seconds (B50)."""
+
+LATE_CONNECT_S: Final = 5.0
+"""Time after an ambiguous close request at which the registered connection is checked, in seconds (O792).
+
+Until then, the connection's subscription to heartbeats may not have reached this server's NATS server.
+"""
 
 SERVER_PROTOCOL: Final = 1
 """The protocol version that every ConnectResponse reports (B21)."""
@@ -108,13 +115,17 @@ class Clients:
             self._refuse_connect(reply, responses.INVALID_CONNECT, request)
         elif not names.is_client_id(client_id):
             self._refuse_connect(reply, responses.INVALID_CLIENT_ID, request)
+        elif self.is_closed(_digest(request), client_id):
+            self._note_answered(client_id, reply)
         elif client_id in self.connecting:
             # A saved copy of this very request may have been replayed first. It is answered when that one completes.
             if self.missed is None or self.connecting[client_id] != reply:
-                self._refuse_connect(reply, responses.DUPLICATE_CLIENT_ID, request)
+                self._connect_next(message, request)
+        elif (client := self.unapplied.client(client_id)) and self._is_grouped and client.digest == _digest(request):
+            self.unapplied.unconfirmed.discard(client_id)
+            self._accept(request, reply)
         else:
             self.connecting[client_id] = reply
-            client = self.unapplied.client(client_id)
             if client is None:
                 self._register(request, reply)
             else:
@@ -126,6 +137,62 @@ class Clients:
                     DUPLICATE_PROBE_S,
                     lambda answer: self._probed(client, request, reply, is_answered=answer is not None),
                 )
+
+    @property
+    def _is_grouped(self) -> bool:
+        return self.departures.is_recording
+
+    def is_closed(self, connection: bytes, client_id: str) -> bool:
+        """Return whether this cluster group has closed the connection with this digest, or is closing it (O790)."""
+        if not self._is_grouped:
+            return False
+        state = self.unapplied.state
+        closing = None if self.unapplied.client(client_id) else state.clients.get(client_id)
+        return connection in state.closed or (closing is not None and closing.digest == connection)
+
+    def _connect_next(self, message: Message, request: ConnectRequest) -> None:
+        """Handle a connect request whose client ID is that of a connect in progress.
+
+        A cluster group lets it wait, because another may have served the earlier connection to its end already.
+        """
+
+        def refuse() -> None:
+            self._refuse_connect(message.reply, responses.DUPLICATE_CLIENT_ID, request)
+
+        def timed_out() -> None:
+            if request.clientID in self.connecting:
+                refuse()
+            else:
+                self.connect(message)
+
+        if self.early is None or not self._is_grouped:
+            refuse()
+        else:
+            retry = partial(self.connect, message)
+            self.early.hold(request.clientID, len(message.payload), retry=retry, refuse=timed_out, is_close=True)
+
+    def register_known(self, client: Client, done: Done) -> None:
+        """Register a connection that another cluster group has accepted, in place of any with the same client ID."""
+        client_id = client.client_id
+        assert client_id not in self.connecting
+        self.connecting[client_id] = b""
+
+        def registered(result: Result) -> None:
+            del self.connecting[client_id]
+            if not isinstance(result, Refusal) and self.unapplied.client(client_id) is not None:
+                self.unapplied.unconfirmed.add(client_id)
+                self.prober.start(client_id)
+                if self.early is not None:
+                    self.early.registered(client_id, client.conn_id)
+            done(result)
+
+        if self.unapplied.client(client_id) is not None:
+            self.departures.begin(client_id, lambda _result: None)
+        operation = ConnectClient(
+            client_id, client.conn_id, client.heartbeat_inbox, client.protocol, client.ping_interval_s,
+            client.ping_max_out,
+        )  # fmt: skip
+        self.departures.connect_after_close(client_id, lambda: self.batches.add(operation, registered))
 
     def connect_missed(self) -> Iterator[None]:
         """Register the clients whose connect requests this leader may have missed (O475), yielding after each.
@@ -172,7 +239,8 @@ class Clients:
         except DecodeError:
             self._refuse_close(message, responses.INVALID_CLOSE)
             return
-        if self.unapplied.client(client_id) is None:
+        client = self.unapplied.client(client_id)
+        if client is None:
             refuse = partial(self._refuse_close, message, responses.UNKNOWN_CLIENT_ID)
             if self.early is None:
                 refuse()
@@ -186,10 +254,21 @@ class Clients:
                 refuse=refuse,
                 is_close=True,
             )
-            return
-        self.departures.begin(
-            client_id, lambda result: self._answer_close(reply, result.text if isinstance(result, Refusal) else "")
-        )
+        elif client_id in self.unapplied.unconfirmed:
+            self._answer_close(reply, "")
+            self.requests.shell.call_later(LATE_CONNECT_S, partial(self._close_unless_alive, client))
+        else:
+            self.departures.begin(
+                client_id, lambda result: self._answer_close(reply, result.text if isinstance(result, Refusal) else "")
+            )
+
+    def _close_unless_alive(self, client: Client) -> None:
+        def replied(answer: bytes | None) -> None:
+            is_unconfirmed = client.client_id in self.unapplied.unconfirmed
+            if answer is None and is_unconfirmed and self.unapplied.client(client.client_id) is client:
+                self.departures.begin(client.client_id, lambda _result: None)
+
+        self.requests.send(client.heartbeat_inbox, b"", self.prober.timeout_s, replied)
 
     def ping(self, message: Message) -> None:
         """Reply to a client's ping immediately, without a Raft log entry (B70 to B76).
@@ -228,7 +307,7 @@ class Clients:
         """Refuse the connect if the current owner of the client ID replied, and otherwise replace that client (B50)."""
         del self._probing[old.client_id]
         self.unapplied.contested.discard(old.client_id)
-        if is_answered:
+        if is_answered or self.is_closed(_digest(request), old.client_id):
             self.connecting.pop(request.clientID, None)
             self._refuse_connect(reply, responses.DUPLICATE_CLIENT_ID, request)
             if self.early is not None:
@@ -250,10 +329,14 @@ class Clients:
             ping_interval_s=request.pingInterval,
             ping_max_out=request.pingMaxOut,
         )
-        self.departures.connect_after_close(
-            request.clientID,
-            lambda: self.batches.add(operation, lambda result: self._registered(request, reply, result, log_text)),
-        )
+
+        def propose() -> None:
+            if self.is_closed(_digest(request), request.clientID):  # recorded while it waited for the close
+                del self.connecting[request.clientID]
+            else:
+                self.batches.add(operation, lambda result: self._registered(request, reply, result, log_text))
+
+        self.departures.connect_after_close(request.clientID, propose)
 
     def _registered(self, request: ConnectRequest, reply: bytes, result: Result, log_text: str) -> None:
         """Reply to a connect request, once Raft has applied or refused the client's registration (B42, B43)."""
@@ -266,10 +349,15 @@ class Clients:
             self.refused.registration(request.clientID, result.text)
             self._refuse_connect(reply, result.text, request)
             return
-        self._note_answered(request.clientID, reply)
         if self.unapplied.client(request.clientID) is not None:  # otherwise it is already closing or closed
             self.prober.start(request.clientID)
         logger.debug("[Client:%s] %s (Inbox=%s)", request.clientID, log_text, request.heartbeatInbox)
+        self._accept(request, reply)
+        if self.early is not None:
+            self.early.registered(request.clientID, request.connID)
+
+    def _accept(self, request: ConnectRequest, reply: bytes) -> None:
+        self._note_answered(request.clientID, reply)
         subjects = self.subjects
         response = ConnectResponse(
             pubPrefix=subjects.publish_prefix,
@@ -284,8 +372,6 @@ class Clients:
             response.pingInterval = request.pingInterval
             response.pingMaxOut = request.pingMaxOut
         self.outbox.send(reply, response.SerializeToString())
-        if self.early is not None:
-            self.early.registered(request.clientID, request.connID)
 
     def _note_answered(self, client_id: str, reply: bytes) -> None:
         """Note that this leader has answered a connect request, so that it is not replayed as a missed one.
@@ -307,3 +393,7 @@ class Clients:
 
     def _answer_close(self, reply: bytes, text: str) -> None:
         self.outbox.send(reply, CloseResponse(error=text).SerializeToString())
+
+
+def _digest(request: ConnectRequest) -> bytes:
+    return digest(request.heartbeatInbox, request.connID)

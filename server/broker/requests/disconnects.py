@@ -44,6 +44,8 @@ class Disconnects:
     engine: Engine
     unapplied: Unapplied
     shell: Shell
+    is_recording: bool = False
+    """Whether closed connections are recorded, which is the case in a cluster group (O790)."""
     steps: Iterator[None] = field(default=iter(()))
     """A generator that does the remaining work of stopping the queued clients' subscriptions and proposing their
     closes."""
@@ -156,7 +158,7 @@ class Disconnects:
                 subscription_log.ended(self.state, ending, is_unsubscribe=False)
             done(result)
 
-        self.batches.add(CloseClient(client_id), applied, cost=cost)
+        self.batches.add(CloseClient(client_id, self.is_recording), applied, cost=cost)
         connect = self._deferred_connects.pop(client_id, None)
         if connect is not None:
             connect()

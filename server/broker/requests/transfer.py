@@ -14,6 +14,7 @@ from server.broker.heartbeats.sender import HeartbeatSender
 from server.broker.ingest.batches import Batches, Done
 from server.broker.ingest.core import Core
 from server.broker.requests.channels import Channels
+from server.broker.requests.client_merge import ClientMerge
 from server.broker.requests.clients import Clients
 from server.broker.requests.disconnects import SUBSCRIPTIONS_PER_REQUEST
 from server.broker.requests.partition import (
@@ -160,6 +161,10 @@ class ChannelTransfer:
     def append(self, name: str, messages: list[bytes]) -> None:
         """Append encoded messages to a frozen channel, unchanged. They must have the channel's next sequences."""
         self._batches.append(self._channels.by_name[name], messages)
+
+    def merge_clients(self, view: bytes, done: Done) -> None:
+        """Take over the donor's view of clients, so that each of its connections is registered or closed here."""
+        ClientMerge(self._state, self._batches.shell, self._clients).merge(view, done)
 
     def register_missed(self, client_ids: Collection[str]) -> None:
         """Begin to register those of the clients whose connect requests this leader has missed."""

@@ -32,6 +32,9 @@ class Unapplied:
     contested: set[str] = field(default_factory=set)
     """Client IDs that are in use and that a second client is trying to connect with. An ID stays here while the server
     checks whether the first client is still alive (B50)."""
+    unconfirmed: set[str] = field(default_factory=set)
+    """IDs of the clients that were registered on the word of another cluster group, until their own connect request
+    arrives. A close request with such an ID may be a late one of an earlier connection (O792)."""
     _registering: dict[int, dict[str, Subscribe]] = field(default_factory=dict)
     """The unapplied Subscribe operations, by channel ID and ack inbox."""
     _by_key: dict[DurableKey | GroupKey, list[Subscribe]] = field(default_factory=dict)
@@ -46,6 +49,7 @@ class Unapplied:
     def begin_client_close(self, client_id: str) -> None:
         assert client_id not in self._closing
         self._closing.add(client_id)
+        self.unconfirmed.discard(client_id)
         self.on_client_closing(client_id, self.state.clients[client_id].conn_id)
 
     def finish_client_close(self, client_id: str) -> None:

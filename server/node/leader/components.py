@@ -167,8 +167,9 @@ class Components:
             wall_ns, options.replace_durable, self.partition,
         )  # fmt: skip
         self.departures = Disconnects(
-            state, self.batches, heartbeats, self.subscriptions, self.engine, self.unapplied, shell
-        )
+            state, self.batches, heartbeats, self.subscriptions, self.engine, self.unapplied, shell,
+            is_recording=bool(options.cluster_group),
+        )  # fmt: skip
         self.prober = HeartbeatSender(
             heartbeats=heartbeats,
             state=state,

@@ -21,6 +21,7 @@ from store.entries.operations import (
     Operation,
     Progress,
     ReceiveChannel,
+    RecordClosedConnections,
     RecordOwner,
     ReleaseChannel,
     SetExtensionState,
@@ -100,11 +101,12 @@ class RandomLog:
         return operation
 
     def extension_state(self) -> list[Operation]:
-        """Sometimes set or remove a value of a channel."""
+        """Sometimes set or remove a value of a channel, or record closed connections."""
         random = Random(f"{len(self.entries)} {self.machine.state.next_subscription_id}")  # as in `counts`
         channel_id = random.choice([*self.machine.state.channels_by_id, 99])
         operation = SetExtensionState(channel_id, random.choice("kl"), random.randbytes(random.randrange(3)))
-        return [operation] * (random.random() < 0.4)
+        operations: list[Operation] = [operation] * (random.random() < 0.4)
+        return operations + [RecordClosedConnections(random.randbytes(400))] * (random.random() < 0.1)
 
     def create(self) -> Operation:
         state, random = self.machine.state, self.random
@@ -127,7 +129,7 @@ class RandomLog:
         if kind == "client":
             client_id = random.choice(CLIENTS)
             is_leaving = client_id in state.clients and random.random() < 0.3
-            return CloseClient(client_id) if is_leaving else connect(client_id, b"same")
+            return CloseClient(client_id, is_recorded=True) if is_leaving else connect(client_id, b"same")
         if kind == "known":
             return self.known_subscription(random.choice([*state.subscriptions]))
         if kind == "subscribe":

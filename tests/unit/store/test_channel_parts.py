@@ -37,6 +37,7 @@ from tests.unit.store.sql.test_collect import begin
 CLUSTER_WIDE = {
     *("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "used_level"),
     *("progress_is_exact", "configuration", "former_subjects", "homes", "clients", "clients_by_conn_id", "changes"),
+    "closed",
     *("epochs", "is_restored", "restored_ns"),
 }
 CACHES = {"tail", "head", "hidden"}
@@ -73,7 +74,7 @@ def test_every_field_is_declared():
     changes = [name for part in PARTS for name in part.changes]
     assert sorted(FIELDS) == sorted(one.name for one in fields(Channel))
     assert sorted([*INDEXES, *CLUSTER_WIDE]) == sorted(one.name for one in fields(State))
-    assert sorted([*changes, "is_cluster_changed", "clients"]) == sorted(one.name for one in fields(Changes))
+    assert sorted([*changes, "is_cluster_changed", "clients", "closed"]) == sorted(one.name for one in fields(Changes))
 
 
 def test_every_field_and_table_is_exercised():

@@ -1,0 +1,114 @@
+"""Merges another cluster group's view of client connections into that of this cluster group (O791).
+
+After a merge, each connection of the view is either registered here or recorded as closed, so a connect request that is
+still in flight cannot register it later.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from server.broker.ingest.batches import REQUESTS_MAX, Done
+from server.broker.requests.clients import Clients
+from server.broker.shell import Shell
+from store.entries.operations import RecordClosedConnections
+from store.machine import client_view, closed_connections
+from store.machine.state import Client, Refusal, Result, State
+
+DIGESTS_PER_ENTRY: Final = 2048
+
+CONTEST_S: Final = 4.0
+"""Time in which one of two connections with the same client ID must reply to a heartbeat, in seconds."""
+
+CONNECT_POLL_S: Final = 0.01
+"""Interval at which a merge checks whether a connect with the same client ID is still in progress, in seconds."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClientMerge:
+    """Closes the connections that another cluster group has closed, and registers those that it has registered."""
+
+    _state: State
+    _shell: Shell
+    _clients: Clients
+
+    def merge(self, view: bytes, done: Done) -> None:
+        """Merge a view from `client_view.encode`. `done` receives the first Refusal. A merge may be repeated."""
+        closed, live = client_view.decode(view)
+
+        def recorded(result: Result) -> None:
+            if isinstance(result, Refusal):
+                done(result)
+            else:
+                self._shell.schedule_in_slices(self._close_recorded(live, done))
+
+        self._clients.batches.add_sequentially(self._records(closed), recorded)
+
+    def _records(self, closed: bytes) -> Iterator[RecordClosedConnections]:
+        unknown = (one for one in closed_connections.split(closed) if one not in self._state.closed)
+        while digests := b"".join(islice(unknown, DIGESTS_PER_ENTRY)):
+            yield RecordClosedConnections(digests)
+
+    def _close_recorded(self, live: Iterator[Client], done: Done) -> Iterator[None]:
+        for client in tuple(self._state.clients.values()):
+            if client.digest in self._state.closed and self._clients.unapplied.client(client.client_id) is client:
+                self._clients.departures.begin(client.client_id, lambda _result: None)
+            yield
+        self._register_next(live, done)
+
+    def _register_next(self, live: Iterator[Client], done: Done) -> None:
+        """Settle as many connections as fit into one log entry, and then continue with the others."""
+        clients = list(islice(live, REQUESTS_MAX))
+        results: list[Result] = []
+
+        def settled(result: Result) -> None:
+            results.append(result)
+            if len(results) < len(clients):
+                return
+            if refusal := next((one for one in results if isinstance(one, Refusal)), None):
+                done(refusal)
+            else:
+                self._shell.call_soon(partial(self._register_next, live, done))
+
+        if not clients:
+            done(None)
+        for client in clients:
+            self.settle(client, settled)
+
+    def settle(self, theirs: Client, done: Done, loser: Client | None = None) -> None:
+        """Register a connection that another cluster group has registered, unless it is closed or has been replaced.
+
+        `loser` is a connection with the same client ID that is known not to be the current one.
+        """
+        clients, client_id = self._clients, theirs.client_id
+        ours = clients.unapplied.client(client_id)
+        if clients.is_closed(theirs.digest, client_id) or (ours is not None and ours.digest == theirs.digest):
+            done(None)
+        elif client_id in clients.connecting:
+            self._shell.call_later(CONNECT_POLL_S, partial(self.settle, theirs, done, loser))
+        elif ours is None or ours is loser:
+            clients.register_known(theirs, done)
+        else:
+            self._contest(ours, theirs, done)
+
+    def _contest(self, ours: Client, theirs: Client, done: Done) -> None:
+        """Keep the connection that replies to a heartbeat first, or the other cluster group's if ours does not reply.
+
+        A missing reply from theirs proves nothing, because its subscription may not have reached our NATS server yet.
+        """
+        is_decided = False
+
+        def replied(client: Client, answer: bytes | None) -> None:
+            nonlocal is_decided
+            if is_decided or (client is theirs and answer is None):
+                return
+            is_decided = True
+            if client is ours and answer is not None and self._clients.unapplied.client(ours.client_id) is ours:
+                self._clients.batches.add(RecordClosedConnections(theirs.digest), done)
+            else:
+                self.settle(theirs, done, ours)
+
+        for client in (theirs, ours):
+            self._clients.requests.send(client.heartbeat_inbox, b"", CONTEST_S, partial(replied, client))

@@ -1,0 +1,68 @@
+"""The record of the client connections that a cluster group has closed most recently (O790). Pure.
+
+The requests of a client reach the cluster groups with different delays. The record lets a leader recognise a connect
+request that arrives after it has learned from another cluster group that the connection is closed.
+
+Earlier releases do not keep the record, so it can differ between nodes after an upgrade. Only the leader reads it, and
+the result of an operation never depends on it.
+"""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from typing import Final
+
+DIGEST_BYTES: Final = 8
+
+PAGE_BYTES: Final = 128 * DIGEST_BYTES
+"""The size of a full page. A page is one stored record, so closing a client rewrites at most this much."""
+
+PAGES_MAX: Final = 512
+"""The number of pages that are kept, which is enough for 65,536 connections."""
+
+
+def digest(heartbeat_inbox: str, conn_id: bytes) -> bytes:
+    """Identify a connection. Client libraries create a new heartbeat inbox for each, and most a new connection ID."""
+    return blake2b(b"%b %b" % (heartbeat_inbox.encode(), conn_id), digest_size=DIGEST_BYTES).digest()
+
+
+def split(digests: bytes) -> Iterator[bytes]:
+    """Yield each of the concatenated `digests`."""
+    return (digests[start : start + DIGEST_BYTES] for start in range(0, len(digests) - DIGEST_BYTES + 1, DIGEST_BYTES))
+
+
+@dataclass(slots=True)
+class ClosedConnections:
+    """The digests of closed connections, in the order in which they were recorded."""
+
+    pages: dict[int, bytes] = field(default_factory=dict)
+    """The concatenated digests by page number. The numbers ascend, and only the last page may grow."""
+    _known: set[bytes] = field(default_factory=set, compare=False)
+
+    def __contains__(self, one: bytes) -> bool:
+        return one in self._known
+
+    def load(self, number: int, page: bytes) -> None:
+        """Add a stored page. Pages must be loaded in ascending order."""
+        self.pages[number] = page
+        self._known.update(split(page))
+
+    def add(self, digests: Iterable[bytes], changed: set[int]) -> None:
+        """Record connections, and drop the oldest. The numbers of the affected pages are added to `changed`."""
+        pages = self.pages
+        for one in digests:
+            if one in self._known:
+                continue
+            number = next(reversed(pages), 1)
+            number += len(pages.get(number, b"")) >= PAGE_BYTES
+            pages[number] = pages.get(number, b"") + one
+            self._known.add(one)
+            changed.add(number)
+            if len(pages) > PAGES_MAX:
+                oldest = next(iter(pages))
+                self._known.difference_update(split(pages.pop(oldest)))
+                changed.add(oldest)
+
+    def recent(self) -> bytes:
+        """Return the newer half of a full record, so that merging it into another leaves that one's newer half."""
+        return b"".join(list(self.pages.values())[-PAGES_MAX // 2 :])

@@ -1,0 +1,98 @@
+"""A cluster group remembers closed connections, and merges another cluster group's view of clients."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from server.broker.requests.client_merge import CONTEST_S, ClientMerge
+from server.broker.requests.clients import LATE_CONNECT_S
+from server.config.channel_limits import ChannelLimits
+from server.config.cluster import ClusterOptions
+from server.config.model import StoreLimits
+from store.entries.operations import CloseClient, ConnectClient
+from store.machine import client_view
+from store.machine.state import Result
+from tests.support.leader_harness import Client, Leader, leading
+from tests.unit.store.builders import Machine
+
+
+@pytest.fixture
+def leader() -> Iterator[Leader]:
+    limits = StoreLimits(channels={"foo": ChannelLimits()})
+    with leading(
+        limits=limits, partitioning=True, store="FILE", dir="unused", cluster=ClusterOptions(group="us")
+    ) as leader:
+        yield leader
+
+
+def merge(leader: Leader, *, closed: tuple[Client, ...] = (), live: tuple[Client, ...] = ()) -> list[Result]:
+    """Begin to merge the view of a donor that has seen these connections. The list receives the result."""
+    donor, results = Machine(), list[Result]()
+    for one in (*closed, *live):
+        donor.apply(ConnectClient(one.client_id, one.conn_id, one.heartbeat_inbox, 1, 0, 0))
+        if one in closed:
+            donor.apply(CloseClient(one.client_id, is_recorded=True))
+    parts = leader.leadership.components
+    view = b"".join(client_view.encode(donor.state))
+    ClientMerge(leader.store.state, parts.shell, parts.clients).merge(view, results.append)
+    leader.loop.run()
+    return results
+
+
+def inboxes(leader: Leader) -> list[str]:
+    return [one.heartbeat_inbox for one in leader.store.state.clients.values()]
+
+
+def test_late_connects_change_nothing(leader: Leader) -> None:
+    """O790: that of the registered connection is answered, and that of a closed one is ignored."""
+    me = leader.client()
+    index = leader.store.last_applied()
+    assert (me.connect().error, leader.store.last_applied()) == ("", index)
+    me.close()
+    leader.feed(me.connect_bytes())
+    assert (leader.take(), inboxes(leader), leader.store.state.used_level) == ([], [], 0)
+
+
+def test_connections_that_arrive_in_one_read(leader: Leader) -> None:
+    """O790: another cluster group has served the first connection, so the second is not a duplicate."""
+    first, second = Client(leader, "me", "first"), Client(leader, "me", "second")
+    leader.feed(first.connect_bytes() + first.close_bytes() + second.connect_bytes())
+    assert inboxes(leader) == ["second"]
+
+
+def test_merge_settles_every_connection(leader: Leader) -> None:
+    """O791: a connection that either side has closed ends up closed, and the others registered."""
+    closed_there, closed_here, unseen = leader.client("there"), leader.client("here"), Client(leader, "unseen")
+    closed_here.close()
+    new = tuple(Client(leader, f"new{number}") for number in range(300))
+    for _ in range(2):
+        assert merge(leader, closed=(closed_there, unseen), live=(closed_here, *new)) == [None]
+        leader.feed(unseen.connect_bytes())
+        assert inboxes(leader) == [one.heartbeat_inbox for one in new]
+
+
+@pytest.mark.parametrize(("replying", "kept"), [("ours", "ours"), ("theirs", "theirs"), ("", "theirs")])
+def test_two_connections_with_one_client_id(leader: Leader, replying: str, kept: str) -> None:
+    """O791: the other one can never be registered again."""
+    ours, theirs = Client(leader, "me", "ours"), Client(leader, "me", "theirs")
+    ours.connect()
+    results = merge(leader, live=(theirs,))
+    if replying:
+        leader.answer_request(*leader.take(replying))
+    leader.loop.move(CONTEST_S + 1)
+    leader.feed(ours.connect_bytes() + theirs.connect_bytes())
+    leader.loop.move(1)
+    assert (results, inboxes(leader)) == ([None], [kept])
+
+
+@pytest.mark.parametrize("is_late", [True, False])
+def test_close_after_a_merge(leader: Leader, is_late: bool) -> None:
+    """O792: it is either a late one of the earlier connection, or that of a connection whose connect was lost."""
+    old, new = Client(leader, "me", "old"), Client(leader, "me", "new")
+    merge(leader, closed=(old,), live=(new,))
+    assert old.close().error == ""
+    if is_late:
+        new.connect()
+    leader.loop.move(LATE_CONNECT_S)
+    leader.answer_request(*leader.take("new"), status="503")
+    assert inboxes(leader) == ["new"] * is_late

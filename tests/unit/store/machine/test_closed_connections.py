@@ -1,0 +1,33 @@
+"""The record of closed connections, and the subscriptions of closed connections in a channel move."""
+
+from dataclasses import replace
+
+from store.entries.operations import CloseClient, ConnectClient
+from store.machine import clients
+from store.machine.closed_connections import DIGEST_BYTES, PAGE_BYTES, PAGES_MAX, ClosedConnections, split
+from tests.unit.store.builders import SETUP, Machine, subscribe
+
+
+def test_oldest_page_is_dropped() -> None:
+    """O790: the record is bounded, and one more connection changes at most two pages."""
+    record, changed = ClosedConnections(), set[int]()
+    digests = [number.to_bytes(DIGEST_BYTES) for number in range(PAGES_MAX * PAGE_BYTES // DIGEST_BYTES + 1)]
+    record.add(digests[:-1], set())
+    assert digests[0] in record
+    record.add(digests[-2:], changed)
+    assert (changed, len(record.pages), digests[0] in record) == ({1, PAGES_MAX + 1}, PAGES_MAX, False)
+    recent = list(split(record.recent()))
+    assert recent == digests[-len(recent) :]
+
+
+def test_moved_subscriptions_of_a_closed_connection_are_closed() -> None:
+    """O791: a later connection with the same client ID does not inherit them."""
+    for successors in ([], [ConnectClient("me", b"later", "later", 1, 0, 0)]):
+        donor = Machine(*SETUP, subscribe(1, durable="d"), subscribe(2)).state
+        state = Machine(*SETUP, CloseClient("me"), *successors).state
+        owner = replace(donor.clients["me"], subscription_ids={})
+        clients.add_moved(state, [owner], list(donor.subscriptions.values()), 5)
+        assert [(one.durable_name, one.is_online) for one in state.subscriptions.values()] == [("d", False)]
+        assert [(one.conn_id, one.subscription_ids) for one in state.clients.values()] == [(b"later", {})] * len(
+            successors
+        )
