@@ -227,8 +227,6 @@ class Checks:
             self.log.append(Canonical(entry._replace(encoded_from=None), process.node.term))
             if process.node.role is Role.LEADER and index > 1:  # every log begins with the same no-op
                 self._check_majority(process, index, entry.term)
-            if limited := process.store.state.channels.get("limited"):
-                process.world.removed_below = max(process.world.removed_below, limited.first_seq)
             letters = process.store.state.channels.get("dead.jobs")
             for operation in entry.encoded_from or ():
                 if isinstance(operation, STEPS):

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import Message
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from .simulation import Simulation
 
 REQUEST_S: Final = 2.0
-"""How long a client waits for a response or a PubAck, in seconds."""
+"""How long a client waits by default for a response or a PubAck, in seconds."""
 
 PUBACK_MAX_S: Final = 1.0
 """The longest wait for a PubAck in a run without faults, in seconds."""
@@ -42,7 +43,17 @@ class Link(Connection):
         self.world, self.name = world, name
         self._handlers: dict[int, tuple[str, Callable[[str, bytes], None]]] = {}
         self._unsent: list[tuple[str, str, bytes]] = []
+        self.request_s = REQUEST_S
+        self.is_blocked = False
+        """Whether the event loop is blocked, so that nothing is sent or handled until `unblock` is called."""
+        self._postponed: list[Callable[[], None]] = []
         world.links.append(self)
+
+    def unblock(self) -> None:
+        """Catch up on what was to be sent and handled."""
+        self.is_blocked, postponed, self._postponed = False, self._postponed, []
+        for call in postponed:
+            call()
 
     def listen(self, handler: Callable[[str, bytes], None]) -> str:
         """Pass the reply subject and payload of each message on a new inbox to `handler`, and return the inbox."""
@@ -61,12 +72,16 @@ class Link(Connection):
 
     def arrive(self, sid: int, subject: str, reply: str, payload: bytes | None) -> None:
         """Pass a message to its handler."""
-        if payload is not None:
+        if self.is_blocked:
+            self._postponed.append(partial(self.arrive, sid, subject, reply, payload))
+        elif payload is not None and sid in self._handlers:
             self._handlers[sid][1](reply, payload)
 
     def send(self, subject: str, reply: str, payload: bytes) -> None:
         """Send now, or after reconnecting to NATS."""
-        if self.is_up:
+        if self.is_blocked:
+            self._postponed.append(partial(self.send, subject, reply, payload))
+        elif self.is_up:
             self.network.publish(self, subject, reply, payload)
         else:
             self._unsent.append((subject, reply, payload))
@@ -78,14 +93,14 @@ class Link(Connection):
             self.network.subscribe(self, sid, inbox)
         unsent, self._unsent = self._unsent, []
         for one in unsent:
-            self.send(*one)
+            self.network.publish(self, *one)
 
     async def ask(self, subject: str, payload: bytes) -> bytes | None:
         """Send a request and return the first reply, or None after a timeout."""
         replies: asyncio.Queue[bytes | None] = asyncio.Queue()
         inbox = self.listen(lambda _reply, answer: replies.put_nowait(answer))
         self.send(subject, inbox, payload)
-        self.world.time.later(REQUEST_S, replies.put_nowait, None)
+        self.world.time.later(self.request_s, replies.put_nowait, None)
         answer = await replies.get()
         self.forget(inbox)
         return answer
@@ -106,21 +121,23 @@ class Client(Link):
         self.is_connected = False
         self.open: dict[str, float] = {}
         """When each publish that waits for its PubAck was sent, by GUID."""
-        self._is_judged = is_judged
+        self.is_judged = is_judged
         self._heartbeats = ""
         """The heartbeat inbox of the current connection, which is also its connection ID."""
         self._confirmed_at = world.time.now
         """The last time at which the server is known to have had this client registered."""
+        self.renews_ack_inbox = False
+        """Whether each publish has a new reply subject."""
         self.renew_ack_inbox()
 
     def renew_ack_inbox(self) -> None:
-        """Receive further PubAcks on a new inbox. A channel move then regards this client as a new publisher."""
+        """Receive further PubAcks on a new inbox."""
         self._pub_acks = self.listen(self._pub_ack)
 
     def _refused(self, text: str) -> None:
         """Record an error or a timeout. The server may have dropped the client, and ignored its acks since then."""
         self.world.note(f"{self.name}: {text}")
-        if self._is_judged:
+        if self.is_judged:
             self.world.disturb(self._confirmed_at, self.world.time.now)
             if self.world.profile.weather == "calm":
                 self.world.time.fail(ViolationError("R19", f"without any fault, {self.name} got: {text}"))
@@ -181,11 +198,15 @@ class Client(Link):
         data = f"{'poison' if is_poison else channel}:{self.name}:{next(self.world.numbers)} ".encode() + b"." * padding
         guid = unique_id(data)
         if channel in JUDGED:
-            self.world.history.invoke(self.name, channel, guid, self.world.time.now_ns)
+            self.world.history.invoke(self._heartbeats, channel, guid, self.world.time.now_ns)
+        if self.renews_ack_inbox:
+            self.renew_ack_inbox()
         self.open[guid] = self.world.time.now
         message = pb.PubMsg(clientID=self.name, guid=guid, subject=channel, data=data, connID=self._heartbeats.encode())
         self.send(f"{SUBJECTS.publish_prefix}.{channel}", self._pub_acks, message.SerializeToString())
-        self.world.time.later(PUBACK_MAX_S if self.world.profile.weather == "calm" else REQUEST_S, self._give_up, guid)
+        self.world.time.later(
+            PUBACK_MAX_S if self.world.profile.weather == "calm" else self.request_s, self._give_up, guid
+        )
         return guid
 
     def _pub_ack(self, _reply: str, payload: bytes) -> None:

@@ -5,6 +5,7 @@ as damaged until it has recovered the data that it lost.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raft.membership import Member
@@ -20,9 +21,6 @@ MOMENTS: Final = ("written", "persisted", "installed", "leading")
 
 OPERATOR_S: Final = 1.0
 """How often the operator restarts stopped hosts and adds removed nodes once the faults are over, in seconds."""
-
-LAG_MAX_S: Final = 0.1
-"""The maximum delay of a slow client route, in seconds. During a move, a longer one may store a message twice (R2)."""
 
 
 class Faults:
@@ -337,15 +335,21 @@ class Faults:
 
     # ---- between clients and nodes
 
-    def _disturb(self, text: str, longest_s: float, end: Callable[[], None]) -> None:
-        """Schedule the end of a fault that clients notice."""
+    def _disturb(self, text: str, longest_s: float, end: Callable[[], None], lag_s: float = 0.0) -> None:
+        """Schedule the end of a fault that clients notice, and that holds up messages for `lag_s` beyond its end."""
         time, seconds = self._world.time, self._random.uniform(0.05, longest_s)
         self._note(f"{text} for {seconds:.3f} s")
-        self._world.disturb(time.now, time.now + seconds + LAG_MAX_S)
+        self._world.disturb(time.now, time.now + seconds + lag_s)
         time.later(seconds, end)
 
+    def _server_of(self, group: "Group") -> str:
+        """Return the NATS server of a cluster group's leader, or that of any of its nodes."""
+        leader = group.leader()
+        node_id = leader.host.node_id if leader else self._random.choice(list(group.hosts))
+        return self._world.network.shared.get(node_id, node_id)
+
     def _client_route(self) -> tuple[str, str]:
-        route = self._random.choice(self._world.links).server, (self._group.leader() or self._any()).host.node_id
+        route = self._random.choice(self._world.links).server, self._server_of(self._group)
         return self._random.choice((route, route[::-1]))
 
     def cut_client(self) -> None:
@@ -355,12 +359,23 @@ class Faults:
             link.disconnect()
             self._disturb(f"{link.name} loses NATS", 1.0, link.reconnect)
 
-    def slow_client_route(self) -> None:
-        """Delay the messages between some clients and a node, in one direction."""
-        if self._group.running():
-            route, network = self._client_route(), self._world.network
-            network.slow(*route, self._random.random() * LAG_MAX_S)
-            self._disturb(f"slow {route}", 2.0, lambda: network.slow(*route, 0.0))
+    def block_client(self) -> None:
+        """Block a client's event loop."""
+        link = self._random.choice(self._world.links)
+        if not link.is_blocked:
+            link.is_blocked = True
+            self._disturb(f"{link.name} is blocked", self._random.choice((0.3, 3.0)), link.unblock)
+
+    def slow_routes(self) -> None:
+        """Delay some directions of the routes between clients and leaders, and between leaders, each differently."""
+        world, random, network = self._world, self._random, self._world.network
+        leaders = [self._server_of(group) for group in world.groups]
+        servers = dict.fromkeys((*leaders, *(link.server for link in world.links)))
+        routes = [(one, other) for one in servers for other in servers if one != other and {one, other} & {*leaders}]
+        for route in random.sample(routes, min(len(routes), random.randint(1, 2 * len(leaders)))):
+            lag_s = random.random() * self._profile.lag_max_s
+            network.slow(*route, lag_s)
+            self._disturb(f"{route} is slow by {lag_s:.3f} s", 2.0 + lag_s, partial(network.slow, *route, 0.0), lag_s)
 
     def cut_client_route(self) -> None:
         """Drop the messages between some clients and a node, in one direction, without anyone noticing."""

@@ -4,6 +4,7 @@ import shutil
 from typing import TYPE_CHECKING
 
 from raft.membership import Member
+from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
 
@@ -47,7 +48,11 @@ class Group:
             trailing_logs=profile.trailing_entries,
             secret="secret of the cluster" if profile.has_secret else "",
         )
-        channels = {name: one for name, one in profile.limits().items() if not self.name or name in LISTS[self.name]}
+        channels = profile.limits()
+        if profile.has_wildcard:
+            channels = channels | {">": ChannelLimits()} if self.name == "eu" else {}
+        elif self.name:
+            channels = {name: channels[name] for name in LISTS[self.name]}
         is_global = profile.has_global_dead_letters and self.name == "us"
         inherited = {"max_deliveries": profile.max_deliveries, "dead_letters": "dead.jobs"} if is_global else {}
         return Options(

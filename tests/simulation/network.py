@@ -1,8 +1,9 @@
 """A simulated NATS cluster, and the sockets through which the real server code talks to it.
 
-Each node has its own NATS server, which is named after it, and clients connect to further servers. Messages from one
-connection to another arrive in order or not at all, and subscriptions reach other servers after a delay. Only the Raft
-connections may also suffer random loss, duplication and reordering, which NATS itself never causes.
+Each node has its own NATS server, which is named after it, and clients connect to further servers. Each direction
+of a route carries messages and changes of subscriptions in order, or not at all. A message is sent to the servers that
+are known to have a subscriber, and is matched to subscriptions when it arrives. Only the Raft connections may also
+suffer random loss, duplication and reordering, which NATS itself never causes.
 """
 
 import asyncio
@@ -48,22 +49,36 @@ class Connection:
         self.network = network
         self.server = server
         self.is_up = True
-        self.life = 0
-        """The number of times that the connection has broken."""
         self.subjects: dict[int, str] = {}
-        self.arrivals: dict[Connection, float] = {}
-        """The arrival time of the last message from each other connection."""
+        self.arrivals: dict[str, float] = {}
+        """The arrival time of this connection's last Raft frame at each server."""
 
     def arrive(self, sid: int, subject: str, reply: str, payload: bytes | None) -> None:
         """Receive a message. A payload of None is a "no responders" reply."""
         raise NotImplementedError
 
     def disconnect(self) -> None:
-        """Break the connection, and drop its subscriptions and the messages on their way to it."""
+        """Break the connection, and drop its subscriptions."""
         self.is_up = False
-        self.life += 1
         for sid in list(self.subjects):
             self.network.unsubscribe(self, sid)
+
+
+_Message = tuple[str, str, bytes | None]
+"""The subject, reply subject and payload of a message."""
+
+
+@dataclass(slots=True)
+class _Interest:
+    """A subscription, with the times at which the other servers learn of its beginning and its end."""
+
+    connection: Connection
+    sid: int
+    since: dict[str, float]
+    until: dict[str, float] | None = None
+
+    def is_known(self, server: str, now: float) -> bool:
+        return self.since.get(server, 0.0) <= now and (self.until is None or now < self.until.get(server, 0.0))
 
 
 class Network:
@@ -74,14 +89,17 @@ class Network:
         self.faults = NetworkFaults()
         self.places: dict[str, float] = defaultdict(float)
         """The position of each server on a line, in seconds, so that no detour is faster than the direct route."""
+        self.shared: dict[str, str] = {}
+        """The nodes whose connections, apart from Raft's, go to another node's server."""
         self.offline: set[str] = set()
         """The servers that accept no connections."""
         self.watch: Callable[[Connection, str, str, bytes | None], None] | None = None
         """Called with the connection, subject, reply subject and payload of each message that arrives."""
         self._random = random
         self._disturb = disturb
-        self._by_subject: dict[str, dict[tuple[Connection, int], float]] = defaultdict(dict)
-        """When each subscription began, by subject."""
+        self._by_subject: dict[str, dict[object, _Interest]] = defaultdict(dict)
+        self._arrivals: dict[tuple[str, str], float] = {}
+        """The last arrival time on each direction of a route, apart from Raft frames."""
         self._wildcards: dict[str, Callable[[str], object]] = {}
         self._cuts: Counter[tuple[str, str]] = Counter()
         self._slow_s: dict[tuple[str, str], float] = {}
@@ -115,71 +133,79 @@ class Network:
     def subscribe(self, connection: Connection, sid: int, subject: str) -> None:
         """Subscribe. Other servers route messages to the subscription once they have learned of it."""
         connection.subjects[sid] = subject
-        self._by_subject[subject][connection, sid] = self.time.now
+        self._by_subject[subject][connection, sid] = _Interest(connection, sid, self._announce(connection))
         if "*" in subject or subject.endswith(">"):
             pattern = re.escape(subject).replace(r"\*", "[^.]+").replace(">", ".+")
             self._wildcards[subject] = re.compile(pattern).fullmatch
 
     def unsubscribe(self, connection: Connection, sid: int) -> None:
-        """End a subscription."""
+        """End a subscription. Other servers route messages to its server until they have learned of that."""
         subject = connection.subjects.pop(sid)
-        del self._by_subject[subject][connection, sid]
+        interests, key = self._by_subject[subject], object()
+        interests[key] = interest = interests.pop((connection, sid))
+        interest.until = self._announce(connection)
+        self.time.at(max(interest.until.values(), default=self.time.now), self._forget, subject, key)
+
+    def _forget(self, subject: str, key: object) -> None:
+        del self._by_subject[subject][key]
         if not self._by_subject[subject]:
             del self._by_subject[subject]
             self._wildcards.pop(subject, None)
 
-    def _subscriptions(self, sender: Connection, subject: str) -> list[tuple[Connection, int]]:
+    def _announce(self, connection: Connection) -> dict[str, float]:
+        """Return when each other server learns of a change of subscriptions. Those of Raft are known at once."""
+        source, others = connection.server, () if connection.is_raft else self.places
+        return {other: self._queue((source, other), 0.0) for other in others if other != source}
+
+    def _queue(self, route: tuple[str, str], extra_s: float) -> float:
+        """Return the arrival time of something that is sent over a route now, after all that was sent before."""
+        delay_s = abs(self.places[route[0]] - self.places[route[1]]) + self._slow_s.get(route, 0.0) + extra_s
+        when = self._arrivals[route] = max(self.time.now + delay_s, self._arrivals.get(route, 0.0))
+        return when
+
+    def _interests(self, subject: str) -> list[_Interest]:
         patterns = [subject, *(pattern for pattern, matches in self._wildcards.items() if matches(subject))]
-        places, now = self.places, self.time.now
-        return [
-            (connection, sid)
-            for pattern in patterns
-            for (connection, sid), since in self._by_subject.get(pattern, {}).items()
-            if connection.is_raft or since + abs(places[connection.server] - places[sender.server]) <= now
-        ]
+        return [one for pattern in patterns for one in self._by_subject.get(pattern, {}).values()]
 
     def publish(self, sender: Connection, subject: str, reply: str, payload: bytes) -> None:
-        """Send a message to all subscribers."""
-        faults, chance = self.faults, self._random.random
-        subscriptions = self._subscriptions(sender, subject)
-        for receiver, sid in subscriptions:
+        """Send a message to all servers that are known to have subscribers."""
+        faults, chance, now = self.faults, self._random.random, self.time.now
+        known = [one for one in self._interests(subject) if one.is_known(sender.server, now)]
+        for server in dict.fromkeys(one.connection.server for one in known):
             if not (sender.is_raft and chance() < faults.loss):
                 for _ in range(1 + (sender.is_raft and chance() < faults.duplicate)):
-                    self._carry(sender, receiver, (sid, subject, reply, payload))
-        if reply and not subscriptions:
-            for receiver, sid in self._subscriptions(sender, reply):
-                if receiver is sender:
-                    self.time.later(LOCAL_S, self._arrive, sender, sender.life, ("", ""), 0, (sid, reply, "", None))
+                    self._carry(sender, server, (subject, reply, payload))
+        if reply and not known:
+            self.time.later(LOCAL_S, self._deliver, sender.server, (reply, "", None), sender)
 
-    def _carry(self, sender: Connection, receiver: Connection, message: tuple[int, str, str, bytes]) -> None:
-        route, faults, chance = (sender.server, receiver.server), self.faults, self._random.random
+    def _carry(self, sender: Connection, server: str, message: _Message) -> None:
+        route, faults, chance = (sender.server, server), self.faults, self._random.random
         if self._cuts.get(route):
             return
-        when = self.time.now + self._slow_s.get(route, 0.0)
         if sender.is_raft:
+            when = self.time.now + self._slow_s.get(route, 0.0)
             when += 0.0003 + 0.0014 * chance() + (chance() * faults.spike_s if chance() < faults.spike else 0.0)
+            if faults.is_fifo:
+                when = sender.arrivals[server] = max(when, sender.arrivals.get(server, 0.0))
         else:
-            when += abs(self.places[route[0]] - self.places[route[1]]) + 2 * LOCAL_S * (1 + chance())
-            if chance() < faults.client_spike:
-                when += chance() * faults.client_spike_s
+            spike_s = chance() * faults.client_spike_s if chance() < faults.client_spike else 0.0
+            when = self._queue(route, 2 * LOCAL_S * (1 + chance()) + spike_s)
+            if spike_s:
                 self._disturb(self.time.now, when)
-        if faults.is_fifo or not sender.is_raft:
-            when = receiver.arrivals[sender] = max(when, receiver.arrivals.get(sender, 0.0))
-        self.time.at(when, self._arrive, receiver, receiver.life, route, self._epochs.get(route, 0), message)
+        self.time.at(when, self._arrive, route, self._epochs.get(route, 0), message)
 
-    def _arrive(
-        self,
-        receiver: Connection,
-        life: int,
-        route: tuple[str, str],
-        epoch: int,
-        message: tuple[int, str, str, bytes | None],
-    ) -> None:
-        is_intact = receiver.life == life and self._epochs.get(route, 0) == epoch and not self._cuts.get(route)
-        if is_intact and message[0] in receiver.subjects:
-            if self.watch is not None:
-                self.watch(receiver, *message[1:])
-            receiver.arrive(*message)
+    def _arrive(self, route: tuple[str, str], epoch: int, message: _Message) -> None:
+        if self._epochs.get(route, 0) == epoch and not self._cuts.get(route):
+            self._deliver(route[1], message)
+
+    def _deliver(self, server: str, message: _Message, only: Connection | None = None) -> None:
+        """Pass a message to the subscriptions that a server has now, including those made since it was sent."""
+        for interest in self._interests(message[0]):
+            receiver = interest.connection
+            if receiver.server == server and interest.until is None and only in (None, receiver):
+                if self.watch is not None:
+                    self.watch(receiver, *message)
+                receiver.arrive(interest.sid, *message)
 
 
 class Socket(Connection):
@@ -196,7 +222,7 @@ class Socket(Connection):
         max_payload: int,
         on_publish: Callable[[str, bytes], None] | None,
     ) -> None:
-        super().__init__(network, server)
+        super().__init__(network, server if on_publish else network.shared.get(server, server))
         self._max_payload = max_payload
         self.is_raft = on_publish is not None
         self._on_publish = on_publish

@@ -3,6 +3,7 @@
 Each seed has its own mix of faults, because enabling all of them at once explores fewer states.
 """
 
+import os
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
@@ -25,7 +26,7 @@ JUDGED: Final = ("a", "b", "limited", "jobs")
 
 ALONE: Final = (
     *("crash", "crash_all", "crash_at_moment", "crash_at_step", "pause", "slow_disk", "starve", "stop", "reconnect"),
-    *("cut_client", "slow_client_route", "cut_client_route"),
+    *("cut_client", "block_client", "slow_routes", "cut_client_route"),
 )
 """The faults that apply to a single node. They are methods of `faults.Faults`."""
 
@@ -40,6 +41,9 @@ HARMLESS: Final = ("starve", "slow_disk")
 
 HARMLESS_S: Final = 0.3
 
+HARD_MOVES: Final = bool(os.environ.get("HARD_MOVES"))
+"""Whether two cluster groups face long delays and separated dead-letter channels."""
+
 WEATHERS: Final = ("rough", "harmless", "calm")
 """The kinds of run: with any faults, with only the `HARMLESS` ones, and without faults."""
 
@@ -52,6 +56,10 @@ class Profile:
     """The size of each cluster group."""
     is_grown: bool = False
     """Whether the cluster begins with one node, which the others join."""
+    has_wildcard: bool = False
+    """Whether the first cluster group lists `>`, so that it still receives the publishes to channels that have left."""
+    shares_nats: bool = False
+    """Whether the first nodes of the two cluster groups use the same NATS server."""
     has_secret: bool = False
     trailing_entries: int = 100_000
     max_payload: int = 1024 * 1024
@@ -81,9 +89,11 @@ class Profile:
     network: NetworkFaults = field(default_factory=NetworkFaults)
     slow_disk_s: float = HARMLESS_S
     snapshot_failure: float = 0.0
+    lag_max_s: float = 0.0
+    """The maximum extra delay of a slow route between clients and nodes, or between cluster groups."""
 
     channels: tuple[str, ...] = ()
-    """The judged channels in use. They are few, so that users meet. The first one can be moved."""
+    """The judged channels in use. They are few, so that users meet."""
     publishers: int = 0
     burst_interval_s: float = 1.0
     padding_max_bytes: int = 10
@@ -138,6 +148,14 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         ack_wait_s=choice((1, 1, 2)),
         command_interval_s=choice((0.4, 1.5)),
     )
+    if len(node_counts) > 1:
+        profile = replace(
+            profile,
+            has_wildcard=random.random() < 0.4,
+            shares_nats=node_counts == (1, 1) and random.random() < 0.3,
+        )
+        if random.random() < 0.15 and HARD_MOVES:  # the global settings that let `jobs` move suit no other channel
+            profile = replace(profile, channels=("jobs",), has_global_dead_letters=True)
     if weather == "calm":
         return profile
     if weather == "harmless":
@@ -159,4 +177,5 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         ),
         slow_disk_s=choice((0.05, 0.3, 0.8)),
         snapshot_failure=choice((0.0, 0.0, 0.2)),
+        lag_max_s=choice((0.1, 0.5, 3.0, 3.0)) if HARD_MOVES or len(node_counts) == 1 else 0.1,
     )

@@ -16,6 +16,7 @@ from typing import Any, Final, Self
 from raft.snapshot.exchange import UNUSABLE_RETRY_S
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
+from server.protocol.subjects import OUTBOX_PREFIX
 from store.files.directory import private_directory
 from store.machine.state import Channel
 from store.store import Store
@@ -54,16 +55,12 @@ class Simulation:
         self.counts: Counter[str] = Counter()
         self.network = Network(self.time, self.random, self.disturb)
         self.network.places |= {f"c{number}": place for number, place in enumerate(profile.places)}
+        self.network.shared = {"us1": "eu1"} if profile.shares_nats else {}
         self.pace = Pace(profile.write_s, profile.snapshot_failure)
         self.loop = ProcessLoop(self.time, 0)
         """The event loop of all clients and operators."""
         self.links: list[Link] = []
         self.history = History()
-        self.removed_below = 1
-        """The highest first sequence that the channel `limited` has had.
-
-        A move may bring back messages that the donor removed during the copy, which subscribers have then skipped.
-        """
         self.users = Users(self)
         self._disturbed: list[tuple[int, int]] = []
         self._stack = ExitStack()
@@ -220,20 +217,21 @@ class Simulation:
                 return "not all nodes are alike"
             if moving := group.leader().store.state.arriving or group.leader().store.state.offered:
                 return f"{group.name} still moves {moving}"
-        if twice := [name for name in JUDGED if len(self._stored(name)) > 1]:
+            channels = group.leader().store.state.channels
+            if any(one.count for name, one in channels.items() if name.startswith(OUTBOX_PREFIX)):
+                return f"an outbox of {group.name} is not empty"
+        if twice := [name for name in (*JUDGED, "dead.jobs") if len(self._stored(name)) > 1]:
             return f"both cluster groups have {twice}"
         if any(link.open for link in self.links if isinstance(link, Client)):
             return "publishes are open"
-        letters, only_attempts = defaultdict(list), defaultdict(dict)
+        letters = defaultdict(list)
         for message in self._read("dead.jobs"):
             letter = DeadLetter.decode(message.reply)
             letters[letter.durable].append((letter.sequence, unique_id(message.data)))
-            if letter.deliveries == 1:
-                only_attempts[letter.durable][letter.sequence] = message.timestamp - EPOCH_NS
         for recording in self.history.recordings:
             for _, channel in self._stored(recording.channel):
-                recording.first_kept = self.removed_below if channel.name == "limited" else 1
-                recording.dead_letters, recording.only_attempts = letters[recording.name], only_attempts[recording.name]
+                recording.first_kept = channel.first_seq
+                recording.dead_letters = letters[recording.name]
                 done = {one.sequence for one in recording.events if isinstance(one, Acked)} | {
                     *dict(recording.dead_letters)
                 }
@@ -245,6 +243,7 @@ class Simulation:
         """Wait until everything is at rest, and check the stores and the history."""
         self.settle(self._unrest)
         appended = [message for group in self.groups for message in group.checks.finish()]
+        self._note_only_attempts(appended)
         read = {}
         for name in JUDGED:
             first = next((channel.first_seq for _, channel in self._stored(name)), 1)
@@ -254,7 +253,6 @@ class Simulation:
         conditions = Conditions(
             calm=Calm.except_for(self._disturbed, before_ns=SLACK_NS, after_ns=SLACK_NS),
             holds_back=True,
-            stays=dict.fromkeys(JUDGED, Calm([(0, self.time.now_ns)] * (len(self.groups) > 1))),
             slack_ns=SLACK_NS,
         )
         for violation in check(self.history, read, conditions):
@@ -262,8 +260,16 @@ class Simulation:
         self.counts["acked publishes"] = self.history.count(Outcome.OK)
         self.counts["dead letters"] = len(self._read("dead.jobs"))
 
+    def _note_only_attempts(self, appended: list[MsgProto]) -> None:
+        """Tell the recordings when each message with a single attempt was given up, which an outbox shows first."""
+        recordings = {one.name: one for one in self.history.recordings}
+        for message in sorted(appended, key=lambda one: one.timestamp):
+            letter = DeadLetter.decode(message.reply)
+            if letter is not None and letter.deliveries == 1 and letter.durable in recordings:
+                recordings[letter.durable].only_attempts.setdefault(letter.sequence, message.timestamp - EPOCH_NS)
+
     def _check_limits(self, name: str, removed: list[MsgProto], kept: list[MsgProto]) -> None:
-        """R1, R17: only limits and operators remove messages. A channel that has moved has other limits."""
+        """R1, R17: only limits and operators remove messages. Only the first cluster group has limits."""
         max_msgs, max_age_s = self.profile.max_msgs, self.profile.max_age_s
         last = max((one.sequence for one in (*removed, *kept)), default=0)
         for one in removed:
@@ -271,7 +277,7 @@ class Simulation:
             is_due = is_old or one.sequence < self.users.purged_to or 0 < max_msgs <= last - one.sequence
             if name != "limited" or not is_due:
                 raise ViolationError("R1", f"message {one.sequence} of {name} was removed without a reason")
-        if name == "limited" and len(self.groups) == 1 and 0 < max_msgs < len(kept):
+        if name == "limited" and name in self.groups[0].leader().store.state.channels and 0 < max_msgs < len(kept):
             raise ViolationError("R17", f"{name} has {len(kept)} messages, and max_msgs is {max_msgs}")
 
 

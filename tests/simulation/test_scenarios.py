@@ -61,4 +61,4 @@ def test_messages_removed_during_a_move_stay_removed() -> None:
         client.publish("limited")
         client.publish("limited")
         world.until(lambda: recipient.homes, "the channel did not move")
-        assert recipient.channels["limited"].first_seq == world.removed_below == 2
+        assert recipient.channels["limited"].first_seq == 2

@@ -1,4 +1,4 @@
-"""The random workload: publishers, subscribers that come and go, and operators who send data API requests."""
+"""The random workload: publishers, short-lived clients, subscribers that come and go, and operators."""
 
 import asyncio
 from contextlib import suppress
@@ -8,12 +8,17 @@ from typing import TYPE_CHECKING, Final
 from tests.support.history import Kind, Recording
 
 from .client import SUBJECTS, Client, Link, Subscription
+from .profile import HARD_MOVES
 
 if TYPE_CHECKING:
+    from .group import Group
     from .simulation import Simulation
 
 PUBLISHES_MAX: Final = 100
 """The limit for one publisher, which bounds the cost of a seed."""
+
+VISITS_MAX: Final = 12
+"""The number of short-lived connections."""
 
 POISON_MAX: Final = 2
 """The limit for one publisher. Each poison message may hold up a subscriber for several ack waits."""
@@ -34,7 +39,9 @@ class Users:
         """Start all users."""
         world, random, run = self._world, self._random, self._world.loop.run
         for number in range(self._profile.publishers):
-            run(self._publish(Client(world, f"p{number}"), self._profile.channels))
+            run(self._publish(self._client(f"p{number}"), self._profile.channels))
+        if random.random() < 0.3 * len(world.groups):
+            run(self._visit())
         groups: dict[str, Recording] = {}
         for number in range(self._profile.subscribers):
             channel = random.choice(self._profile.channels)
@@ -42,7 +49,7 @@ class Users:
             kind = random.choice((Kind.DURABLE, Kind.GROUP, Kind.DURABLE if channel == "jobs" else Kind.PLAIN))
             if kind is Kind.GROUP and channel not in groups:
                 groups[channel] = self._recording(channel, kind)
-            run(self._subscribe(Client(world, f"s{number}"), channel, kind, groups.get(channel)))
+            run(self._subscribe(self._client(f"s{number}"), channel, kind, groups.get(channel)))
         if random.random() < 0.4:
             run(self._publish(Client(world, "scratch-p", is_judged=False), ("scratch",)))
             run(self._subscribe(Client(world, "scratch-s", is_judged=False), "scratch", Kind.DURABLE, None))
@@ -51,6 +58,30 @@ class Users:
             run(self._purge(Link(world, "janitor")))
         for number in range(random.randint(1, 2) * (len(world.groups) > 1)):
             run(self._move(Link(world, f"mover{number}")))
+
+    def _client(self, name: str, *, is_judged: bool = True) -> Client:
+        """Return a client with random habits. Some wait long enough to keep working over slow routes."""
+        client = Client(self._world, name, is_judged=is_judged)
+        client.renews_ack_inbox = self._random.random() < 0.3
+        client.request_s += self._random.choice((0, 2)) * self._profile.lag_max_s
+        return client
+
+    async def _visit(self) -> None:
+        """Connect, publish and close again and again, with or without a new client ID and a wait for the PubAcks."""
+        random, client = self._random, None
+        for number in range(VISITS_MAX):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._rush.wait(), random.expovariate(1 / self._profile.burst_interval_s))
+            if self.is_over:
+                return
+            if client is None or random.random() < 0.5:
+                client = self._client(f"v{number}", is_judged=random.random() < 0.7)
+            await client.connect()
+            for _ in range(random.randint(1, 3)):
+                client.publish(random.choice(self._profile.channels))
+            while client.open and client.is_judged:
+                await asyncio.sleep(0.02)
+            await client.close()
 
     async def _pause(self, mean_s: float) -> bool:
         """Wait for a random time, and return whether users are still active."""
@@ -110,14 +141,38 @@ class Users:
             await asyncio.sleep(random.random() * 0.5)
 
     async def _move(self, link: Link) -> None:
-        """Move channels back and forth, and sometimes cancel a move by naming the donor."""
-        while await self._pause(self._profile.command_interval_s):
-            channel = self._random.choice([one for one in self._profile.channels if one != "jobs"])
-            leader = self._world.groups[0].leader()
-            is_first = leader is not None and channel in leader.store.state.channels
-            group = self._world.groups[is_first ^ (self._random.random() < 0.15)].name
+        """Move channels back and forth. Some moves are cancelled, and some are reversed as soon as they finish."""
+        world, random, profile = self._world, self._random, self._profile
+        channels = [one for one in profile.channels if one != "jobs" or profile.has_global_dead_letters]
+        channels += ["dead.jobs"] * ("jobs" in profile.channels and HARD_MOVES)
+        while await self._pause(profile.command_interval_s):
+            channel = random.choice(channels)
+            donor, recipient = world.groups if self._is_served(channel, world.groups[0]) else world.groups[::-1]
+            if profile.lag_max_s and random.random() < 0.3:
+                donor.faults.slow_routes()
             self._rush.set()
-            await link.command("change.channels.move", channel=channel, to=group)
+            await link.command("change.channels.move", channel=channel, to=recipient.name)
+            sequel = random.choices(("none", "cancel", "reverse"), (3, 1, 1))[0]
+            if sequel == "cancel":
+                await self._pause(random.choice((0.01, 0.2)))
+            end = world.time.now + 3.0
+            while sequel == "reverse" and not self._is_served(channel, recipient) and world.time.now < end:
+                await asyncio.sleep(0.02)
+            if sequel != "none" and not self.is_over:
+                self._rush.set()
+                await link.command("change.channels.move", channel=channel, to=donor.name)
+
+    @staticmethod
+    def _is_served(channel: str, group: "Group") -> bool:
+        leader = group.leader()
+        if leader is None:
+            return False
+        state = leader.store.state
+        return (
+            channel in state.channels
+            and channel not in state.arriving
+            and state.homes.get(channel, group.name) == group.name
+        )
 
     async def _purge(self, link: Link) -> None:
         while await self._pause(2 * self._profile.command_interval_s):

@@ -205,8 +205,6 @@ class Conditions:
     calm: Calm = field(default_factory=Calm)
     holds_back: bool = False
     """Whether a fault can delay messages, so that those of an old leader arrive after those of a new one."""
-    stays: Mapping[str, Calm] = field(default_factory=dict)
-    """When each channel was not moving. A channel move resets the redelivery counts."""
     slack_ns: int = SLACK_NS
     """An ack counts as received if it was calm for this long before and after it. It is replicated, and messages that
     were in flight have arrived, within twice this time."""
@@ -334,7 +332,6 @@ class _Reference:
     def __init__(self, recording: Recording, conditions: Conditions) -> None:
         self._recording = recording
         self._calm = conditions.calm
-        self._stays = conditions.stays.get(recording.channel, Calm())
         self._holds_back = conditions.holds_back
         self._slack_ns = conditions.slack_ns
         self._opened_ns: dict[str, int] = {}
@@ -453,7 +450,7 @@ class _Reference:
         last = self._last.get(event.sequence)
         if last is None or not event.redelivered or not self._calm.covers(last.at_ns - self._slack_ns, event.at_ns):
             return
-        if event.count <= last.count and self._stays.covers(last.at_ns, event.at_ns):
+        if event.count <= last.count:
             yield "R16", f"sequence {event.sequence}: count {event.count} after {last.count}"
         is_due_ns = last.at_ns + self._recording.ack_wait_ns - self._slack_ns // 2
         if self._recording.kind is not Kind.GROUP and last.member == event.member and event.at_ns < is_due_ns:

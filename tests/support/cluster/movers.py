@@ -31,11 +31,10 @@ class Mover:
     channel: str
     groups: Sequence[str]
     chance: random.Random
-    moves: list[tuple[int, int]] = field(default_factory=list)
-    """The start and end of each finished move, in monotonic nanoseconds."""
+    moves: int = 0
+    """The number of finished moves."""
     timeline: list[tuple[int, str]] = field(default_factory=list)
     """Each action and its result, with the time in monotonic nanoseconds."""
-    _began_ns: int = 0
 
     async def run(self, is_quiet: asyncio.Event) -> None:
         """Move the channel until the round is quiet and the last move has finished. The caller applies the timeout."""
@@ -52,8 +51,6 @@ class Mover:
 
     async def _move(self, group: str) -> None:
         """Move the channel and wait until it has arrived."""
-        if not self._began_ns:
-            self._began_ns = time.monotonic_ns()
         self._note(f"to {group}")
         while True:
             try:
@@ -63,8 +60,7 @@ class Mover:
                 self._note(f"to {group}: {error}")
                 await asyncio.sleep(RETRY_PAUSE_S)
             else:
-                self.moves.append((self._began_ns, time.monotonic_ns()))
-                self._began_ns = 0
+                self.moves += 1
                 self._note(f"is in {group}")
                 return
 

@@ -159,7 +159,7 @@ class _Round:
             result.unknown = len(self._load.history.publishes) - result.acked
             result.kills = sum(cluster.kills for cluster in self._clusters)
             result.terms = sum(len({one.term for one in cluster.leaderships()}) for cluster in self._clusters)
-            result.moves = sum(len(mover.moves) for mover in self._load.movers)
+            result.moves = sum(mover.moves for mover in self._load.movers)
             texts = [text for node in self._nodes() for text in node.server.log.splitlines()]
             result.compactions = sum(churn.FINISHED_TEXT in text for text in texts)
             result.interrupted_compactions = sum(churn.STARTED_TEXT in text for text in texts) - result.compactions
@@ -288,8 +288,7 @@ class _Round:
         holds_back = any(one.holds_back for one in self._classes)
         if holds_back:
             self._forget_order(calm)
-        stays = {one.channel: Calm.except_for(one.moves, before_ns=0, after_ns=0) for one in load.movers}
-        result.violations += check(load.history, read, Conditions(calm=calm, holds_back=holds_back, stays=stays))
+        result.violations += check(load.history, read, Conditions(calm=calm, holds_back=holds_back))
         result.violations += self._check_leaders()
         result.violations += self._compare_stores()
 
