@@ -18,7 +18,6 @@ from server.admin.view_commands import channels_app, clients_app
 if TYPE_CHECKING:
     from server.admin.columns import Columns
     from server.admin.data_requests import DataLink
-    from server.protocol.data_requests import MoveStatus
 
 Names = Annotated[
     list[str],
@@ -109,25 +108,22 @@ def move_channels(
 
     The command waits until each move is complete. Ctrl-C stops waiting, but does not cancel a move in progress.
     """
-    from rich.console import Console  # noqa: PLC0415
-
     from server.admin.channel_moves import move, plan  # noqa: PLC0415
     from server.admin.data_requests import run_requests  # noqa: PLC0415
+    from server.admin.move_progress import move_progress  # noqa: PLC0415
 
     if dry_run:
         effect, planned = run_requests(address, lambda data: plan(data, names, to))
         # This checks that the cluster group exists.
         run_cluster_request(replace(address, cluster_group=to), lambda cluster: cluster.members())
         finish_dry_run(effect, planned, as_json=as_json)
-    with Console(stderr=True).status("") as status:
+
+    async def move_all(data: "DataLink") -> None:
         for name in names:
+            with move_progress(name, to) as report:
+                await move(data, name, to, report)
 
-            def report(found: "MoveStatus", name: str = name) -> None:
-                done, total = (found.copied or 0) + 1 - (found.first or 1), (found.last or 0) + 1 - (found.first or 1)
-                error_suffix = f": {found.trouble}" if found.trouble else ""
-                status.update(f"{name}: {max(done, 0)} of {total} messages{error_suffix}")
-
-            run_requests(address, lambda data, name=name, report=report: move(data, name, to, report))  # type: ignore[misc]
+    run_requests(address, move_all)
     show_result(
         [{"name": name, "group": to} for name in names],
         f'{_count(len(names), "channel")} now in cluster group "{to}"',

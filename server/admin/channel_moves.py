@@ -16,6 +16,10 @@ NO_REPLY_TIMEOUT_S: Final = 15.0
 """Seconds without a reply after which waiting for a channel move fails. Both Raft clusters may be holding elections."""
 
 
+class UnansweredMoveError(ServerError):
+    """No cluster group reports on a move, which may therefore still be under way."""
+
+
 async def plan(data: DataLink, names: Iterable[str], group: str) -> tuple[str, list[dict[str, Any]]]:
     """Return the effect of moving channels to `group`, as a sentence and as JSON objects. Raises ServerError."""
     channels = (await find(data, names)).channels
@@ -55,7 +59,7 @@ async def move(data: DataLink, name: str, group: str, on_progress: Callable[[Mov
             answered_s = loop.time()
             on_progress(found)
         elif loop.time() - answered_s > NO_REPLY_TIMEOUT_S:
-            raise ServerError(
+            raise UnansweredMoveError(
                 f"no cluster group responds for channel {quote(name)}: no leader, no such channel, or servers started"
                 " without -allow_data_requests. A move that has begun will resume once there is a leader"
             )

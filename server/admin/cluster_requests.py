@@ -23,7 +23,7 @@ from server.errors import NatsUnavailableError, ServerError
 from server.nats import control
 from server.nats.address import parse
 from server.nats.dial import Security
-from server.nats.link import Link, NoRespondersError
+from server.nats.link import Link, NoRespondersError, new_inbox
 from server.protocol.names import is_inbox
 
 Result = TypeVar("Result")
@@ -80,8 +80,12 @@ class Cluster:
         self._check_accepts_changes(now)
         return now
 
+    def refuses_changes(self, now: Members) -> bool:
+        """Return whether the leader in `now` is known to have membership changes and transfers disabled."""
+        return now in self._refusing
+
     def _check_accepts_changes(self, now: Members) -> None:
-        if now in self._refusing:
+        if self.refuses_changes(now):
             raise ServerError(
                 f'the leader, node "{now.leader}", does not accept this request:'
                 " start the nodes with -cluster_allow_add_remove_node"
@@ -164,6 +168,31 @@ class Cluster:
                 raise ServerError(reply.removeprefix("-ERR "))
 
         await self._retries.request(send, Effect.IDEMPOTENT)
+
+
+async def request_all(
+    link: Link, subject: str, payload: bytes, timeout_s: float, is_complete: Callable[[list[bytes]], bool]
+) -> list[bytes]:
+    """Send one request, and return all replies when `is_complete` accepts them or after `timeout_s`."""
+    replies: list[bytes] = []
+    completed = asyncio.Event()
+
+    def receive(reply: bytes, _reply_to: bytes) -> None:
+        if reply:  # the "no responders" status is empty
+            replies.append(reply)
+            if is_complete(replies):
+                completed.set()
+
+    inbox = new_inbox()
+    sid = link.listen(inbox, receive)
+    try:
+        link.publish(subject, payload, inbox)
+        await asyncio.wait_for(completed.wait(), timeout_s)
+    except TimeoutError:
+        await link.connection.barrier()  # replies may be unread if this process was stalled
+    finally:
+        link.unsubscribe(sid)
+    return replies
 
 
 async def request_once(link: Link, subject: str, payload: bytes, timeout_s: float = REQUEST_TIMEOUT_S) -> bytes:

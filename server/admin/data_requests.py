@@ -1,17 +1,16 @@
 """Sends data API requests, which read or change stored data, to a cluster's leader or a standalone server."""
 
-import asyncio
 import getpass
 import json
 import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from server.admin.cluster_requests import request_once, run_connected
+from server.admin.cluster_requests import request_all, request_once, run_connected
 from server.admin.connection_options import ClusterAddress
 from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, Retries
 from server.errors import NatsUnavailableError, ServerError
-from server.nats.link import Link, new_inbox
+from server.nats.link import Link
 from server.protocol import responses
 from server.protocol.data_api import Request, Result, UnknownRequestError, subject
 from server.protocol.data_requests import ReadLeader
@@ -64,18 +63,30 @@ class DataLink:
             return None
         return None if found.get("error") in responses.LOST else _result_of(request, found)
 
-    async def gather(self, request: Request[Result], duration_s: float) -> list[Result]:
-        """Send a request once, and return the results of all servers that reply within `duration_s`."""
-        replies: list[bytes] = []
-        inbox = new_inbox()
-        sid = self._link.listen(inbox, lambda payload, _reply: replies.append(payload))
-        try:
-            self._link.publish(subject(self._cluster_id, request.verb), self._encode(request), inbox)
-            await asyncio.sleep(duration_s)
-            await self._link.connection.barrier()  # replies may be unread if this process was stalled
-        finally:
-            self._link.unsubscribe(sid)
-        return [_result_of(request, json.loads(reply)) for reply in replies]
+    async def gather(self, request: Request[Result], duration_s: float, *, skips_old: bool = False) -> list[Result]:
+        """Send a request once, and return the results of all servers that reply within `duration_s`.
+
+        With `skips_old`, a server that does not know the request is ignored.
+        """
+        replies = await self._request_all(request, duration_s, lambda _replies: False)
+        return [_result_of(request, one) for one in map(json.loads, replies) if not (skips_old and _is_unknown(one))]
+
+    async def request_named(self, request: Request[Result], timeout_s: float) -> Result:
+        """Send a request once, and return the result of the server that its `server` field names.
+
+        Servers of earlier releases refuse the request whichever server it names, so their replies are ignored.
+        """
+        replies = await self._request_all(request, timeout_s, lambda found: not _is_unknown(json.loads(found[-1])))
+        for reply in map(json.loads, replies):
+            if not _is_unknown(reply):
+                return _result_of(request, reply)
+        raise ServerError(f"the leader did not reply within {timeout_s:.0f} s")
+
+    async def _request_all(
+        self, request: Request[Any], timeout_s: float, is_complete: Callable[[list[bytes]], bool]
+    ) -> list[bytes]:
+        to = subject(self._cluster_id, request.verb)
+        return await request_all(self._link, to, self._encode(request), timeout_s, is_complete)
 
     async def _probe(self, channel: object) -> object:
         """Request the identity of the leader that serves `channel`, so that a leader change can be detected.
@@ -113,9 +124,12 @@ def run_requests(address: ClusterAddress, requests: Callable[[DataLink], Awaitab
 
 def _result_of(request: Request[Result], reply: dict[str, Any]) -> Result:
     if "error" in reply:
-        is_unknown = reply["error"].startswith(UnknownRequestError.PREFIX)
-        raise (UnknownRequestError if is_unknown else ServerError)(reply["error"])
+        raise (UnknownRequestError if _is_unknown(reply) else ServerError)(reply["error"])
     return request.parse_result(reply["result"])
+
+
+def _is_unknown(reply: dict[str, Any]) -> bool:
+    return str(reply.get("error")).startswith(UnknownRequestError.PREFIX)
 
 
 def _user() -> str:

@@ -7,6 +7,7 @@ import typer
 from server.admin.application import command_group
 from server.admin.connection_options import ClusterAddress, with_connection_options
 from server.admin.durable_commands import Channel
+from server.admin.group_commands import Groups
 from server.admin.output import AsJson, clean, progress, show, warn
 
 jetstream_app = command_group("jetstream", "Monitor and complete a migration to JetStream.")
@@ -16,14 +17,7 @@ jetstream_app = command_group("jetstream", "Monitor and complete a migration to 
 @with_connection_options
 def status(
     address: ClusterAddress,
-    groups: Annotated[
-        str,
-        typer.Option(
-            "--groups",
-            metavar="NAME[,NAME]",
-            help="Cluster groups that must respond. Defaults to all that the servers know of.",
-        ),
-    ] = "",
+    groups: Groups = "",
     as_json: AsJson = False,
 ) -> None:
     """Check each mirror and source against JetStream.

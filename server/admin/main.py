@@ -8,6 +8,7 @@ import server.admin.cluster_commands
 import server.admin.database_commands
 import server.admin.dead_letter_commands
 import server.admin.durable_commands
+import server.admin.group_commands
 import server.admin.jetstream_commands
 import server.admin.jetstream_move_commands
 import server.admin.message_commands

@@ -15,9 +15,10 @@ from server.cluster.bootstrap_probe import BootstrapProbe
 from server.cluster.connection import RaftConnection
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.limits import digest_of, limits_mismatch_warning
+from server.cluster.machine import machine_reply
 from server.cluster.members import Change, MemberRequests
 from server.cluster.snapshots import Snapshots
-from server.cluster.subjects import RaftSubjects
+from server.cluster.subjects import RaftSubjects, machines_subject
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.nats.connection import ConnectOptions, NatsConnection
@@ -63,6 +64,13 @@ class ClusterNode:
             on_restart=self._restarted,
             **dialling,
         )
+        if options.group:
+            machine = machine_reply(options.group, data.node_id)
+
+            def report_machine(_payload: bytes, reply: bytes) -> None:
+                self._connection.publish(reply, machine)
+
+            self._connection.listen(machines_subject(cluster_id), report_machine)
         self._probe = BootstrapProbe(self._connection, server_id, loop, on_fatal)
         self.level = FeatureLevel(
             applied=lambda: data.store.state.used_level,

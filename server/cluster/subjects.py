@@ -52,6 +52,11 @@ class RaftSubjects:
         return self.node("node.transfer")
 
 
+def machines_subject(cluster_id: str) -> str:
+    """Return the subject on which every node of every cluster group reports the machine that it runs on (O802)."""
+    return f"{PREFIX}.{cluster_id}.machines"
+
+
 def move_subject(cluster_id: str, group: str, verb: str) -> str:
     """Return the subject on which the leader of Raft cluster `group` receives requests to move a channel (O476)."""
     return f"{PREFIX}.{cluster_id}.move.{group}.{verb}"

@@ -31,6 +31,7 @@ from server.node.routing import ClientRouter
 from server.protocol.subjects import Subjects
 from server.runtime import garbage_collection
 from server.runtime.background import start_in_thread
+from server.runtime.loop_load import LoadMeter
 from server.runtime.loop_timing import TimedSelector
 from server.storage.auto_sync import AutoSync
 from server.storage.database_watch import DatabaseWatch
@@ -142,7 +143,10 @@ class Server:
             auto_sync.start()
         cluster = None if options.cluster is None else await self._join_cluster(options, options.cluster, nats, data)
         jetstream = None if not options.jetstream.is_used else self._connect_jetstream(options, nats)
-        extensions = partial(build_extensions, jetstream=jetstream, heard_groups=exchange.groups if exchange else ())
+        meter = LoadMeter(lambda: self._selector.busy_s, lambda: self._source.load.share)
+        extensions = partial(
+            build_extensions, jetstream=jetstream, meter=meter, heard_groups=exchange.groups if exchange else ()
+        )
         self._role = role = RaftRole(
             lambda: self._reloader.options, data, cluster, self._ft_group, router, self.shutdown, extensions, exchange
         )

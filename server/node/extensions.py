@@ -6,10 +6,14 @@ from server.extensions.jetstream.mirrors import JetStreamConnection, Mirrors
 from server.extensions.moves.service import Moves
 from server.extensions.outbox.service import Outboxes
 from server.extensions.port import BrokerPort, Extension
+from server.runtime.loop_load import IDLE, LoadMeter
 
 
 def build_extensions(
-    port: BrokerPort, jetstream: JetStreamConnection | None = None, heard_groups: Collection[str] = ()
+    port: BrokerPort,
+    jetstream: JetStreamConnection | None = None,
+    heard_groups: Collection[str] = (),
+    meter: LoadMeter = IDLE,
 ) -> list[Extension]:
     """Return the extensions for one leadership. The data API comes last, because it has requests for the others."""
     extensions: list[Extension] = []
@@ -20,5 +24,5 @@ def build_extensions(
     if port.options.allow_data_requests:
         from server.extensions.data_api.service import DataApi  # noqa: PLC0415  its models would slow every start
 
-        extensions.append(DataApi(port, extensions, heard_groups))
+        extensions.append(DataApi(port, extensions, heard_groups, meter))
     return extensions

@@ -62,7 +62,7 @@ class NodeMonitoringSource:
     started_ns: int = 0
     _is_caught_up: bool = False
     _lag_ns: int = 0
-    _load: LoopLoad = field(default_factory=LoopLoad)
+    load: LoopLoad = field(default_factory=LoopLoad)
     _timer: asyncio.TimerHandle | None = None
 
     def start(self, started_ns: int) -> None:
@@ -116,7 +116,7 @@ class NodeMonitoringSource:
             silent_subscriptions=0 if self.router is None else self.router.silent_subscriptions,
             last_loop_lag_ns=self._lag_ns,
             longest_iteration_s=self.selector.longest_s,
-            loop_load=self._load.share,
+            loop_load=self.load.share,
             level=self.level,
             is_caught_up=self._has_caught_up(),
             jetstream=() if leadership is None else _jetstream(leadership),
@@ -194,7 +194,7 @@ class NodeMonitoringSource:
     def _sample(self, due_s: float) -> None:
         now_s = self.loop.time()
         self._lag_ns = max(0, round((now_s - due_s) * 1e9))
-        self._load.sample(now_s, self.selector.busy_s)
+        self.load.sample(now_s, self.selector.busy_s)
         self._timer = self.loop.call_at(now_s + LAG_SAMPLE_INTERVAL_S, self._sample, now_s + LAG_SAMPLE_INTERVAL_S)
 
 

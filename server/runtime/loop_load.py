@@ -1,10 +1,25 @@
 """Computes the event loop's load: the fraction of the last minute that it spent running callbacks. Pure."""
 
 from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
 SPAN_S: Final = 60.0
 """The window over which the load is averaged, in seconds. In a shorter one, every burst would look like overload."""
+
+
+@dataclass(frozen=True, slots=True)
+class LoadMeter:
+    """Reads the load of an event loop. The default describes a loop that is always idle."""
+
+    busy_s: Callable[[], float] = float
+    """Returns the total time for which the loop has been busy, in seconds."""
+    share: Callable[[], float] = float
+    """Returns `LoopLoad.share`."""
+
+
+IDLE: Final = LoadMeter()
 
 
 class LoopLoad:

@@ -53,6 +53,7 @@ def check(history: list[tuple[str, dict[str, Any]]]) -> None:
         for verb, fields in history:
             send(leader, verb, runs=False, **fields)
         leader.loop.run()
+        leader.loop.move(0.1)  # a measurement replies after its duration
         assert len(answers(leader)) == len(history)
         assert subject(CLUSTER_ID, ">") in leader.nats.subjects.values()
         you = leader.client("you")

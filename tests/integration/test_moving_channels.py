@@ -49,7 +49,8 @@ def command(url: str, *names: str, to: str, run: Callable[..., Done] = in_proces
 def move(url: str, *names: str, to: str) -> None:
     """Move the channels and wait until the move is complete."""
     found = command(url, *names, to=to)
-    assert (found.status, found.err) == (0, ""), found
+    assert found.status == 0, found
+    assert all(line.startswith("stan-admin: Moving channel") for line in found.err.splitlines()), found
 
 
 def test_there_and_back(groups: dict[str, ThreeNodes], program: ClientProgram, names: str) -> None:

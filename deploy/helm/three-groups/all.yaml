@@ -4,7 +4,7 @@ stan:
   clusterID: stan
 store:
   partitioning: {enabled: true}
-  # Allows `stan-admin cluster transfer`, which you need to rebalance the leaders.
+  # Allows `stan-admin groups balance`, which you need to rebalance the leaders.
   cluster: {options: {allow_add_remove_node: true}}
 nats:
   # Log a failing route once a minute instead of once a second.

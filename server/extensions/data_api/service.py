@@ -10,7 +10,7 @@ from server.clock import local_to_unix_times
 from server.config.channel_limits import is_literal
 from server.config.units import quote
 from server.errors import RequestError
-from server.extensions.data_api import channels, clients, durables, messages, republishing
+from server.extensions.data_api import channels, clients, durables, groups, messages, republishing
 from server.extensions.port import BrokerPort, Extension, Handlers, Respond
 from server.nats.message import Message
 from server.protocol.data_api import Request, UnknownRequestError, format_value, subject
@@ -30,6 +30,7 @@ from server.protocol.data_requests import (
 )
 from server.protocol.tokens import new_token
 from server.runtime.logs.output import RateLimit
+from server.runtime.loop_load import IDLE, LoadMeter
 from store.machine.state import Refusal
 
 logger = logging.getLogger(__name__)
@@ -66,7 +67,9 @@ class DataApi(Extension):
     `heard_groups` holds the other cluster groups that this node has heard from.
     """
 
-    def __init__(self, port: BrokerPort, others: Iterable[Extension], heard_groups: Collection[str] = ()) -> None:
+    def __init__(
+        self, port: BrokerPort, others: Iterable[Extension], heard_groups: Collection[str] = (), meter: LoadMeter = IDLE
+    ) -> None:
         self._port = port
         self._token = new_token()
         self._name = port.options.cluster_group or self._token
@@ -80,6 +83,7 @@ class DataApi(Extension):
         }
         for module in (channels, clients, durables, messages, republishing):
             handlers |= module.handlers(port)
+        handlers |= groups.handlers(port, meter)
         for extension in others:
             handlers |= extension.data_handlers()
         self.verbs = {kind.verb: (kind, handler) for kind, handler in handlers.items()}

@@ -13,6 +13,7 @@ READING = {
     "clients ls",
     "cluster peers",
     "dead-letters ls",
+    "groups ls",
     "jetstream key",
     "jetstream status",
     "jetstream verify",

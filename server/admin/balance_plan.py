@@ -1,0 +1,197 @@
+"""Plans the leadership transfers and channel moves of `stan-admin groups balance` (O801). Pure.
+
+A load is the fraction of the time in which a leader is busy, from 0 to 1. A channel is assumed to cause the same load
+in every cluster group. That is only an estimate, so a move must promise a clear gain.
+"""
+
+from collections import Counter, deque
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from server.config.units import quote
+from server.protocol.data_requests import Traffic
+
+BUSY_MIN: Final = 0.3
+"""The load below which a cluster group gives no channel away."""
+
+GAP_MIN: Final = 0.15
+"""The difference in load below which two cluster groups count as even."""
+
+GAIN_MIN: Final = 0.005
+"""The least amount by which a move must lower the higher load of its two cluster groups."""
+
+GAIN_SHARE_MIN: Final = 0.25
+"""The least gain as a fraction of the channel's load. A busy channel is not worth moving for a small gain."""
+
+NEARLY_BEST: Final = 0.8
+"""The fraction of the best gain that is good enough. Of the channels that reach it, the smallest one moves."""
+
+DOMINANT_SHARE: Final = 0.7
+"""The fraction of a leader's load above which one channel is named as its cause."""
+
+MESSAGE_COST_MAX_S: Final = 0.002
+"""The most time that is attributed to one message. Any further load has other causes, such as client heartbeats."""
+
+
+@dataclass(frozen=True, slots=True)
+class Placement:
+    """The leader of a cluster group, and the machines of the leader and of the nodes that could replace it."""
+
+    group: str
+    leader: str
+    machines: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class Transfer:
+    """A leadership transfer from the node `leader` to the node `successor`."""
+
+    group: str
+    leader: str
+    successor: str
+    machine: str
+    """The successor's machine."""
+
+
+@dataclass(frozen=True, slots=True)
+class ChannelLoad:
+    """The estimated part of its leader's load that a channel causes, and the size of its stored messages."""
+
+    name: str
+    group: str
+    load: float
+    bytes: int = 0
+    is_movable: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    """The move of a channel from its cluster group to `recipient`."""
+
+    channel: ChannelLoad
+    recipient: str
+
+    def gain(self, loads: Mapping[str, float]) -> float:
+        """Return the amount by which the move lowers the higher load of its two cluster groups."""
+        return min(self.channel.load, loads[self.channel.group] - loads[self.recipient] - self.channel.load)
+
+    def applied_to(self, loads: Mapping[str, float]) -> dict[str, float]:
+        """Return the expected loads after the move."""
+        donor, load = self.channel.group, self.channel.load
+        return {**loads, donor: max(loads[donor] - load, 0.0), self.recipient: loads[self.recipient] + load}
+
+
+@dataclass(frozen=True, slots=True)
+class MovePlan:
+    """Moves in the order in which to make them, the expected loads afterwards, and why no further move is proposed."""
+
+    moves: Sequence[Move]
+    loads: Mapping[str, float]
+    notes: Sequence[str]
+
+
+def plan_transfers(placements: Sequence[Placement]) -> list[Transfer]:
+    """Return transfers that spread the leaders over the machines as evenly as the nodes allow.
+
+    If there is a choice, cluster groups that come earlier in `placements` change their leader.
+    """
+    leaders = {one.group: one.leader for one in placements}
+    while chain := _find_chain(placements, leaders):
+        for group, successor in chain:
+            del leaders[group]  # so that the dictionary is in the order of the transfers
+            leaders[group] = successor
+    before = {one.group: one for one in placements}
+    return [
+        Transfer(group, before[group].leader, node, before[group].machines[node])
+        for group, node in leaders.items()
+        if node != before[group].leader
+    ]
+
+
+def _find_chain(placements: Sequence[Placement], leaders: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Return new leaders that take one leader from a machine, and add one to a machine that has at least two fewer.
+
+    A cluster group may have no node on that machine, so the search also passes through machines that gain one leader
+    and lose another.
+    """
+    counts = Counter(one.machines[leaders[one.group]] for one in placements)
+    for start, count in counts.most_common():
+        chains: dict[str, list[tuple[str, str]]] = {start: []}
+        queue = deque([start])
+        while queue:
+            here = queue.popleft()
+            reached = []
+            for one in placements:
+                for node, machine in one.machines.items() if one.machines[leaders[one.group]] == here else ():
+                    if machine not in chains:
+                        chains[machine] = [(one.group, node), *chains[here]]
+                        reached.append(machine)
+            best = min(reached, key=counts.__getitem__, default=start)
+            if counts[best] < count - 1:
+                return chains[best]
+            queue += reached
+    return []
+
+
+def channel_loads(group: str, traffic: Traffic) -> list[ChannelLoad]:
+    """Divide a leader's load among its channels, in proportion to the messages that they receive and deliver."""
+    total = traffic.in_per_s + traffic.out_per_s
+    cost_s = min(traffic.load / total, MESSAGE_COST_MAX_S) if total else 0.0
+    return [
+        ChannelLoad(one.name, group, (one.in_per_s + one.out_per_s) * cost_s, one.bytes, one.is_movable)
+        for one in traffic.channels
+    ]
+
+
+def plan_moves(loads: Mapping[str, float], channels: Sequence[ChannelLoad], count_max: int) -> MovePlan:
+    """Return at most `count_max` moves that even out the `loads` of the cluster groups. No channel moves twice.
+
+    Every move lowers the higher load of its two cluster groups, so the plan can be abandoned after any of them.
+    """
+    moves: list[Move] = []
+    remaining = list(channels)
+    while (move := _best_move(loads, remaining)) is not None:
+        if len(moves) == count_max:
+            return MovePlan(moves, loads, [f"More moves would help, but --max-moves is {count_max}."])
+        moves.append(move)
+        remaining.remove(move.channel)
+        loads = move.applied_to(loads)
+    notes = [_explain(group, loads[group], remaining) for group in _overloaded(loads)]
+    if len(loads) < 2:
+        notes = ["Channel moves need at least two cluster groups whose load is known."]
+    elif not moves and not notes:
+        is_idle = max(loads.values()) < BUSY_MIN
+        notes = [f"No leader has a load of {BUSY_MIN:.0%} or more." if is_idle else "The load is about even."]
+    return MovePlan(moves, loads, notes)
+
+
+def _overloaded(loads: Mapping[str, float]) -> Iterator[str]:
+    """Yield the cluster groups that should give channels away, starting with the busiest."""
+    for group in sorted(loads, key=loads.__getitem__, reverse=True):
+        if loads[group] >= max(BUSY_MIN, min(loads.values()) + GAP_MIN):
+            yield group
+
+
+def _best_move(loads: Mapping[str, float], channels: Sequence[ChannelLoad]) -> Move | None:
+    for donor in _overloaded(loads):
+        recipient = min(loads, key=loads.__getitem__)
+        moves = [Move(one, recipient) for one in channels if one.group == donor and one.is_movable]
+        moves = [one for one in moves if one.gain(loads) >= max(GAIN_MIN, GAIN_SHARE_MIN * one.channel.load)]
+        if moves:
+            enough = NEARLY_BEST * max(one.gain(loads) for one in moves)
+            good = (one for one in moves if one.gain(loads) >= enough)
+            return min(good, key=lambda one: (one.channel.bytes, -one.gain(loads), one.channel.name))
+    return None
+
+
+def _explain(group: str, load: float, channels: Sequence[ChannelLoad]) -> str:
+    """Return the reason why a cluster group stays busier than another."""
+    busiest = max((one for one in channels if one.group == group), key=lambda one: one.load, default=None)
+    if busiest is None or busiest.load <= DOMINANT_SHARE * load:
+        return f"Cluster group {quote(group)} stays at {load:.0%}: no channel that can move would lower that enough."
+    reason = "A single channel does not scale out" if busiest.is_movable else "It is internal, or is already moving"
+    return (
+        f"Channel {quote(busiest.name)} alone causes a load of {busiest.load:.0%} in cluster group {quote(group)}."
+        f" {reason}."
+    )

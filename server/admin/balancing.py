@@ -1,0 +1,223 @@
+"""Measures the cluster groups, presents a plan to balance them, and carries it out (`groups balance`, O801)."""
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from rich.console import Group as Lines
+from rich.console import RenderableType
+from rich.text import Text
+
+from server.admin.balance_plan import Move, MovePlan, Placement, Transfer, channel_loads, plan_moves, plan_transfers
+from server.admin.channel_moves import UnansweredMoveError, move
+from server.admin.cluster_requests import Cluster
+from server.admin.columns import Column, Columns
+from server.admin.confirmation import counted
+from server.admin.data_requests import DataLink
+from server.admin.group_survey import REPLY_TIMEOUT_S, GroupStatus
+from server.admin.move_progress import move_progress
+from server.admin.numbers import rate, short
+from server.admin.output import clean
+from server.config.units import quote
+from server.errors import ServerError
+from server.nats.link import Link
+from server.protocol.data_requests import MeasureTraffic, ReadChannels, Traffic
+
+Step = Transfer | Move
+
+COLUMNS: Final = (
+    Column("GROUP"),
+    Column("LEADER"),
+    Column("MACHINE", rank=1),
+    Column("IN/S", is_number=True, rank=2),
+    Column("OUT/S", is_number=True, rank=2),
+    Column("LOAD", is_number=True),
+    Column("EXPECTED", is_number=True),
+)
+
+
+@dataclass(slots=True)
+class Balancing:
+    """A plan, the measurements that it is based on, and the outcome of the steps that were tried."""
+
+    groups: Sequence[GroupStatus]
+    traffic: dict[str, Traffic]
+    """The measurement of each cluster group that supports it."""
+    transfers: Sequence[Transfer]
+    plan: MovePlan
+    notes: Sequence[str]
+    outcomes: dict[Step, tuple[str, str]] = field(default_factory=dict)
+    """The state of each step that was tried, which is `done`, `refused`, `skipped` or `failed`, and the reason."""
+
+    @property
+    def steps(self) -> list[Step]:
+        return [*self.transfers, *self.plan.moves]
+
+    @property
+    def effect(self) -> str:
+        """A sentence that sums up the plan."""
+        if not self.steps:
+            return "There is nothing to do"
+        counts = ((len(self.transfers), "leadership transfer"), (len(self.plan.moves), "channel move"))
+        return f"The plan has {' and '.join(counted(count, noun) for count, noun in counts if count)}"
+
+    @property
+    def done_count(self) -> int:
+        return sum(state == "done" for state, _ in self.outcomes.values())
+
+    def document(self) -> dict[str, Any]:
+        """Return the object that `--json` prints. A step that was not tried has the state `planned`."""
+        steps = []
+        for step in self.steps:
+            state, error = self.outcomes.get(step, ("planned", ""))
+            steps.append(_step_document(step) | {"state": state, "error": error})
+        return {"groups": list(map(self._group_document, self.groups)), "steps": steps, "notes": self.notes}
+
+    def text(self) -> RenderableType:
+        """Return the load of each cluster group before and after the plan, followed by the steps and the notes."""
+        rows = [
+            (
+                one["group"],
+                one["leader"],
+                one["machine"] or "-",
+                *(rate(one[name]) for name in ("in_per_s", "out_per_s")),
+                *("-" if one[name] is None else f"{one[name]:.0%}" for name in ("load", "expected_load")),
+            )
+            for one in map(self._group_document, self.groups)
+        ]
+        steps = (f"{number}. {describe(step)}." for number, step in enumerate(self.steps, 1))
+        return Lines(Columns(COLUMNS, rows), *(Text(clean(line)) for line in ("", *steps, *self.notes)))
+
+    def _group_document(self, group: GroupStatus) -> dict[str, Any]:
+        traffic = self.traffic.get(group.name)
+        measured = {name: getattr(traffic, name, None) for name in ("in_per_s", "out_per_s", "load")}
+        own = {"group": group.name, "leader": group.leader, "machine": group.machine}
+        return own | measured | {"expected_load": self.plan.loads.get(group.name)}
+
+
+def describe(step: Step) -> str:
+    """Return a step as an instruction."""
+    if isinstance(step, Transfer):
+        return (
+            f"Transfer the leadership of {quote(step.group)} from node {quote(step.leader)} to"
+            f" {quote(step.successor)} on machine {quote(step.machine)}"
+        )
+    channel = step.channel
+    return (
+        f"Move channel {quote(channel.name)} ({channel.load:.0%} load, {short(channel.bytes, base=1024)} bytes) from"
+        f" {quote(channel.group)} to {quote(step.recipient)}"
+    )
+
+
+def _step_document(step: Step) -> dict[str, Any]:
+    if isinstance(step, Transfer):
+        nodes = {"from": step.leader, "to": step.successor, "machine": step.machine}
+        return {"kind": "transfer", "group": step.group} | nodes
+    one = step.channel
+    groups = {"from": one.group, "to": step.recipient}
+    return {"kind": "move", "channel": one.name} | groups | {"load": one.load, "bytes": one.bytes}
+
+
+# ---- planning
+
+
+async def measure(data: DataLink, groups: Sequence[GroupStatus], duration_s: int) -> dict[str, Traffic]:
+    """Measure all cluster groups that support it, at the same time. Raises ServerError."""
+
+    async def one(name: str) -> Traffic:
+        request = MeasureTraffic(server=name, duration_ms=duration_s * 1000)
+        try:
+            return await data.request_named(request, duration_s + REPLY_TIMEOUT_S)
+        except ServerError as error:
+            raise ServerError(f"cannot measure cluster group {quote(name)}: {error}") from error
+
+    names = [group.name for group in groups if group.info is not None]
+    return dict(zip(names, await asyncio.gather(*map(one, names)), strict=True))
+
+
+def propose(groups: Sequence[GroupStatus], traffic: dict[str, Traffic], moves_max: int) -> Balancing:
+    """Return the plan for cluster groups that all have a leader."""
+    loads = {name: one.load for name, one in traffic.items()}
+    plan = plan_moves(loads, [one for name in traffic for one in channel_loads(name, traffic[name])], moves_max)
+    transfers: list[Transfer] = []
+    if all(one.machine for one in groups):
+        # A transfer pauses a cluster group's clients, so the least busy ones come first.
+        transfers = plan_transfers([_placement(one) for one in sorted(groups, key=lambda one: loads.get(one.name, 1))])
+    return Balancing(groups, traffic, transfers, plan, [*_notes(groups, has_transfers=bool(transfers)), *plan.notes])
+
+
+def _placement(group: GroupStatus) -> Placement:
+    assert group.leader is not None
+    eligible = ("leader",) if group.refuses_transfers else ("leader", "follower")
+    machines = {node: machine for node, machine in group.machines.items() if group.states.get(node) in eligible}
+    return Placement(group.name, group.leader, machines)
+
+
+def _notes(groups: Sequence[GroupStatus], *, has_transfers: bool) -> Iterator[str]:
+    machines = [machine for one in groups for machine in one.machines.values()]
+    leaders = [one.machine for one in groups]
+    if None in leaders:
+        yield "No leadership transfer is proposed, because the machine of a leader is unknown."
+    elif len(set(leaders)) == len(leaders):
+        yield "Every leader has its own machine."
+    elif len(set(machines)) == 1:
+        yield "All nodes run on one machine."
+    else:
+        yield from (
+            f"Cluster group {quote(one.name)} keeps its leader, which runs without -cluster_allow_add_remove_node."
+            for one in groups
+            if one.refuses_transfers
+        )
+        if not has_transfers:
+            yield "No leadership transfer would spread the leaders more evenly."
+    if any(one.info and one.info.moves_count for one in groups):
+        yield "A channel move is under way, and the measured load includes its cost."
+
+
+# ---- carrying out
+
+
+async def carry_out(link: Link, cluster_id: str, balancing: Balancing, report: Callable[[Step], None]) -> None:
+    """Take the steps in order until one fails. Record the outcome of each, and then call `report` with it.
+
+    A move that is refused changes nothing, so the remaining moves continue as far as they still lower the load.
+    """
+    data = DataLink(link, cluster_id)
+    loads = {name: one.load for name, one in balancing.traffic.items()}
+    for step in balancing.steps:
+        state, reason = "done", ""
+        try:
+            if isinstance(step, Transfer):
+                await Cluster(link, cluster_id, step.group).transfer(step.successor)
+            elif step.gain(loads) <= 0:
+                state, reason = "skipped", "it would not lower the load without the move that was refused"
+            elif reason := await _try_move(data, step):
+                state = "refused"
+            else:
+                loads = step.applied_to(loads)
+        except ServerError as error:
+            state, reason = "failed", str(error)
+        balancing.outcomes[step] = state, reason
+        report(step)
+        if state == "failed":
+            return
+
+
+async def _try_move(data: DataLink, step: Move) -> str:
+    """Move a channel and return "", or return the refusal if the donor still has it. Raises ServerError otherwise."""
+    name = step.channel.name
+
+    async def is_at_donor() -> bool:
+        return (await data.request(ReadChannels(channel=name))).channels[0].group == step.channel.group
+
+    if not await is_at_donor():
+        raise ServerError("the channel has moved since the plan was made")
+    try:
+        with move_progress(name, step.recipient) as report:
+            await move(data, name, step.recipient, report)
+    except ServerError as error:
+        if isinstance(error, UnansweredMoveError) or not await is_at_donor():
+            raise
+        return str(error)
+    return ""

@@ -1,0 +1,86 @@
+"""`stan-admin groups` lists cluster groups and balances them."""
+
+import json
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from server.admin import balancing, group_survey, servers
+from server.protocol.data_requests import ChannelTraffic, Traffic
+from tests.integration.test_cluster_groups import CLUSTER_ID, configuration
+from tests.support.admin_process import Done, in_process
+from tests.support.client_builds import c_client
+from tests.support.client_worker import ClientWorker, data_of, publish_all
+from tests.support.nats_process import NatsProcess
+from tests.support.three_nodes import PATIENT, ThreeNodes
+
+CHANNELS = ("eu.x", "eu.y", "eu.z")
+
+
+def test_list_and_balance(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """O800, O801, O802: the measurement is real, but its result is replaced, because real load is not repeatable."""
+    monkeypatch.setattr(servers, "ROUNDS_MAX", 60)
+    monkeypatch.setattr(servers, "ROUND_S", 0.3)
+    monkeypatch.setattr(group_survey, "MACHINES_TIMEOUT_S", 60)
+    measure = balancing.measure
+
+    async def overloaded(*arguments: Any) -> dict[str, Traffic]:
+        assert set(await measure(*arguments)) == {"eu", "us"}
+        busy = [ChannelTraffic(name=name, in_per_s=1000, out_per_s=0, bytes=1, is_movable=True) for name in CHANNELS]
+        return {
+            "eu": Traffic(load=0.9, in_per_s=9000, out_per_s=0, channels=busy),
+            "us": Traffic(load=0, in_per_s=0, out_per_s=0, channels=[]),
+        }
+
+    monkeypatch.setattr(balancing, "measure", overloaded)
+    with ExitStack() as running:
+        nats = running.enter_context(NatsProcess())
+
+        def start(name: str, *node_ids: str, more: tuple[str, ...] = ()) -> ThreeNodes:
+            options = (*configuration(tmp_path, f"{name}.>", more=PATIENT), "-cluster_group", name, *more)
+            options += ("-allow_data_requests", "-cluster_allow_add_remove_node")
+            return running.enter_context(ThreeNodes(node_ids, nats=nats, cluster_id=CLUSTER_ID, options=options))
+
+        def admin(*words: str) -> Done:
+            return in_process("groups", *words, "--groups", "eu,us", "--server", nats.url, "--cluster", CLUSTER_ID)
+
+        eu, us = start("eu", "a", "b"), start("us", "c", more=("-max_channels", "1"))
+        client = running.enter_context(ClientWorker(c_client(), "app"))
+        client.connect(nats.url, "app", CLUSTER_ID)
+        for channel in CHANNELS:
+            publish_all(client, channel, "one")
+        leader = eu.wait_leader().node_id
+        (follower,) = set(eu.nodes) - {leader}
+
+        found = admin("ls", "--json").document
+        assert [(one["group"], one["leader"], one["channels"], one["configured"]) for one in found] == [
+            ("eu", leader, 3, ["eu.>"]),
+            ("us", "c", 0, ["us.>"]),
+        ]
+        assert found[0]["machine"]
+        assert {node["machine"] for one in found for node in one["nodes"]} == {found[0]["machine"]}
+
+        balance = ("balance", "--seconds", "1", "--machine", f"left={leader},c", "--machine", f"right=eu/{follower}")
+        dry = admin(*balance, "--dry-run")
+        assert [line.split()[-2:] for line in dry.out.splitlines()[1:3]] == [["90%", "60%"], ["0%", "30%"]], dry
+        assert "1 leadership transfer and 3 channel moves. Dry run" in dry.out
+        assert "pass --yes" in admin(*balance).err
+
+        done = admin(*balance, "--yes", "--json")
+        assert done.status == 1
+        assert [(one["to"], one["state"]) for one in json.loads(done.out)["steps"]] == [
+            (follower, "done"), ("us", "done"), ("us", "refused"), ("us", "refused"),
+        ], done  # fmt: skip
+        found = admin("ls", "--json").document
+        assert [(one["leader"], one["channels"]) for one in found] == [(follower, 2), ("c", 1)]
+        client.subscribe("moved", "eu.x", "first")
+        assert data_of(client.wait_messages("moved", 1)) == ["one"]
+
+        us.nodes["c"].kill()
+        monkeypatch.setattr(servers, "ROUNDS_MAX", 1)
+        silent = admin("ls")
+        assert silent.status == 1
+        assert silent.out.splitlines()[-1].split()[:3] == ["us", "no", "response"]
+        assert 'cluster group "us": no leader responds' in silent.err
