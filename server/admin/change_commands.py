@@ -111,11 +111,13 @@ def move_channels(
     from server.admin.channel_moves import move, plan  # noqa: PLC0415
     from server.admin.data_requests import run_requests  # noqa: PLC0415
     from server.admin.move_progress import move_progress  # noqa: PLC0415
+    from server.admin.move_warnings import warn_of_plan  # noqa: PLC0415
 
     if dry_run:
         effect, planned = run_requests(address, lambda data: plan(data, names, to))
         # This checks that the cluster group exists.
         run_cluster_request(replace(address, cluster_group=to), lambda cluster: cluster.members())
+        run_requests(address, lambda data: warn_of_plan(data, names, to))
         finish_dry_run(effect, planned, as_json=as_json)
 
     async def move_all(data: "DataLink") -> None:

@@ -7,10 +7,12 @@ from typing import Any, Final
 from server.admin.channel_changes import MatchedChannels, find
 from server.admin.confirmation import counted
 from server.admin.data_requests import DataLink
+from server.admin.move_warnings import warn
 from server.admin.retries import RETRY_INTERVAL_S
 from server.config.units import quote
 from server.errors import ServerError
-from server.protocol.data_requests import MoveChannel, MoveStatus
+from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import MoveChannel, MoveStatus, ReadDeadLetterSettings
 
 NO_REPLY_TIMEOUT_S: Final = 15.0
 """Seconds without a reply after which waiting for a channel move fails. Both Raft clusters may be holding elections."""
@@ -51,10 +53,21 @@ async def move(data: DataLink, name: str, group: str, on_progress: Callable[[Mov
     """
     loop = asyncio.get_running_loop()
     answered_s = loop.time()
+    before, may_ask = None, True
     while True:
-        found = await data.poll(MoveChannel(channel=name, to=group))
+        try:
+            if may_ask:
+                before = await data.poll(ReadDeadLetterSettings(name=name, channel=name))
+                may_ask = before is None
+        except UnknownRequestError:  # the donor runs an earlier release
+            may_ask = False
+        found = None
+        if not may_ask:  # the donor's settings must be read before the channel leaves it
+            found = await data.poll(MoveChannel(channel=name, to=group))
         if found is not None:
             if found.state == "here":
+                if before is not None:
+                    await warn(data, name, group, before)
                 return
             answered_s = loop.time()
             on_progress(found)

@@ -128,6 +128,10 @@ class BrokerPort:
         """Return the configured limits of an existing channel."""
         return self._channels.limits_of(name)
 
+    def configured_limits(self, name: str) -> EffectiveLimits:
+        """Return the limits that a channel with this name would be created with."""
+        return self._channels.configured_limits(name)
+
     def data_max_bytes(self, name: str, count: int) -> int:
         """Return the largest payload size that `append` accepts for each of a channel's next `count` messages."""
         channel = self._channels.by_name.get(name)

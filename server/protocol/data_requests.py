@@ -322,6 +322,22 @@ class ReplayDeadLetters(Request[Republished]):
     last: Number | None = None
 
 
+class DeadLetterSettings(Reply):
+    """The `max_deliveries` and the dead-letter channel that a server's configuration gives a channel."""
+
+    max_deliveries: int
+    dead_letters: str
+
+
+class ReadDeadLetterSettings(Request[DeadLetterSettings]):
+    """Requests the settings for the channel `name`, which need not exist, from the owner of `channel` or `server`."""
+
+    verb = "read.dead_letters.settings"
+    name: Text
+    channel: Text | None = None
+    server: Text | None = None
+
+
 # ---- durables
 
 

@@ -60,7 +60,7 @@ def read_only(setting: str) -> str:
     return f"stan: publish refused, the channel is filled only by {setting}"
 
 
-OUTBOX_IS_READ_ONLY = read_only("the server")
+OUTBOX_IS_READ_ONLY = "stan: publish refused, the channel is filled only by the server"
 
 
 def case_conflict(name: str, existing: str) -> str:

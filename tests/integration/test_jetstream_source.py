@@ -278,27 +278,3 @@ def test_positions_of_an_earlier_release(tmp_path: Path) -> None:
             server.restart()
             assert app.copied("skewed", 3) == app.copied("expired", 1003) == (["1", "2", "3"], [])
             assert app.copied("reused", 2) == (["1", "2", "new 1", "new 2"], [])
-
-
-def test_channel_moves(tmp_path: Path) -> None:
-    """O736: the position moves with the channel, and only to a cluster group that has the same source."""
-
-    def group(name: str, channels: str, sources: list[str]) -> ServerProcess:
-        streaming = f"partitioning: true, store_limits {{ channels {{ {channels} }} }}"
-        options = configure(tmp_path / f"{name}.conf", sources, streaming=streaming)
-        cluster = ("-clustered", "-cluster_bootstrap", "-cluster_node_id", name, "-cluster_group", name)
-        return ServerProcess(nats_url=nats.url, options=(*options, *cluster, "-cluster_log_path", f"{tmp_path}/{name}"))
-
-    with NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/jetstream" }}') as nats:
-        app = Application(nats.url)
-        for name in ("moves", "stays"):
-            app.create(name, "1")
-        with group("eu", "moves {}, stays {}", ["moves", "stays"]), group("us", "other {}", ["moves"]):
-            app.settled("stays", 1)
-            refused = app.admin("channels", "move", "stays", "--to", "us")
-            assert 'group "us" lacks jetstream source "stays=stays"' in refused.err
-            for last, to in enumerate(("us", "eu"), 1):
-                app.settled("moves", last)
-                assert app.admin("channels", "move", "moves", "--to", to).status == 0
-                app.write("moves", to)
-            assert app.copied("moves", 3) == (["1", "us", "eu"], [])

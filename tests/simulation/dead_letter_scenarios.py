@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from server.extensions.outbox.sender import IDLE_S
+from server.protocol import responses
 from store.machine.state import State
 from tests.support.history import Kind, Received, Recording
 
@@ -185,3 +186,27 @@ def replay_across_cluster_groups(world: Scenario) -> None:
     world.until(lambda: "dead.scratch" not in _state(world, 0).channels, "dead.scratch did not move")
     world.do(replay(6))
     _expect(world, "scratch", poison + order)
+
+
+@scenario(node_counts=(1, 1), weather="rough", max_payload=64 * 1024)
+def copy_through_an_outbox(world: Scenario) -> None:
+    """A copy waits in the outbox while its target refuses, and stops at a message that no batch can hold (O797)."""
+    client, owner = _connect(world), world.serving()
+    sizes = [0] * 300 + [*range(world.profile.max_payload - 260, world.profile.max_payload - 100, 10)]
+    sent = [client.publish("b", size) for size in sizes]
+    world.until(lambda: not client.open, "the publishes did not finish")
+    copying = world.loop.run(client.command("change.messages.copy", channel="b", target="dead.scratch"))
+    world.until(lambda: _last_seq(world, 1, "_STAN.outbox.us.dead.scratch"), "the outbox was not used")
+    leadership = owner._source.router.leadership
+    owner.loop.call_soon(leadership.refuse_publishes, "disk is full")
+    world.until(copying.done, "the copy did not end")
+    reply = copying.result()
+    if not reply["stopped"] or reply["outboxes"] != ["_STAN.outbox.us.dead.scratch"]:
+        raise ViolationError("O797", f"the copy reported {reply}")
+    world.wait(2.0)
+    owner.loop.call_soon(leadership.refuse_publishes, "")
+    _expect(world, "dead.scratch", sent[: reply["count"]])
+    reply = world.do(client.command("change.messages.copy", channel="b", target="dead.scratch", first=reply["next"]))
+    if not reply["stopped"].endswith(responses.MAX_PAYLOAD) or reply["next"] <= 301:
+        raise ViolationError("O797", f"the copy reported {reply}")
+    _expect(world, "dead.scratch", sent[: reply["next"] - 1])

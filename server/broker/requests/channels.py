@@ -107,7 +107,8 @@ class Channels:
         """Return whether the name is that of a channel in which a cluster group keeps messages for another (O796)."""
         return bool(self.group) and name.startswith(OUTBOX_PREFIX)
 
-    def _configured_limits(self, name: str) -> EffectiveLimits:
+    def configured_limits(self, name: str) -> EffectiveLimits:
+        """Return the limits that a channel with this name would be created with."""
         return EffectiveLimits(0, 0, 0, 0, 0) if self.is_outbox(name) else self.rules.limits_of(name)
 
     def limits_of(self, name: str) -> EffectiveLimits:
@@ -142,7 +143,7 @@ class Channels:
         for name, channel in tuple(self.by_name.items()):
             if self.by_name.get(name) is channel:
                 before = self.stored_limits(name)  # the limits after all proposed entries are applied
-                self._limits[name] = self._configured_limits(name)
+                self._limits[name] = self.configured_limits(name)
                 limits = self.stored_limits(name)
                 if limits != before:
                     self.batches.add_sequentially(self._limit_operations(channel, limits), lambda _: None)
@@ -228,7 +229,7 @@ class Channels:
     def _remember(self, channel: LiveChannel) -> None:
         self.by_name[channel.name] = channel
         self.by_folded_name[channel.name.lower()] = channel.name
-        self._limits[channel.name] = self._configured_limits(channel.name)
+        self._limits[channel.name] = self.configured_limits(channel.name)
 
     def _forget(self, name: str) -> None:
         for known, key in ((self.by_name, name), (self.by_folded_name, name.lower()), (self._limits, name)):

@@ -17,7 +17,13 @@ from server.extensions.data_api.messages import sequence
 from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol import names, responses
 from server.protocol.data_api import InvalidValueError, format_value
-from server.protocol.data_requests import CopyMessages, ReplayDeadLetters, Republished
+from server.protocol.data_requests import (
+    CopyMessages,
+    DeadLetterSettings,
+    ReadDeadLetterSettings,
+    ReplayDeadLetters,
+    Republished,
+)
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from server.runtime.time_slices import TIME_SLICE_NS
@@ -73,12 +79,17 @@ def handlers(port: BrokerPort) -> Handlers:
             raise RequestError(text, field="channel", value=channel.name)
         Republisher(port, running, channel, channel.first_seq, last, None, done).start()
 
+    def settings(request: ReadDeadLetterSettings, done: Respond[DeadLetterSettings]) -> None:
+        limits = port.configured_limits(request.name)
+        target = limits.dead_letter_channel(request.name)
+        done(DeadLetterSettings(max_deliveries=limits.max_deliveries, dead_letters=target))
+
     def end() -> None:
         for one in tuple(running):
             one.advance()
 
     port.shell.at_end(end)
-    return {CopyMessages: copy, ReplayDeadLetters: replay}
+    return {CopyMessages: copy, ReplayDeadLetters: replay, ReadDeadLetterSettings: settings}
 
 
 @dataclass(slots=True, eq=False)

@@ -76,6 +76,7 @@ def test_dead_letter_channel_outside_the_partition(template: str, channels: str,
     settings = FIVE | {"dead_letters": template}, {name: {} for name in channels.split()}
     assert found(*settings, is_partitioned=True) == ((UNLISTED + expected,) if expected else ())
     assert found(*settings) == ()
+    assert not warnings(StoreLimits(**settings[0], channels=settings[1]), is_partitioned=True, is_cluster_group=True)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,47 @@
+"""Warns that a channel move changes when, or where, messages become dead letters (O799).
+
+The recipient applies its own configuration. Such a move is not refused, because an entry for the channel can be added
+to the recipient's list only after the move.
+"""
+
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+
+from server.admin.data_requests import DataLink
+from server.admin.output import clean
+from server.config.units import quote
+from server.errors import ServerError
+from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import DeadLetterSettings, ReadDeadLetterSettings
+
+
+def differences(name: str, group: str, before: DeadLetterSettings, after: DeadLetterSettings) -> Iterator[str]:
+    """Describe how the settings that `group` has for the channel, `after`, differ from those of the donor."""
+    subject, channel = f"group {quote(group)} has", f"for channel {quote(name)}"
+    if after.max_deliveries != before.max_deliveries:
+        effect = "" if after.max_deliveries else ": messages are redelivered until they are acknowledged"
+        yield f"{subject} max_deliveries {after.max_deliveries} {channel}, instead of {before.max_deliveries}{effect}"
+    if after.max_deliveries and after.dead_letters != before.dead_letters:
+        effect = "" if after.dead_letters else ": messages that reach max_deliveries are dropped"
+        own, former = quote(after.dead_letters), quote(before.dead_letters)
+        yield f"{subject} dead_letters {own} {channel}, instead of {former}{effect}"
+
+
+async def warn(data: DataLink, name: str, group: str, before: DeadLetterSettings) -> None:
+    """Print the differences between `before` and the settings of `group`, which must exist."""
+    try:
+        after = await data.request(ReadDeadLetterSettings(name=name, server=group))
+        texts = list(differences(name, group, before, after))
+    except ServerError as error:  # this must not turn a completed move into a failure
+        reason = "a cluster group runs an earlier release" if isinstance(error, UnknownRequestError) else error
+        texts = [f"the dead-letter settings for channel {quote(name)} were not compared: {reason}"]
+    for text in texts:
+        print(f"stan-admin: warning: {clean(text)}", file=sys.stderr)
+
+
+async def warn_of_plan(data: DataLink, names: Iterable[str], group: str) -> None:
+    """Print the warnings that moving the channels to `group`, which must exist, would cause. Raises ServerError."""
+    for name in names:
+        with suppress(UnknownRequestError):
+            await warn(data, name, group, await data.request(ReadDeadLetterSettings(name=name, channel=name)))

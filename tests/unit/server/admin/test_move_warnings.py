@@ -1,0 +1,25 @@
+"""A move warns if the recipient treats unacknowledged messages differently."""
+
+import pytest
+
+from server.admin.move_warnings import differences
+from server.protocol.data_requests import DeadLetterSettings
+
+FOREVER = "messages are redelivered until they are acknowledged"
+DROPPED = "messages that reach max_deliveries are dropped"
+
+
+@pytest.mark.parametrize(
+    ("max_deliveries", "dead_letters", "expected"),
+    [
+        (5, "dead.a", []),
+        (0, "", [f'max_deliveries 0 for channel "a", instead of 5: {FOREVER}']),
+        (5, "", [f'dead_letters "" for channel "a", instead of "dead.a": {DROPPED}']),
+        (5, "dead", ['dead_letters "dead" for channel "a", instead of "dead.a"']),
+    ],
+)
+def test_differences(max_deliveries: int, dead_letters: str, expected: list[str]) -> None:
+    """O799: a dead-letter channel matters only where there is a limit."""
+    before = DeadLetterSettings(max_deliveries=5, dead_letters="dead.a")
+    after = DeadLetterSettings(max_deliveries=max_deliveries, dead_letters=dead_letters)
+    assert list(differences("a", "us", before, after)) == [f'group "us" has {one}' for one in expected]
