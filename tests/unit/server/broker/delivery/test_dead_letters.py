@@ -296,3 +296,19 @@ def test_new_leader_sends_before_it_gives_up(group, is_clean):
         leader.loop.move(10)
         assert leader.seqs("in") == ["1r1", "2r1"]
         assert leader.leadership.components.delivery.dropped == 2
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+def test_detached_channel_reports_all_attempts(group, monkeypatch):
+    """O795: the attempts that are not replicated yet move too, even if one operation cannot hold them all."""
+    monkeypatch.setattr("server.broker.delivery.dispatcher.TALLIES_MAX", 2)
+    with leading(limits=limits(5), hb_interval_ns=NEVER_NS) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", ack_wait_s=1, group=group)
+        me.publish("foo", 5)
+        leader.loop.move(0.5)
+        engine = leader.leadership.components.engine
+        leader.leadership.components.proposer.take_progress = lambda _max_count: []
+        leader.loop.move(1.0)
+        reported = [pair for one in engine.detach_channel(leader.channel("foo")) for pair in one.tallies]
+        assert sorted(reported) == [(seq, 4) for seq in range(1, 6)]
