@@ -57,6 +57,16 @@ def machines_subject(cluster_id: str) -> str:
     return f"{PREFIX}.{cluster_id}.machines"
 
 
+def moves_subject(cluster_id: str, group: str) -> str:
+    """Return the subject on which the leader of a cluster group receives the messages of channel moves (O476)."""
+    return f"{PREFIX}.{cluster_id}.moves.{group}"
+
+
+def marker_subject(cluster_id: str) -> str:
+    """Return the prefix of the subjects on which clients answer a move's probes. Clients may not use `PREFIX`."""
+    return f"_INBOX.moves.{cluster_id}"
+
+
 def move_subject(cluster_id: str, group: str, verb: str) -> str:
-    """Return the subject on which the leader of Raft cluster `group` receives requests to move a channel (O476)."""
+    """Return the subject on which a release before 0.4.0 receives requests to move a channel."""
     return f"{PREFIX}.{cluster_id}.move.{group}.{verb}"

@@ -10,13 +10,30 @@ Each cluster group has its own log, and a move writes to both:
 
 from collections.abc import Mapping
 from itertools import count
+from typing import Final
 
-from store.entries.operations import AdoptChannel, OfferChannel, Operation, ReceiveChannel, ReleaseChannel
+from store.entries.operations import (
+    AdoptChannel,
+    OfferChannel,
+    Operation,
+    ReceiveChannel,
+    ReleaseChannel,
+    SetExtensionState,
+)
 from store.machine import channels, clients, refusals, subscribers
 from store.machine import subscribers_pb2 as pb
 from store.machine.channel_parts import PARTS
 from store.machine.handlers import applies
 from store.machine.state import Channel, Group, Refusal, Result, State, Subscription
+
+MOVE_KEY: Final = "moves.move"
+"""The key in `Channel.extension_state` under which both copies of a moving channel store the identity of the move."""
+
+FENCE_KEY: Final = "moves.fence"
+"""The key in `Channel.extension_state` of an adopted channel's fence, a decimal registration number.
+
+Requests of clients with a lower number may have been served by the donor, or forwarded by it.
+"""
 
 
 @applies(ReceiveChannel)
@@ -93,11 +110,6 @@ def redelivery_counts_of(content: bytes, first_id: int) -> dict[int, dict[int, i
     return {number: dict(record.redelivery_counts) for number, record in records if record.redelivery_counts}
 
 
-def clients_of(content: bytes) -> list[str]:
-    """Return the IDs of the online clients in `content`, a moved channel's serialized subscriptions."""
-    return [subscribers.decode_client(0, one).client_id for one in pb.Handover.FromString(content).clients]
-
-
 def ack_inboxes_of(content: bytes) -> list[str]:
     """Return the ack inboxes of the online subscriptions in `content`, a moved channel's serialized subscriptions."""
     records = pb.Handover.FromString(content).subscriptions
@@ -106,10 +118,11 @@ def ack_inboxes_of(content: bytes) -> list[str]:
 
 
 @applies(AdoptChannel)
-def adopt(state: State, operation: AdoptChannel) -> Result:
+def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
     """Complete a channel's move to this Raft cluster: serve its copy, and add its subscriptions and queue groups.
 
-    Their clients are registered if this cluster does not know them yet, so they continue without missing a message.
+    The donor's clients have been merged before, and are now fenced. An entry of a release before 0.4.0 has no epoch: it
+    registers the subscribers' clients itself, and sets no fence.
     """
     channel = state.channels_by_id.get(operation.channel_id)
     if channel is None or channel.name not in state.arriving:
@@ -123,14 +136,18 @@ def adopt(state: State, operation: AdoptChannel) -> Result:
     sent = max([one.last_sent for one in subscriptions] + [one.holders.last for one in groups], default=0)
     if sent > channel.last_seq:
         return Refusal(f"subscriptions were sent {sent}, the copy ends with {channel.last_seq}")
-    for record in content.clients:
-        client = subscribers.decode_client(0, record)
-        if client.client_id not in state.clients:
-            clients.register(state, client)
+    owners = [subscribers.decode_client(0, record) for record in content.clients]
     for group in groups:
         state.add_group(group)
-    for subscription in subscriptions:
-        state.add_subscription(subscription)
+    if operation.epoch:
+        state.use_level(SetExtensionState.level)
+        channel.extension_state.pop(MOVE_KEY, None)
+        channel.extension_state[FENCE_KEY] = b"%d" % state.next_client_number
+    else:
+        for client in owners:
+            if client.client_id not in state.clients:
+                clients.register(state, client)
+    clients.add_moved(state, owners if operation.epoch else (), subscriptions, time_ns)
     for part in PARTS:
         part.mark(state, channel)
     state.next_subscription_id = operation.first_subscription_id + len(groups) + len(subscriptions)

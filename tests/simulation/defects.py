@@ -25,9 +25,11 @@ from raft.peers.session import LinkSession
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
 from server.broker.delivery.dead_lettering import DeadLettering
 from server.broker.ingest.core import Core
-from server.broker.requests.partition import ChannelRequest, Partition
-from server.extensions.moves.recipient import Recipient
-from server.extensions.moves.transit import IncomingTransit, OutgoingTransit
+from server.broker.requests.partition import Partition
+from server.extensions.moves.cut import Incoming, Outgoing
+from server.extensions.moves.donor import Donor
+from server.extensions.moves.moves_pb2 import Envelope
+from server.extensions.moves.protocol import Event
 from server.extensions.outbox.outbox_pb2 import Position
 from server.extensions.outbox.receiver import Receiver
 from store.machine import subscribers
@@ -178,32 +180,16 @@ def _keep_asking(core: RaftCore, member: Member, term: int) -> bool:
     return accepts
 
 
-def _keep_nothing(leaving: OutgoingTransit, asked: ChannelRequest) -> None:
-    if leaving.is_open:
-        leaving.forward(asked)
-
-
-def _handle_at_once(arriving: IncomingTransit, asked: ChannelRequest) -> None:
-    arriving._handle_once(asked)
-
-
-def _handle_each(arriving: IncomingTransit, asked: ChannelRequest) -> None:
-    arriving.handle(asked)
-
-
 def _drop_acks(_partition: Partition, _message: object) -> None:
     """Drop acks, on the assumption that they also reach the other cluster group."""
 
 
-async def _copy_once(recipient: Recipient, name: str, origin: str, *, is_released: bool) -> None:
-    if not is_released:
-        await _copy(recipient, name, origin, is_released=False)
-
-
-def _begin_twice(recipient: Recipient, name: str, origin: str) -> None:
-    _begin(recipient, name, origin)
-    recipient._moving.remove(name)
-    _begin(recipient, name, origin)
+async def _hand_over_early(donor: Donor, request: Envelope) -> None:
+    """Answer as if the recipient had all messages."""
+    content = donor._read(request.sequence)
+    content.subscription_ids, content.subscriptions = donor.transfer.encode(donor.channel)
+    content.session = donor._session
+    donor._send_content(Event.HANDOVER, content)
 
 
 def _begin_progress_anew(subscription: Subscription) -> bytes:
@@ -219,8 +205,6 @@ def _acknowledge_later(dead_lettering: DeadLettering, *moved: object) -> None:
     asyncio.get_running_loop().call_later(0.002, _acknowledge, dead_lettering, *moved)
 
 
-_begin = Recipient._begin
-_copy = Recipient._copy
 _append_letter = DeadLetterChannels.append
 _acknowledge = DeadLettering._acknowledge
 _accepts_leader = RaftCore._accepts_leader
@@ -389,39 +373,21 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "kept_nothing": Defect(
         "the former group drops what comes while clients wait",
-        lambda: [(OutgoingTransit, "take", _keep_nothing)],
+        lambda: [(Outgoing, "take", lambda _outgoing, _request: True)],
         "move_with_publishers",
         ("R11", "R19"),
-    ),
-    "handled_at_once": Defect(
-        "the new group handles what comes directly at once",
-        lambda: [(IncomingTransit, "take", _handle_at_once)],
-        "move_with_publishers",
-        ("R19",),
     ),
     "handled_twice": Defect(
-        "the new group does not compare what comes on both ways",
-        lambda: [(IncomingTransit, "_handle_once", _handle_each)],
+        "the recipient serves direct requests without waiting for a marker",
+        lambda: [(Incoming, "take", lambda incoming, _request: incoming._held is not None)],
         "move_with_publishers",
-        ("R16", "R18"),
-    ),
-    "held_nothing": Defect(
-        "the new group ignores what comes directly until nothing is passed on",
-        lambda: [(IncomingTransit, "start_buffering", lambda arriving: None)],
-        "move_with_publishers",
-        ("R11", "R19"),
+        ("R2", "R16", "R18"),
     ),
     "no_last_messages": Defect(
         "the copy is adopted without what came before the release",
-        lambda: [(Recipient, "_copy", _copy_once)],
+        lambda: [(Donor, "send_rest", _hand_over_early)],
         "move_with_publishers",
         ("R1",),
-    ),
-    "two_copies": Defect(
-        "two tasks copy a channel",
-        lambda: [(Recipient, "_begin", _begin_twice)],
-        "move_with_publishers",
-        ("node failed", "R3", "R4", "R16", "R19"),
     ),
     "no_progress": Defect(
         "subscriptions come without their progress",
@@ -432,7 +398,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     "acks_dropped": Defect(
         "acknowledgements count only in the group that gets them",
         lambda: [(Partition, "acked", _drop_acks)],
-        "move_with_a_subscriber",
+        "ack_ahead_of_a_close",
         ("R11",),
     ),
     "ignored_acks": Defect(

@@ -56,6 +56,7 @@ def test_messages_removed_during_a_move_stay_removed() -> None:
         world.do(client.connect())
         client.publish("limited")
         world.wait(0.1)
+        world.network.slow("us1", "eu1", 0.3)  # delays the request for the release
         world.do(client.command("change.channels.move", channel="limited", to="us"))
         world.until(lambda: "limited" in recipient.channels and recipient.channels["limited"].count, "no copy")
         client.publish("limited")

@@ -43,6 +43,7 @@ class _Held:
     due_ns: int
     retry: Callable[[], None]
     refuse: Callable[[], None]
+    channel: str
 
 
 @dataclass(slots=True)
@@ -69,6 +70,7 @@ class EarlyRequests:
         retry: Callable[[], None],
         refuse: Callable[[], None],
         is_close: bool = False,
+        channel: str = "",
     ) -> None:
         """Buffer a request. Call `retry` when its client is registered, or `refuse` when the wait times out.
 
@@ -80,7 +82,7 @@ class EarlyRequests:
             refuse()
             return
         self._count += 1
-        self._held[self._count] = _Held(key, size, self.shell.monotonic_ns() + CONNECT_WAIT_NS, retry, refuse)
+        self._held[self._count] = _Held(key, size, self.shell.monotonic_ns() + CONNECT_WAIT_NS, retry, refuse, channel)
         self._numbers.setdefault(key, []).append(self._count)
         self._bytes += size
         self._arm()
@@ -95,6 +97,15 @@ class EarlyRequests:
             self._take(number).retry()
         if numbers:
             self.shell.finish_soon()  # a retried publish is otherwise not answered until the next read
+
+    def retry_channel(self, channel: str) -> None:
+        """Retry the buffered requests for one channel in order, although their clients are not registered."""
+        for number in [number for number, held in self._held.items() if held.channel == channel]:
+            held = self._take(number)
+            self._numbers[held.key].remove(number)
+            if not self._numbers[held.key]:
+                del self._numbers[held.key]
+            held.retry()
 
     def _take(self, number: int) -> _Held:
         held = self._held.pop(number)

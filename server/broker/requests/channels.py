@@ -67,8 +67,6 @@ class Channels:
     """The names of the channels in which an extension keeps its own data, which must not expire."""
     _limits: dict[str, EffectiveLimits] = field(default_factory=dict)
     """The effective limits of each channel in `by_name`."""
-    _receiving: dict[str, Callable[[Result], None]] = field(default_factory=dict)
-    """The callbacks of the `receive` calls whose results are outstanding, by channel name."""
     _next_id: int = 0
 
     def recover(self) -> Iterator[None]:
@@ -187,17 +185,16 @@ class Channels:
         self._remember(channel)
         return channel
 
-    def receive(self, name: str, first_seq: int, origin: str, done: Callable[[Result], None]) -> None:
-        """Create an empty copy of a channel of the cluster group `origin`.
+    def receive(self, name: str, first_seq: int, origin: str, epoch: int) -> int:
+        """Create an empty copy of a channel of the cluster group `origin`, and return its ID.
 
         The copy is frozen until `open` is called. Raises RequestError if it cannot be created.
         """
         channel = self._create(name, first_seq - 1)
         self.frozen.add(name)
-
-        self._receiving[name] = done
         limits = self.stored_limits(name)
-        self.batches.create_channel(ReceiveChannel(channel.channel_id, name, limits, first_seq, origin))
+        self.batches.create_channel(ReceiveChannel(channel.channel_id, name, limits, first_seq, origin, epoch))
+        return channel.channel_id
 
     def open(self, name: str) -> LiveChannel:
         """Allow clients to use a frozen channel, and return it."""
@@ -244,9 +241,7 @@ class Channels:
                 self.refused.channel(operation.name, result.text)
                 self.frozen.discard(operation.name)
                 self._forget(operation.name)
-            if isinstance(operation, ReceiveChannel):
-                self._receiving.pop(operation.name)(result)
-            elif not isinstance(result, Refusal):
+            elif not isinstance(operation, ReceiveChannel):
                 names.append(operation.name)
         if names:
             logger.info(RepeatedLine('Channel "%s" has been created', names))

@@ -10,7 +10,6 @@ the client's connect.
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Final, Protocol
 
 from server.broker.ingest.control_lines import KIND_PUBLISH, Line
@@ -50,8 +49,11 @@ class ChannelRequest:
 class Diversion(Protocol):
     """Receives the client requests for a channel in place of the broker."""
 
-    def take(self, channel_request: ChannelRequest) -> None:
-        """Take over a client request, and with it the responsibility for its reply."""
+    def take(self, channel_request: ChannelRequest) -> bool:
+        """Take over a client request and the responsibility for its reply, or return False to leave it to the broker.
+
+        After False for a publish, the same client's later publishes may bypass the diversion.
+        """
 
 
 class ChannelList(Protocol):
@@ -91,6 +93,8 @@ class Partition:
     """
     _is_handed_back: bool = False
     """Whether the current request comes from a diversion, so that it must not be diverted again."""
+    _was_registered: bool = False
+    """Whether the diversion knows that the current request's client was registered when it sent the request."""
 
     def open(self, subscribe: Callable[[str], int]) -> frozenset[int]:
         """Subscribe to the publishes for this server's channels, and return the NATS subscription IDs."""
@@ -137,31 +141,22 @@ class Partition:
             self.core.remove_publish_sid(sid, channel)
             unsubscribe(sid)
 
-    def publish(self, channel: str, channel_request: ChannelRequest) -> None:
-        """Handle a publish that a diversion hands back."""
+    def publish(self, channel: str, channel_request: ChannelRequest, *, was_registered: bool) -> None:
+        """Handle a publish that a diversion hands back. With `was_registered`, its client may have closed since."""
         subject = f"{self.gate.publish_prefixes[0]}.{channel}".encode()
         line = Line(KIND_PUBLISH, subject, self._sid_of(channel), channel_request.reply, 0)
-        self._as_handed_back(lambda: self.core.general_publish(line, channel_request.payload))
+        self._as_handed_back(lambda: self.core.general_publish(line, channel_request.payload), was_registered)
 
     def request(self, handle: Callable[[Message], None], channel_request: ChannelRequest) -> None:
         """Call `handle` for a client request that a diversion hands back."""
         self._as_handed_back(lambda: handle(Message(0, b"", channel_request.reply, b"", channel_request.payload)))
 
-    def hold(self, client: str | bytes, size: int, *, retry: Callable[[], None], refuse: Callable[[], None]) -> None:
-        """Buffer a request from a client that is not registered yet, because its connect may still be in progress.
-
-        `retry` is called once the client is registered, and `refuse` otherwise (see `EarlyRequests.hold`). A request
-        that a diversion handed back is not diverted again when it is retried.
-        """
-        on_registered = partial(self._as_handed_back, retry) if self._is_handed_back else retry
-        self.early.hold(client, size, retry=on_registered, refuse=refuse)
-
-    def _as_handed_back(self, handle: Callable[[], None]) -> None:
-        self._is_handed_back = True
+    def _as_handed_back(self, handle: Callable[[], None], was_registered: bool = False) -> None:
+        self._is_handed_back, self._was_registered = True, was_registered
         try:
             handle()
         finally:
-            self._is_handed_back = False
+            self._is_handed_back = self._was_registered = False
 
     def warn_of_others(self, channels: Iterable[str]) -> None:
         """Log a warning if any of the stored `channels` is not in this server's channel list."""
@@ -178,15 +173,12 @@ class Partition:
         return self.channels.has(channel)
 
     def handles_locally(self, channel: str, channel_request: ChannelRequest) -> bool:
-        """Return whether this server owns `channel` and should process the request itself.
+        """Return whether this server owns `channel`, and no diversion has taken the request."""
+        return not self._is_taken(channel, channel_request) and self.has(channel)
 
-        If the channel has a diversion, pass the request to it and return False.
-        """
+    def _is_taken(self, channel: str, channel_request: ChannelRequest) -> bool:
         diversion = None if self._is_handed_back else self._diversions.get(channel)
-        if diversion is None:
-            return self.has(channel)
-        diversion.take(channel_request)
-        return False
+        return diversion is not None and diversion.take(channel_request)
 
     def _sid_of(self, channel: str) -> int:
         """Return the ID of the NATS subscription whose publishes to `channel` are accepted, or 0 if there is none."""
@@ -199,19 +191,21 @@ class Partition:
         a duplicate, is for another server, was diverted, or must wait until its client is registered.
         """
         name = line.subject[len(self.gate.publish_prefixes[0]) + 1 :].decode(errors="replace")
-        if self._sid_of(name) != line.sid or not (self.has(name) or name in self._diversions):
+        is_own_copy = self._sid_of(name) == line.sid
+        if is_own_copy and self._is_taken(name, ChannelRequest(PUBLISH, line.reply, payload)):
+            return NO_CHANNEL
+        if not (is_own_copy and self.has(name)):
             self.core.ignore(line, name)
             return NO_CHANNEL
-        if not self.handles_locally(name, ChannelRequest(PUBLISH, line.reply, payload)):
-            return NO_CHANNEL
         try:
-            return self.gate.admit(message, line, payload, may_be_early=True)
+            return self.gate.admit(message, line, payload, may_be_early=True, was_registered=self._was_registered)
         except UnknownClientError:
-            self.hold(
+            self.early.hold(
                 message.connID or message.clientID,
                 len(payload),
                 retry=lambda: self.core.general_publish(line, payload),
                 refuse=lambda: self._refuse(message, line, payload),
+                channel=name,
             )
             return NO_CHANNEL
 

@@ -41,17 +41,19 @@ class PublishGate:
     is_full: bool = False
     """Whether publishes are refused because too many earlier ones are still waiting to be written to the Raft log."""
 
-    def admit(self, message: PubMsg, line: Line, _payload: bytes, *, may_be_early: bool = False) -> LiveChannel:
+    def admit(
+        self, message: PubMsg, line: Line, _payload: bytes, *, may_be_early: bool = False, was_registered: bool = False
+    ) -> LiveChannel:
         """Validate a publish and return the channel in which to store it. `Core`, the publish parser, calls this.
 
         Refusals are logged. If `may_be_early` is set, the publish may have arrived before its client is registered
-        here, so an unknown client is not logged.
+        here, so an unknown client is not logged. With `was_registered`, the client is not checked.
 
         Raises RequestError with the error of the first failed check, or UnknownClientError if the client is not
         registered.
         """
         try:
-            self._check(message, line.subject)
+            self._check(message, line.subject, was_registered=was_registered)
         except RequestError as error:
             if not (may_be_early and isinstance(error, UnknownClientError)):
                 self.refused.publish(message)
@@ -63,14 +65,14 @@ class PublishGate:
             self.refused.store(message, line.subject, error.wire_text)
             raise
 
-    def _check(self, message: PubMsg, subject: bytes) -> None:
+    def _check(self, message: PubMsg, subject: bytes, *, was_registered: bool) -> None:
         name = message.subject
         if not message.guid:
             raise RequestError(responses.INVALID_PUBLISH, field="guid", value="")
         wanted = [f"{prefix}.{name}".encode() for prefix in self.publish_prefixes]
         if not (names.is_channel(name) or name in self.state.channels) or subject not in wanted:
             raise RequestError(responses.INVALID_PUBLISH, field="subject", value=name)
-        if not self._is_registered(message):
+        if not (was_registered or self._is_registered(message)):
             raise UnknownClientError(responses.INVALID_PUBLISH, field="clientID", value=message.clientID)
 
     def _check_writable(self, name: str) -> None:

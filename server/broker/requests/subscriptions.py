@@ -87,11 +87,12 @@ class Subscriptions:
         is_contested = self.partition is not None and request.clientID in self.unapplied.contested
         if is_contested or self.unapplied.client(request.clientID) is None:
             if self.partition is not None:
-                self.partition.hold(
+                self.partition.early.hold(
                     request.clientID,
                     len(message.payload),
                     retry=lambda: self.subscribe(message),
                     refuse=lambda: self._refuse_early(message, request),
+                    channel=request.subject,
                 )
                 return
             raise RequestError(responses.UNKNOWN_CLIENT_ID, field="clientID", value=request.clientID)

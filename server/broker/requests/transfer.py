@@ -5,12 +5,13 @@ The broker does not know where the channel goes, or when each operation is safe.
 handler.
 """
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import NamedTuple, Protocol
+
+from google.protobuf.message import DecodeError
 
 from server.broker.delivery.engine import Engine
-from server.broker.heartbeats.sender import HeartbeatSender
 from server.broker.ingest.batches import Batches, Done
 from server.broker.ingest.core import Core
 from server.broker.requests.channels import Channels
@@ -29,9 +30,29 @@ from server.broker.requests.partition import (
 )
 from server.broker.requests.subscriptions import Subscriptions
 from server.nats.message import Message
+from server.protocol import responses
+from server.protocol.stan_pb2 import PubMsg, SubscriptionRequest, UnsubscribeRequest
 from store.entries.operations import AdoptChannel, ReleaseChannel
 from store.machine import channel_moves
-from store.machine.state import Channel, Refusal, Result, State
+from store.machine.state import Channel, Client, Refusal, Result, State
+
+
+class Sender(NamedTuple):
+    """The client that has sent a request."""
+
+    conn_id: bytes = b""
+    """The connection ID in the request. Only publishes have one."""
+    connection: str = ""
+    """A name for the client's connection that is the same in all cluster groups. Empty if it is not registered."""
+    number: int = 0
+    """The client's registration number in this cluster group."""
+    heartbeat_inbox: str = ""
+
+
+def _sender(client: Client | None, conn_id: bytes = b"") -> Sender:
+    if client is None:
+        return Sender(conn_id)
+    return Sender(conn_id, client.digest.hex(), client.number, client.heartbeat_inbox)
 
 
 class SubjectListener(Protocol):
@@ -59,11 +80,10 @@ class ChannelTransfer:
     _engine: Engine
     _subscriptions: Subscriptions
     _clients: Clients
-    _heartbeats: HeartbeatSender
     _listener: SubjectListener
     _note_messages: Callable[[int], None]
     _diverted_acks: dict[str, list[bytes]] = field(default_factory=dict)
-    """The ack inboxes that `divert_acks` has diverted, by channel name."""
+    """The ack inboxes that `release` has diverted, by channel name."""
     _ack_sids: dict[str, dict[str, int]] = field(default_factory=dict)
     """The NATS subscriptions that `listen_for_acks` has made for frozen channels, by channel name and ack inbox."""
 
@@ -94,7 +114,32 @@ class ChannelTransfer:
         """Pass the channel's client requests to `diversion` instead of serving them. None ends the diversion."""
         self._partition.divert(name, diversion)
 
-    def divert_acks(self, channel: Channel) -> None:
+    def sender_of(self, request: ChannelRequest) -> Sender:
+        """Identify the client of a request other than an ack. A contested client ID identifies no connection."""
+        unapplied = self._subscriptions.unapplied
+        try:
+            if request.kind != PUBLISH:
+                kind = SubscriptionRequest if request.kind == SUBSCRIBE else UnsubscribeRequest
+                client_id = kind.FromString(request.payload).clientID
+                return _sender(None if client_id in unapplied.contested else unapplied.client(client_id))
+            message = PubMsg.FromString(request.payload)
+        except DecodeError:
+            return Sender()
+        conn_id = message.connID
+        return _sender(
+            unapplied.client_of_connection(conn_id) if conn_id else unapplied.client(message.clientID), conn_id
+        )
+
+    def senders(self) -> Iterator[Sender]:
+        """Return the registered clients, including those whose close is not applied yet."""
+        return map(_sender, tuple(self._state.clients.values()))
+
+    def refuse(self, publish: ChannelRequest) -> None:
+        """Tell a publisher that its message was not stored, so that it can send it again."""
+        self._core.reply_error(publish.reply, PubMsg.FromString(publish.payload).guid, responses.NOT_LEADER)
+        self._batches.shell.finish_soon()
+
+    def _divert_acks(self, channel: Channel) -> None:
         """Divert the acks of the channel's online subscriptions too, once this broker no longer delivers to them."""
         known = [self._state.subscriptions[number] for number in channel.subscription_ids]
         self._diverted_acks[channel.name] = inboxes = [one.ack_inbox.encode() for one in known if one.is_online]
@@ -120,10 +165,10 @@ class ChannelTransfer:
             self._listener.unsubscribe(sid)
         self.divert(name, None)
 
-    def serve(self, name: str, request: ChannelRequest) -> bool:
+    def serve(self, name: str, request: ChannelRequest, *, was_registered: bool) -> bool:
         """Serve a request without diverting it. Return False for an ack that no online subscription expects."""
         if request.kind == PUBLISH:
-            self._partition.publish(name, request)
+            self._partition.publish(name, request, was_registered=was_registered)
         elif request.kind == ACK:
             if (window := self._core.ack_subjects.get(request.reply)) is None:
                 return False
@@ -136,27 +181,34 @@ class ChannelTransfer:
 
     # ---- giving a channel up
 
-    def release(self, channel: Channel, home: str, done: Done) -> None:
-        """Freeze the channel, stop its deliveries, and log its final progress and then its new owner."""
+    def release(self, channel: Channel, home: str, epoch: int, done: Done) -> None:
+        """Freeze a diverted channel, stop its deliveries, and log its final progress and then its new owner."""
+
+        def released(result: Result) -> None:
+            self._divert_acks(channel)  # again, for subscriptions that were still being created
+            done(result)
+
         self._channels.close(channel.name)
         for progress in self._engine.detach_channel(channel):
             self._batches.add(progress)
-        self._batches.add(ReleaseChannel(channel.channel_id, home), done)
+        self._divert_acks(channel)
+        self._batches.add(ReleaseChannel(channel.channel_id, home, epoch), released)
+        self._partition.early.retry_channel(channel.name)  # they must precede their clients' later requests
 
     def encode(self, channel: Channel) -> tuple[int, bytes]:
         """Call `channel_moves.encode`, and include the redelivery counts once the channel is released."""
         return channel_moves.encode(self._state, channel, self._engine.offline_counts)
 
-    def discard(self, channel: Channel) -> None:
+    def discard(self, channel: Channel, done: Done) -> None:
         """Delete a frozen channel with its subscriptions."""
         cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
-        self._channels.delete(channel.name, lambda _result: None, cost=cost)
+        self._channels.delete(channel.name, done, cost=cost)
 
     # ---- taking a channel over
 
-    def create(self, name: str, first_seq: int, origin: str, done: Done) -> None:
-        """Create an empty, frozen channel that begins at `first_seq`. Raises RequestError if that is not allowed."""
-        self._channels.receive(name, first_seq, origin, done)
+    def create(self, name: str, first_seq: int, origin: str, epoch: int) -> int:
+        """Create an empty, frozen channel that begins at `first_seq`, and return its ID. Raises RequestError."""
+        return self._channels.receive(name, first_seq, origin, epoch)
 
     def append(self, name: str, messages: list[bytes]) -> None:
         """Append encoded messages to a frozen channel, unchanged. They must have the channel's next sequences."""
@@ -166,36 +218,17 @@ class ChannelTransfer:
         """Take over the donor's view of clients, so that each of its connections is registered or closed here."""
         ClientMerge(self._state, self._batches.shell, self._clients).merge(view, done)
 
-    def register_missed(self, client_ids: Collection[str]) -> None:
-        """Begin to register those of the clients whose connect requests this leader has missed."""
-        for client_id in client_ids:
-            self._clients.connect_if_missed(client_id)
-
-    def is_connecting(self, client_ids: Collection[str]) -> bool:
-        """Return whether the connect request of any of the clients is still in progress."""
-        return not self._clients.connecting.keys().isdisjoint(client_ids)
-
-    def adopt(self, name: str, ids: int, subscriptions: bytes, earlier: Mapping[str, bytes], done: Done) -> None:
-        """Log that a frozen channel belongs here, with serialized `subscriptions` that need `ids` subscription IDs.
-
-        That also registers their clients. `earlier` holds the connection IDs of the clients that were registered here
-        before the subscriptions were serialized. Those that have closed since then are closed again.
-        """
-        state, unapplied = self._state, self._subscriptions.unapplied
-        unknown = [one for one in channel_moves.clients_of(subscriptions) if unapplied.client(one) is None]
+    def adopt(self, channel: Channel, epoch: int, ids: int, subscriptions: bytes, done: Done) -> None:
+        """Log that a frozen channel belongs here, with serialized `subscriptions` that need `ids` subscription IDs."""
+        first_id = self._subscriptions.unapplied.new_subscription_id(ids)
 
         def adopted(result: Result) -> None:
             if not isinstance(result, Refusal):
                 self._engine.offline_counts.update(channel_moves.redelivery_counts_of(subscriptions, first_id))
-            for client in () if isinstance(result, Refusal) else filter(None, map(unapplied.client, unknown)):
-                if earlier.get(client.client_id) == client.conn_id:
-                    self._clients.departures.begin(client.client_id, lambda _result: None)
-                else:
-                    self._heartbeats.start(client.client_id)
             done(result)
 
-        channel_id, first_id = state.channels[name].channel_id, unapplied.new_subscription_id(ids)
-        self._batches.add(AdoptChannel(channel_id, self._channels.group, first_id, subscriptions), adopted)
+        operation = AdoptChannel(channel.channel_id, self._channels.group, first_id, subscriptions, epoch)
+        self._batches.add(operation, adopted)
 
     def unfreeze(self, channel: Channel) -> Iterator[None]:
         """Start serving an adopted channel, and resume its deliveries, one subscription per step."""

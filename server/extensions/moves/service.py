@@ -1,84 +1,134 @@
-"""The entry point for channel moves, which transfer a channel between Raft clusters that share a cluster ID.
-
-It dispatches each request from another cluster to the side that gives up the channel (donor) or receives it
-(recipient).
-"""
+"""The entry point for channel moves. It passes each message to its move, and resumes the moves that the log records."""
 
 import json
 from collections.abc import Iterator
-from typing import Final
+from functools import partial
+from typing import Final, TypeVar
 
+from server.broker.requests.partition import ChannelRequest
 from server.broker.requests.transfer import ChannelTransfer
-from server.errors import RequestError
-from server.extensions.moves.donor import Donor
+from server.cluster.subjects import marker_subject, move_subject, moves_subject
+from server.extensions.moves import moves_pb2 as pb
+from server.extensions.moves.donor import MARKER, Donor
+from server.extensions.moves.protocol import VERSION, Event, MoveId, Stage, record_of
 from server.extensions.moves.recipient import Recipient
-from server.extensions.moves.side import ChannelNotOfferedError, Fields
 from server.extensions.port import BrokerPort, Extension, Handlers
 from server.nats.message import Message
+from store.machine.channel_moves import FENCE_KEY
 
-FORWARDED_PREFIX: Final = "passed."
-"""The subject token that marks a client message which a moved channel's previous owner forwards to its new owner.
+S = TypeVar("S", Donor, Recipient)
 
-The kind of message and the channel name follow it in the subject.
-"""
+FAILURE_TTL_S: Final = 1.0
+"""Time for which the error of a failed move is kept for the operator's next poll, in seconds."""
+
+_REMOTE_EVENTS: Final = frozenset(one for one in Event if one < Event.START)
 
 
 class Moves(Extension):
-    """Runs the transfers of channels to and from other Raft clusters (channel moves) while this node is the leader."""
+    """Runs this cluster group's side of each channel move while this node is the leader."""
 
     def __init__(self, port: BrokerPort, transfer: ChannelTransfer) -> None:
-        self.port = port
-        self.donor, self.recipient = Donor(port, transfer), Recipient(port, transfer)
-        self._prefix = self.donor.subject(self.donor.group, "")
+        self.port, self.transfer, self.group = port, transfer, port.options.cluster_group
+        self._sides: dict[str, dict[MoveId, Donor | Recipient]] = {}
+        """The running moves, by channel name."""
+        self.failures: dict[tuple[str, str], str] = {}
+        """The errors of the moves that have just failed, by channel name and recipient."""
+        self._subject = moves_subject(port.options.cluster_id, self.group)
+        self._markers = marker_subject(port.options.cluster_id)
 
     def data_handlers(self) -> Handlers:
         from server.extensions.moves.commands import handlers  # noqa: PLC0415  its models would slow every start
 
-        return handlers(self.port, self.donor)
+        return handlers(self)
+
+    def side(self, move: MoveId) -> Donor | Recipient:
+        """Return this cluster group's side of `move`, and start it if it is not running."""
+        sides = self._sides.setdefault(move.channel, {})
+        if move not in sides:
+            if move.donor == self.group:
+                sides[move] = Donor(self.port, self.transfer, move, on_failure=partial(self._note_failure, move))
+            else:
+                sides[move] = Recipient(self.port, self.transfer, move)
+            sides[move].start(partial(self._forget, move))
+        return sides[move]
+
+    def sides(self, kind: type[S], name: str, epoch: int) -> list[S]:
+        """Return the running donors or recipients of the moves that give the channel `name` this epoch."""
+        return [one for one in self._sides.get(name, {}).values() if isinstance(one, kind) and one.move.epoch == epoch]
+
+    def _note_failure(self, move: MoveId, error: str) -> None:
+        self.failures[move.channel, move.recipient] = error
+        self.port.shell.call_later(FAILURE_TTL_S, partial(self.failures.pop, (move.channel, move.recipient), None))
+
+    def _forget(self, move: MoveId) -> None:
+        del self._sides[move.channel][move]
+        if not self._sides[move.channel]:
+            del self._sides[move.channel]
 
     def recover(self) -> Iterator[None]:
-        """Resume the outgoing moves, so that client requests for a released channel are buffered from the start."""
-        return self.donor.recover()
+        """Restore the fences. An earlier leader may have used any request that precedes a new marker."""
+        state = self.port.store.state
+        for name in tuple(state.homes):
+            channel = state.channels.get(name)
+            if channel is not None and FENCE_KEY in channel.extension_state and not self.transfer.is_frozen(name):
+                recipient = self.side(MoveId(name, state.epoch_of(name), "", self.group, 0))
+                assert isinstance(recipient, Recipient)
+                recipient.divert().open(session=0)
+            yield
 
     def listen(self) -> None:
-        self.port.listen(f"{self._prefix}>", self.handle)
+        self.port.listen(self._subject, self._handle)
+        self.port.listen(f"{self._subject}.>", self._handle_forwarded)
+        self.port.listen(f"{self._markers}.>", self._handle_marker)
+        self.port.listen(move_subject(self.port.options.cluster_id, self.group, "*"), self._refuse_earlier_release)
 
     def start(self) -> Iterator[None]:
-        """Resume the incoming moves."""
-        return self.recipient.recover()
+        """Resume the unfinished moves."""
+        state = self.port.store.state
+        for name in (*state.arriving, *state.offered, *state.homes):
+            if (move := record_of(state, name, self.group).move) is not None:
+                self.side(move)
+            for one in self._sides.get(name, {}).values():
+                one.post(Event.TIMER)
+            yield
 
-    def handle(self, message: Message) -> None:
-        """Handle a channel move request, or a forwarded client message, from another Raft cluster."""
-        verb = message.subject.decode(errors="replace").removeprefix(self._prefix)
-        if verb.startswith(FORWARDED_PREFIX):
-            _, kind, name = verb.split(".", 2)
-            self.recipient.forwarded(kind, name, message)
+    def _handle(self, message: Message) -> None:
+        envelope = pb.Envelope.FromString(message.payload)
+        move = MoveId.of(envelope.move)
+        if envelope.version == VERSION and envelope.event in _REMOTE_EVENTS:
+            self.side(move).post(Event(envelope.event), envelope)
+        elif envelope.event == Event.OFFER:
+            error = f'group "{self.group}" moves channels with protocol version {VERSION}, not {envelope.version}'
+            self.side(move).send(Event.REFUSED, error=error)
+
+    def _handle_forwarded(self, message: Message) -> None:
+        tags = message.subject.decode().removeprefix(f"{self._subject}.")
+        epoch, session, number, kind, connection, name = tags.split(".", 5)
+        request = int(message.payload) if kind == MARKER else ChannelRequest(kind, message.reply, message.payload)
+        for one in self.sides(Recipient, name, int(epoch)):
+            if one.incoming is not None and one.diverts_to(one.incoming):
+                one.incoming.forwarded(int(session), int(number), connection.removeprefix("c"), request)
+
+    def _handle_marker(self, message: Message) -> None:
+        if message.headers.startswith(b"NATS/1.0 503"):  # nobody has received the probe
             return
-        request: Fields = json.loads(message.payload)
         try:
-            answer = self._dispatch(verb, request, message.reply)
-        except RequestError as error:
-            answer = json.dumps(
-                {"error": error.wire_text, "is_gone": isinstance(error, ChannelNotOfferedError)}
-            ).encode()
-        if answer:
-            self.port.send(message.reply, answer)
+            epoch, number, connection, name = message.subject.decode().removeprefix(f"{self._markers}.").split(".", 3)
+            move, marker = (name, int(epoch)), (connection, int(number))
+        except ValueError:  # any client can publish on this subject
+            return
+        for donor in self.sides(Donor, *move):
+            donor.marker(*marker)
+        for one in self.sides(Recipient, *move):
+            if one.incoming is not None and one.diverts_to(one.incoming):
+                one.incoming.marker(*marker)
 
-    def _dispatch(self, verb: str, request: Fields, reply: bytes) -> bytes:
-        """Run the handler of `verb` and return the reply, or b"" if the handler replies later or not at all."""
-        match verb:
-            case "read":
-                return self.donor.read(request)
-            case "subscriptions":
-                return self.donor.subscriptions(request)
-            case "release":
-                self.donor.release(request, reply)
-            case "taken":
-                return self.donor.taken(request)
-            case "end":
-                return self.donor.end(request)
-            case "offer":
-                self.recipient.offered(request, reply)
-            case _:
-                raise RequestError(f'group "{self.donor.group}" cannot "{verb}"', field="verb", value=verb)
-        return b""
+    def _refuse_earlier_release(self, message: Message) -> None:
+        """Refuse a request of a release before 0.4.0. Its copy is discarded unless the move is committed."""
+        request = json.loads(message.payload)
+        if name := request.get("channel"):
+            move = record_of(self.port.store.state, name, self.group).move
+            is_committed = move is not None and self.side(move).stage is Stage.RELEASED
+            other = request.get("origin") or request.get("to")
+            error = f'group "{self.group}" moves channels with the protocol of 0.4.0: upgrade group "{other}"'
+            self.port.send(message.reply, json.dumps({"error": error, "is_gone": not is_committed}).encode())

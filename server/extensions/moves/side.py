@@ -1,87 +1,126 @@
-"""The constants and request helpers that both sides use to move a channel from one Raft cluster to another.
+"""Runs one side of one channel move: takes its events in turn, and carries out the actions of `protocol.TABLE`."""
 
-Each of these clusters, called a cluster group, serves its own share of the channels.
-"""
-
-import json
-from dataclasses import dataclass
+import logging
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final
 
+from server.broker.requests.partition import Diversion
 from server.broker.requests.transfer import ChannelTransfer
-from server.cluster.subjects import move_subject
+from server.broker.shell import Cancellable
+from server.cluster.subjects import moves_subject
 from server.errors import RequestError
+from server.extensions.moves import moves_pb2 as pb
+from server.extensions.moves.protocol import TABLE, VERSION, Event, MoveId, Stage, record_of, stage_of
 from server.extensions.port import BrokerPort
-from store.entries.operations import FEATURE_LEVEL
-from store.machine.state import Refusal, Result, State
+from store.entries.operations import Operation
+from store.machine.state import Channel, Refusal, Result, State
 
-REQUEST_TIMEOUT_S: Final = 2.0
-"""Timeout in seconds for a request to the other cluster's leader in a channel move. It allows for a Raft commit."""
+logger = logging.getLogger(__name__)
 
 RETRY_S: Final = 0.25
-"""Delay in seconds before a request to the other Raft cluster in a channel move is retried."""
+"""Interval of a move's timer, in seconds."""
 
 RESTART_S: Final = 5.0
-"""Delay in seconds before a task of a channel move is restarted after an unexpected exception."""
+"""Delay in seconds before a move continues after an unexpected exception."""
 
-PROPAGATION_S: Final = 0.25
-"""Seconds allowed for a NATS message or subscription to reach the leaders of both clusters in a channel move."""
-
-FORWARDING_MAX_S: Final = 10.0
-"""Maximum extra time in seconds for which a cluster forwards client messages after a channel has moved away from it.
-
-Forwarding is extended while the messages that clients send directly to the channel's new cluster arrive late.
-"""
-
-Fields = dict[str, Any]
-
-
-class NoResponseError(Exception):
-    """The other Raft cluster in a channel move did not reply in time, or its leader changed during the transfer."""
-
-
-class ChannelNotOfferedError(RequestError):
-    """The cluster that owns the channel is not moving it here: the move was cancelled or the channel was deleted."""
+WAITING_MAX: Final = 32
+"""Maximum number of messages that wait while an action runs. Further ones are dropped, and their sender retries."""
 
 
 @dataclass(slots=True)
 class Side:
-    """The base class of the donor and the recipient."""
+    """The base class of the donor and the recipient. Nothing in it needs to survive a leader change."""
 
     port: BrokerPort
     transfer: ChannelTransfer
-
-    @property
-    def group(self) -> str:
-        return self.port.options.cluster_group
+    move: MoveId
+    trouble: str = ""
+    """The error that delays the move on this side."""
+    _events: deque[tuple[Event, pb.Envelope, Callable[[], None] | None]] = field(default_factory=deque)
+    _wake: Callable[[None], None] | None = None
+    _timer: Cancellable | None = None
 
     @property
     def state(self) -> State:
         return self.port.store.state
 
-    def now(self) -> float:
-        """Return the monotonic time in seconds."""
-        return self.port.shell.monotonic_ns() / 1e9
+    @property
+    def channel(self) -> Channel:
+        return self.state.channels[self.move.channel]
 
-    def subject(self, group: str, verb: str) -> str:
-        """Return the NATS subject on which the Raft cluster `group` receives channel move requests of type `verb`."""
-        return move_subject(self.port.options.cluster_id, group, verb)
+    @property
+    def stage(self) -> Stage:
+        group = self.port.options.cluster_group
+        return stage_of(self.move, group, record_of(self.state, self.move.channel, group))
 
-    async def request(self, group: str, verb: str, **fields: object) -> bytes:
-        """Send a channel move request to the leader of the Raft cluster named `group`, and return its reply.
+    @property
+    def peer(self) -> str:
+        """The name of the other cluster group."""
+        return self.move.recipient if self.port.options.cluster_group == self.move.donor else self.move.donor
 
-        Raises NoResponseError on a timeout, and RequestError if the request is refused.
-        """
-        fields["level"] = FEATURE_LEVEL
-        answer = await self.port.request(self.subject(group, verb), json.dumps(fields).encode(), REQUEST_TIMEOUT_S)
-        if answer is None:
-            raise NoResponseError(f'group "{group}" does not answer')
-        if answer.startswith(b'{"error"'):
-            refusal = json.loads(answer)
-            kind = ChannelNotOfferedError if refusal.get("is_gone") else RequestError
-            raise kind(refusal["error"], field="channel", value=fields.get("channel"))
-        return answer
+    def is_over(self) -> bool:
+        """Return whether nothing is left to do until another message arrives. If so, stop diverting requests."""
+        raise NotImplementedError
 
+    def diverts_to(self, diversion: Diversion | None) -> bool:
+        """Return whether `diversion` receives the channel's requests. The channel's next move replaces it."""
+        return diversion is not None and self.transfer.diversions.get(self.move.channel) is diversion
 
-def raise_if_refused(result: Result) -> None:
-    if isinstance(result, Refusal):
-        raise RequestError(result.text, field="channel", value="")
+    def start(self, on_over: Callable[[], object]) -> None:
+        name = f'Moving channel "{self.move.channel}" from group "{self.move.donor}" to "{self.move.recipient}"'
+        self.port.shell.start(partial(self._run, on_over), name, retry_s=RESTART_S)
+
+    def post(self, event: Event, message: pb.Envelope | None = None, then: Callable[[], None] | None = None) -> None:
+        """Queue an event. `then` is called once it has been handled."""
+        if event >= Event.START or len(self._events) < WAITING_MAX:
+            self._events.append((event, message or pb.Envelope(), then))
+        if self._wake is not None:
+            self._wake(None)
+
+    async def _run(self, on_over: Callable[[], object]) -> None:
+        while self._events or not self.is_over():
+            if not self._events:
+                if self._timer is None:
+                    self.set_timer(RETRY_S)
+                await self.port.shell.wait(partial(setattr, self, "_wake"))
+                continue
+            event, message, then = self._events.popleft()
+            try:
+                if (action := TABLE.get((self.stage, event))) is not None:
+                    await getattr(self, action.value)(message)
+            except RequestError as error:
+                if self.trouble != error.wire_text:
+                    self.trouble = error.wire_text
+                    text = 'Cannot move channel "%s" from group "%s" yet: %s'
+                    logger.warning(text, self.move.channel, self.move.donor, self.trouble)
+            if then is not None:
+                then()
+        if self._timer is not None:
+            self._timer.cancel()
+        on_over()
+
+    def set_timer(self, delay_s: float) -> None:
+        def fire() -> None:
+            self._timer = None
+            self.post(Event.TIMER)
+
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self.port.shell.call_later(delay_s, fire)
+
+    def send(self, event: Event, **fields: Any) -> None:
+        message = pb.Envelope(version=VERSION, move=self.move.message(), event=event, **fields)
+        self.port.send(moves_subject(self.port.options.cluster_id, self.peer), message.SerializeToString())
+
+    def error(self, text: str) -> RequestError:
+        return RequestError(text, field="channel", value=self.move.channel)
+
+    def check(self, result: Result) -> None:
+        if isinstance(result, Refusal):
+            raise self.error(result.text)
+
+    async def commit(self, operation: Operation) -> None:
+        self.check(await self.port.commit(operation))

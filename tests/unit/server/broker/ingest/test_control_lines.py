@@ -94,7 +94,7 @@ def history(leader: Leader, chance: random.Random) -> Iterator[object]:
                 parts.partition.divert(name, None)
             case "move" if parts.partition is not None:
                 parts.partition.open_one(name, leader.nats.subscribe)
-                parts.partition.divert(name, SimpleNamespace(take=taken.append))
+                parts.partition.divert(name, SimpleNamespace(take=lambda request: taken.append(request) or True))
         if leader.log.proposed and chance.random() < 0.5:
             leader.log.apply_next()
         inboxes |= {one.ack_inbox: state.channels_by_id[one.channel_id].name for one in state.subscriptions.values()}

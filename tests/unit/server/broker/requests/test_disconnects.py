@@ -3,11 +3,9 @@
 import pytest
 
 from server.broker.delivery.engine import Engine
-from server.broker.requests.transfer import ChannelTransfer
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from store.entries.operations import AdoptChannel, CloseClient, ConnectClient, Subscribe
-from store.machine import channel_moves
+from store.entries.operations import CloseClient, ConnectClient, Subscribe
 from tests.support.leader_harness import Client, leading
 
 INBOXES = [f"in{number}" for number in range(6)]
@@ -62,23 +60,6 @@ def test_next_owner_of_the_id_comes_behind_the_close(busy):
     new.subscribe("foo", "new")
     new.publish("foo")
     assert leader.seqs("new") == [1]
-
-
-def test_client_is_closed_once_if_a_channel_arrives_during_its_close(busy):
-    """The subscriptions that arrive with the channel end with the close that is already in progress."""
-    leader, me, _ = busy
-    parts, state, results = leader.leadership.components, leader.store.state, []
-    transfer = ChannelTransfer(
-        state, leader.core, parts.batches, parts.channels, None, parts.engine, parts.subscriptions, parts.clients,
-        parts.prober, None, None,
-    )  # fmt: skip
-    parts.channels.receive("bar", 1, "eu", lambda _result: None)
-    leader.loop.run()
-    leader.feed(me.close_bytes(), runs=False)
-    transfer.adopt("bar", *channel_moves.encode(state, leader.channel("foo")), {"me": me.conn_id}, results.append)
-    leader.loop.run()
-    assert (results, closed(leader), state.subscriptions) == ([None], "", {})
-    assert operations(leader, AdoptChannel, CloseClient) == [AdoptChannel, CloseClient]
 
 
 def test_silent_owner_is_replaced_behind_its_close(busy):

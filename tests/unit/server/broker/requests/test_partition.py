@@ -1,12 +1,13 @@
 """A server with partitioning, whose network and log are controlled by the test."""
 
+from types import SimpleNamespace
+
 import pytest
 
-from server.broker.requests.partition import PUBLISH, ChannelRequest
+from server.broker.requests.partition import PUBLISH, SUBSCRIBE
 from server.cluster.partitioning.missed_connects import MissedConnects
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
-from server.extensions.moves.transit import IncomingTransit
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from tests.support.leader_harness import CLUSTER_ID, Client, Leader, assert_ended, leading
@@ -261,25 +262,16 @@ def test_end(leader, is_orderly):
     assert_ended(leader)
 
 
-def test_requests_for_a_channel_that_has_moved_here_may_come_early(leader):
-    """O476, O473: the client is not known yet, so they wait for it, and are not taken for what came twice."""
-    roles = leader.leadership.components
-
-    def serve(asked: ChannelRequest) -> None:
-        if asked.kind == PUBLISH:
-            roles.partition.publish("foo", asked)
-        else:
-            roles.partition.request(roles.subscriptions.subscribe, asked)
-
-    transit = IncomingTransit(serve, leader.loop.time)
-    roles.partition.divert("foo", transit)
-    transit.open()
-    client = Client(leader, "new")
-    leader.feed(client.publish_bytes("foo") + client.subscribe_bytes("foo", "in"))
-    assert leader.take() == []
+def test_requests_that_wait_for_a_connect_reach_a_new_diversion(leader):
+    """O476, O473: otherwise the client's later requests would be forwarded ahead of them."""
+    partition, taken, client = leader.leadership.components.partition, [], Client(leader, "new")
+    leader.feed(client.publish_bytes("foo") + client.publish_bytes("bar.a") + client.subscribe_bytes("foo", "in"))
+    partition.divert("foo", SimpleNamespace(take=lambda request: taken.append(request.kind) or True))
+    partition.early.retry_channel("foo")
+    assert taken == [PUBLISH, SUBSCRIBE]
     client.connect()
     assert [ack.error for ack in leader.pub_acks()] == [""]
-    assert leader.seqs("in") == [1]
+    assert len(taken) == 2
 
 
 @pytest.mark.parametrize("subscribes", [True, False])

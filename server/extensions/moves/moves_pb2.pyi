@@ -1,0 +1,82 @@
+# mypy: disable-error-code="type-arg"
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class Move(_message.Message):
+    __slots__ = ("channel", "epoch", "donor", "recipient", "attempt")
+    CHANNEL_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    DONOR_FIELD_NUMBER: _ClassVar[int]
+    RECIPIENT_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    channel: str
+    epoch: int
+    donor: str
+    recipient: str
+    attempt: int
+    def __init__(self, channel: _Optional[str] = ..., epoch: _Optional[int] = ..., donor: _Optional[str] = ..., recipient: _Optional[str] = ..., attempt: _Optional[int] = ...) -> None: ...
+
+class Envelope(_message.Message):
+    __slots__ = ("version", "move", "event", "sequence", "settings", "error", "part", "is_settled", "is_done")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    MOVE_FIELD_NUMBER: _ClassVar[int]
+    EVENT_FIELD_NUMBER: _ClassVar[int]
+    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    PART_FIELD_NUMBER: _ClassVar[int]
+    IS_SETTLED_FIELD_NUMBER: _ClassVar[int]
+    IS_DONE_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    move: Move
+    event: int
+    sequence: int
+    settings: _containers.RepeatedScalarFieldContainer[str]
+    error: str
+    part: Part
+    is_settled: bool
+    is_done: bool
+    def __init__(self, version: _Optional[int] = ..., move: _Optional[_Union[Move, _Mapping]] = ..., event: _Optional[int] = ..., sequence: _Optional[int] = ..., settings: _Optional[_Iterable[str]] = ..., error: _Optional[str] = ..., part: _Optional[_Union[Part, _Mapping]] = ..., is_settled: _Optional[bool] = ..., is_done: _Optional[bool] = ...) -> None: ...
+
+class Part(_message.Message):
+    __slots__ = ("checksum", "size", "offset", "data")
+    CHECKSUM_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    checksum: int
+    size: int
+    offset: int
+    data: bytes
+    def __init__(self, checksum: _Optional[int] = ..., size: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
+
+class Content(_message.Message):
+    __slots__ = ("wanted", "first", "start", "messages", "is_caught_up", "is_released", "level", "subscription_ids", "subscriptions", "clients", "session")
+    WANTED_FIELD_NUMBER: _ClassVar[int]
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    IS_CAUGHT_UP_FIELD_NUMBER: _ClassVar[int]
+    IS_RELEASED_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    SUBSCRIPTION_IDS_FIELD_NUMBER: _ClassVar[int]
+    SUBSCRIPTIONS_FIELD_NUMBER: _ClassVar[int]
+    CLIENTS_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    wanted: int
+    first: int
+    start: int
+    messages: _containers.RepeatedScalarFieldContainer[bytes]
+    is_caught_up: bool
+    is_released: bool
+    level: int
+    subscription_ids: int
+    subscriptions: bytes
+    clients: bytes
+    session: int
+    def __init__(self, wanted: _Optional[int] = ..., first: _Optional[int] = ..., start: _Optional[int] = ..., messages: _Optional[_Iterable[bytes]] = ..., is_caught_up: _Optional[bool] = ..., is_released: _Optional[bool] = ..., level: _Optional[int] = ..., subscription_ids: _Optional[int] = ..., subscriptions: _Optional[bytes] = ..., clients: _Optional[bytes] = ..., session: _Optional[int] = ...) -> None: ...

@@ -1,0 +1,158 @@
+"""The states and transitions of a channel move, for the donor and the recipient. Pure.
+
+A side's stage is a function of its replicated state, so a new leader continues where the last one stopped. `TABLE`
+gives the action for each event in each stage. An event that is not listed is ignored. Any message may be lost, repeated
+or late: it names its move, and a move that is over never returns to an earlier stage.
+"""
+
+from enum import Enum, IntEnum, auto
+from typing import Final, NamedTuple
+
+from server.extensions.moves import moves_pb2 as pb
+from store.machine.channel_moves import MOVE_KEY
+from store.machine.state import State
+
+VERSION: Final = 1
+"""The version of the protocol. Releases before 0.4.0 use another protocol, on other subjects."""
+
+
+class MoveId(NamedTuple):
+    """One attempt to move a channel. `Move` in moves.proto describes the fields."""
+
+    channel: str
+    epoch: int
+    donor: str
+    recipient: str
+    attempt: int
+
+    @classmethod
+    def of(cls, move: pb.Move) -> "MoveId":
+        return cls(move.channel, move.epoch, move.donor, move.recipient, move.attempt)
+
+    def message(self) -> pb.Move:
+        return pb.Move(**self._asdict())
+
+
+class Stage(Enum):
+    """The state of one side of a move."""
+
+    NO_OFFER = auto()
+    """The donor has not begun the move, or has cancelled or finished it."""
+    OFFERED = auto()
+    """The donor serves the channel, and lets the recipient copy it."""
+    RELEASED = auto()
+    """The move is committed. The donor keeps its copy unchanged until the recipient has adopted the channel."""
+    NO_COPY = auto()
+    OCCUPIED = auto()
+    """The recipient stores a channel of that name that does not belong to this move."""
+    COPYING = auto()
+    ADOPTED = auto()
+    """The recipient has adopted the channel, or knows of a later owner."""
+
+
+class Event(IntEnum):
+    """A message from the other side, or one of the last three, which are local. The numbers are sent."""
+
+    OFFER = 1
+    MESSAGES = 2
+    HANDOVER = 3
+    GONE = 4
+    FETCH = 5
+    RELEASE = 6
+    PROGRESS = 7
+    REFUSED = 8
+    ADOPTED = 9
+    START = 100
+    CANCEL = 101
+    TIMER = 102
+
+
+class Action(Enum):
+    """What a side does. Each value names a method of `Donor` or `Recipient`. Those with `log_` write to the log."""
+
+    LOG_OFFER = "log_offer"
+    LOG_WITHDRAWAL = "log_withdrawal"
+    LOG_RELEASE = "log_release"
+    LOG_DELETION = "log_deletion"
+    SEND_OFFER = "send_offer"
+    SEND_MESSAGES = "send_messages"
+    SEND_REST = "send_rest"
+    SEND_GONE = "send_gone"
+    NOTE_PROGRESS = "note_progress"
+    LOG_COPY = "log_copy"
+    LOG_MESSAGES = "log_messages"
+    LOG_ADOPTION = "log_adoption"
+    LOG_DISCARD = "log_discard"
+    SEND_REQUEST = "send_request"
+    SEND_PROGRESS = "send_progress"
+    SEND_OCCUPIED = "send_occupied"
+    SEND_ADOPTED = "send_adopted"
+    CUT_CLIENTS = "cut_clients"
+
+
+TABLE: Final[dict[tuple[Stage, Event], Action]] = {
+    # The donor
+    (Stage.NO_OFFER, Event.START): Action.LOG_OFFER,  # to OFFERED
+    (Stage.NO_OFFER, Event.FETCH): Action.SEND_GONE,
+    (Stage.NO_OFFER, Event.RELEASE): Action.SEND_GONE,
+    (Stage.NO_OFFER, Event.ADOPTED): Action.NOTE_PROGRESS,
+    (Stage.OFFERED, Event.TIMER): Action.SEND_OFFER,
+    (Stage.OFFERED, Event.PROGRESS): Action.NOTE_PROGRESS,
+    (Stage.OFFERED, Event.FETCH): Action.SEND_MESSAGES,
+    (Stage.OFFERED, Event.RELEASE): Action.LOG_RELEASE,  # to RELEASED: the commit point
+    (Stage.OFFERED, Event.CANCEL): Action.LOG_WITHDRAWAL,  # to NO_OFFER
+    (Stage.OFFERED, Event.REFUSED): Action.LOG_WITHDRAWAL,
+    (Stage.OFFERED, Event.ADOPTED): Action.LOG_WITHDRAWAL,  # this donor was restored from a backup
+    (Stage.RELEASED, Event.TIMER): Action.SEND_OFFER,
+    (Stage.RELEASED, Event.PROGRESS): Action.NOTE_PROGRESS,
+    (Stage.RELEASED, Event.REFUSED): Action.NOTE_PROGRESS,
+    (Stage.RELEASED, Event.FETCH): Action.SEND_MESSAGES,
+    (Stage.RELEASED, Event.RELEASE): Action.SEND_REST,  # MESSAGES, or HANDOVER if the copy has them all
+    (Stage.RELEASED, Event.ADOPTED): Action.LOG_DELETION,  # to NO_OFFER
+    # The recipient
+    (Stage.NO_COPY, Event.OFFER): Action.LOG_COPY,  # to COPYING, or it sends REFUSED
+    (Stage.OCCUPIED, Event.OFFER): Action.SEND_OCCUPIED,  # REFUSED, or PROGRESS if that channel is about to go
+    (Stage.COPYING, Event.OFFER): Action.SEND_PROGRESS,
+    (Stage.COPYING, Event.TIMER): Action.SEND_REQUEST,  # FETCH, or RELEASE once the copy has caught up
+    (Stage.COPYING, Event.MESSAGES): Action.LOG_MESSAGES,
+    (Stage.COPYING, Event.HANDOVER): Action.LOG_ADOPTION,  # to ADOPTED
+    (Stage.COPYING, Event.GONE): Action.LOG_DISCARD,  # to NO_COPY
+    (Stage.ADOPTED, Event.OFFER): Action.SEND_ADOPTED,
+    (Stage.ADOPTED, Event.TIMER): Action.CUT_CLIENTS,
+}
+
+
+class Record(NamedTuple):
+    """What a cluster group's replicated state says about a channel."""
+
+    home: str
+    """The owner after the last move, or empty if none is known."""
+    epoch: int
+    is_stored: bool
+    move: MoveId | None
+    """The unfinished move to which the stored copy belongs."""
+
+
+def stage_of(move: MoveId, group: str, record: Record) -> Stage:
+    """Return the stage of `move` in the cluster group `group`."""
+    if group == move.donor:
+        if record.move != move:
+            return Stage.NO_OFFER
+        return Stage.RELEASED if record.home == move.recipient else Stage.OFFERED
+    if record.move == move:
+        return Stage.COPYING
+    if record.epoch > move.epoch or (record.home and record.epoch == move.epoch):
+        return Stage.ADOPTED
+    return Stage.OCCUPIED if record.is_stored else Stage.NO_COPY
+
+
+def record_of(state: State, name: str, group: str) -> Record:
+    """Read the record of the channel `name` from the state of the cluster group `group`."""
+    channel, home, move = state.channels.get(name), state.homes.get(name, ""), None
+    if channel is not None and name not in state.stale:
+        donor, recipient = state.arriving.get(name, group), state.offered.get(name, home or group)
+        if name in state.arriving or recipient != group:
+            stored = channel.extension_state.get(MOVE_KEY)
+            unnamed = MoveId(name, 1, donor, group if name in state.arriving else recipient, 0)
+            move = MoveId.of(pb.Move.FromString(stored)) if stored else unnamed
+    return Record(home, state.epoch_of(name), channel is not None, move)

@@ -1,0 +1,208 @@
+"""Two leaders move a channel over a network that the test controls (O476)."""
+
+import json
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+import pytest
+
+from server.broker.ingest.live_channel import LiveChannel
+from server.config.channel_limits import ChannelLimits
+from server.config.cluster import ClusterOptions
+from server.config.model import StoreLimits
+from server.extensions.moves import moves_pb2 as pb
+from server.extensions.moves.commands import handlers
+from server.extensions.moves.protocol import Event
+from server.extensions.moves.service import Moves
+from server.extensions.moves.side import RETRY_S
+from server.protocol.data_requests import MoveChannel
+from store.entries.operations import DeleteChannel, OfferChannel, ReleaseChannel
+from store.machine import channels
+from store.machine.channel_moves import FENCE_KEY
+from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, assert_ended, leading
+
+EARLIER = f"_STAN.raft.{CLUSTER_ID}.move"
+
+
+@dataclass
+class Groups:
+    """The leaders of the donor `us` and the recipient `eu`."""
+
+    us: Leader
+    eu: Leader
+
+    def command(self, to: str = "eu") -> object:
+        (moves,) = (one for one in self.us.leadership.components.extensions if isinstance(one, Moves))
+        replies: list[object] = []
+        request = MoveChannel(channel="foo", to=to)
+        self.us.loop.call_soon(handlers(moves)[MoveChannel], request, replies.append)
+        self.us.loop.run()
+        return replies[0]
+
+    def run(self, rounds: int = 4, passes: Callable[[Event], bool] = lambda _event: True) -> list[tuple[str, bytes]]:
+        """Pass the protocol's messages on, with one timer interval per round. Return those that were kept back."""
+        kept = []
+        for _ in range(rounds):
+            while frames := self._take(self.us, "eu") + self._take(self.eu, "us"):
+                for frame in frames:
+                    assert len(frame.payload) <= self.us.core.max_payload
+                    if passes(Event(pb.Envelope.FromString(frame.payload).event)):
+                        self.deliver(frame.subject, frame.payload)
+                    else:
+                        kept.append((frame.subject, frame.payload))
+            self.us.loop.move(RETRY_S)
+            self.eu.loop.move(RETRY_S)
+        return kept
+
+    def deliver(self, subject: str, payload: bytes) -> None:
+        leader = self.eu if subject.endswith("eu") else self.us
+        leader.feed(leader.message(subject, payload, ""))
+
+    def _take(self, leader: Leader, to: str) -> list[Frame]:
+        return leader.take(f"_STAN.raft.{CLUSTER_ID}.moves.{to}")
+
+    def stored(self) -> tuple[bool, bool]:
+        return "foo" in self.us.store.state.channels, "foo" in self.eu.store.state.channels
+
+
+@pytest.fixture
+def groups() -> Iterator[Groups]:
+    """Yield two cluster groups. The channel `foo` is in `us`, with three messages from the client `me`."""
+    options = {"partitioning": True, "store": "FILE", "dir": "unused"}
+    with (
+        leading(
+            limits=StoreLimits(channels={"foo": ChannelLimits()}), cluster=ClusterOptions(group="us"), **options
+        ) as us,
+        leading(
+            limits=StoreLimits(channels={"bar": ChannelLimits()}), cluster=ClusterOptions(group="eu"), **options
+        ) as eu,
+    ):
+        us.client().publish("foo", 3)
+        yield Groups(us, eu)
+        for leader in (us, eu):
+            assert leader.fatal == []
+            leader.lose()
+            leader.loop.run()
+            assert_ended(leader)
+
+
+def fail_over(leader: Leader) -> None:
+    leader.crash()
+    leader.restart()
+
+
+def earlier_request(leader: Leader, subject: str, **fields: object) -> dict[str, object]:
+    """Send a request as a release before 0.4.0 does, and return the reply."""
+    leader.feed(leader.message(f"{EARLIER}.{subject}", json.dumps(fields).encode(), "r.earlier"))
+    (answer,) = leader.take("r.earlier")
+    return json.loads(answer.payload)
+
+
+def test_data_larger_than_max_payload_is_sent_in_parts(groups: Groups) -> None:
+    """A message and the list of clients each need several parts, and every message arrives twice."""
+    Client(groups.us, "me").publish("foo", data=bytes(900))
+    for number in range(30):
+        groups.us.client(f"client{number}")
+    groups.us.core.set_max_payload(1000)
+    groups.command()
+    for _ in range(30):
+        for late in groups.run(1, lambda _event: False) * 2:
+            groups.deliver(*late)
+    assert groups.stored() == (False, True)
+    assert (groups.eu.channel("foo").last_seq, len(groups.eu.store.state.clients)) == (4, 31)
+
+
+@pytest.mark.parametrize("kept", [Event.RELEASE, Event.OFFER, Event.MESSAGES])
+def test_messages_of_a_cancelled_attempt_do_not_affect_the_next(groups: Groups, kept: Event) -> None:
+    groups.command()
+    late = groups.run(2, lambda event: event is not kept)
+    groups.command("us")
+    groups.run(8)
+    assert groups.stored() == (True, False)
+    groups.command()
+    for message in late:
+        groups.deliver(*message)
+    assert (groups.us.store.state.homes, groups.eu.store.state.homes) == ({}, {})
+    groups.run(8)
+    assert groups.stored() == (False, True)
+
+
+def test_the_fence_outlives_the_leader_and_ends_with_its_last_client(groups: Groups) -> None:
+    """O770: a publish that the donor may have stored is not stored again, and the donor stops listening."""
+    groups.command()
+    groups.run()
+    fail_over(groups.eu)
+    client = Client(groups.eu, "me")
+    client.publish("foo")
+    groups.eu.client("new").publish("foo")
+    assert groups.eu.channel("foo").last_seq == 4
+    groups.eu.feed(groups.eu.message(groups.eu.take("hb.me")[-1].reply, b"", ""))
+    client.publish("foo")
+    groups.run(48)
+    assert groups.eu.channel("foo").last_seq == 5
+    assert FENCE_KEY not in groups.eu.channel("foo").extension_state
+    assert f"_STAN.pub.{CLUSTER_ID}.foo" not in groups.us.nats.subjects.values()
+
+
+def test_the_feature_level_is_checked_at_the_offer_and_the_adoption(groups: Groups) -> None:
+    """O702: otherwise the recipient could write an entry that some of its nodes cannot apply."""
+    batches = groups.eu.leadership.components.batches
+    batches.claim_level = refuse = lambda level: "waiting" if level > 3 else ""
+    groups.command()
+    groups.run(1)
+    assert (groups.stored(), groups.us.store.state.offered) == ((True, False), {})
+    groups.us.loop.move(2)
+    batches.claim_level = lambda _level: ""
+    groups.command()
+    groups.run(1, lambda event: event is not Event.HANDOVER)
+    batches.claim_level = refuse
+    groups.run(8)
+    assert groups.eu.store.state.arriving
+    batches.claim_level = lambda _level: ""
+    groups.run(8)
+    assert groups.stored() == (False, True)
+
+
+def test_moves_to_and_from_an_earlier_release_are_refused(groups: Groups) -> None:
+    """O771: that release answers an unknown request with an error, which is how it is recognized."""
+    error = 'group "eu" moves channels with the protocol of 0.4.0: upgrade group "old"'
+    assert earlier_request(groups.eu, "eu.offer", channel="baz", origin="old", first=1)["error"] == error
+    groups.command("old")
+    while not (requests := groups.us.take(f"{EARLIER}.old.version")):
+        groups.us.loop.move(RETRY_S / 2)
+    groups.us.answer_request(requests[0], b'{"error": "group \\"old\\" cannot \\"version\\""}')
+    (moves,) = (one for one in groups.us.leadership.components.extensions if isinstance(one, Moves))
+    assert "runs a release before 0.4.0" in moves.failures["foo", "old"]
+    assert groups.us.store.state.offered == {}
+
+
+@pytest.mark.parametrize("is_committed", [True, False])
+def test_a_move_that_an_earlier_release_began(groups: Groups, *, is_committed: bool) -> None:
+    """O771: it is finished if it was committed, and otherwise cancelled."""
+    us, eu = groups.us, groups.eu
+    us.leadership.components.batches.add(OfferChannel(us.channel("foo").channel_id, "eu"))
+    if is_committed:
+        us.leadership.components.batches.add(ReleaseChannel(us.channel("foo").channel_id, "eu"))
+    eu.leadership.components.channels.receive("foo", 1, "us", 0)
+    for leader in (us, eu):
+        leader.loop.run()
+        fail_over(leader)
+    assert earlier_request(us, "us.read", channel="foo", to="eu", first=1)["is_gone"] is not is_committed
+    groups.run(8)
+    assert groups.stored() == (not is_committed, is_committed)
+    assert (us.store.state.offered, eu.store.state.arriving) == ({}, {})
+    assert (eu if is_committed else us).channel("foo").last_seq == 3
+
+
+def test_a_channel_goes_while_the_next_leader_takes_up_subscriptions(groups: Groups) -> None:
+    """There may be 100,000, and the other group reports meanwhile that it has the channel."""
+    leader = groups.us
+    for inbox in ("one", "two"):
+        leader.client(inbox).subscribe("foo", inbox)
+    leader.crash()
+    roles, number = leader.build().components, leader.channel("foo").channel_id
+    list(roles.channels.recover())
+    steps = roles.engine.recover(lambda name: LiveChannel(name, number, 0))
+    next(steps)
+    channels.delete(leader.store.state, DeleteChannel(number))
+    assert list(steps) == []
