@@ -33,7 +33,7 @@ from store.lmdb.backend import LmdbBackend, Space
 from store.lmdb.compaction import STEP_BYTES
 from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.snapshot import CLOSER_THREAD_NAME
-from store.machine import cluster
+from store.machine import cluster, owners
 from store.machine.apply import apply_entry
 from store.machine.reading import ChannelReader
 from store.machine.state import Channel, Result, State
@@ -211,6 +211,10 @@ class Store:
     def message_max_bytes(self) -> int:
         """The size of the largest encoded message that can be stored. Larger messages must not be proposed."""
         return self._backend.message_max_bytes
+
+    def owners_refusal(self, name: str) -> str:
+        """Return why the store cannot record an owner of the channel `name`, or "" if it can."""
+        return owners.size_refusal(self.state, name, self._backend.cluster_record_max_bytes)
 
     @property
     def write_error(self) -> str:

@@ -13,7 +13,7 @@ from server.errors import NatsUnavailableError, ServerError
 from server.nats.link import Link
 from server.protocol import responses
 from server.protocol.data_api import Request, Result, UnknownRequestError, subject
-from server.protocol.data_requests import ReadLeader
+from server.protocol.data_requests import CopyRequest, ReadLeader
 
 POLL_TIMEOUT_S: Final = 1.0
 """Timeout in seconds of a request that the caller repeats in a polling loop."""
@@ -38,7 +38,7 @@ class DataLink:
         effect = Effect.IDEMPOTENT if request.is_idempotent else Effect.ONCE
         if request.verb.startswith("read."):
             effect = Effect.READ
-        channel = getattr(request, "channel", None)
+        channel = None if isinstance(request, CopyRequest) else getattr(request, "channel", None)
         if channel not in self._retries:
             self._retries[channel] = Retries(
                 lambda: self._probe(channel),

@@ -12,6 +12,7 @@ import server.admin.group_commands
 import server.admin.jetstream_commands
 import server.admin.jetstream_move_commands
 import server.admin.message_commands
+import server.admin.owner_commands
 import server.admin.stream_key_command
 import server.admin.view_commands  # noqa: F401  these imports register the commands
 from server.admin.application import app

@@ -63,7 +63,7 @@ class NodeStatus:
 
     url: str
     health: str
-    """`ready`, `degraded` (low on disk space), `no leader`, `not ready` or `unreachable`."""
+    """`ready`, `degraded` (low on disk space, or a channel has no owner), `no leader`, `not ready` or `unreachable`."""
     error: str = ""
     """The reason why `health` is not `ready`."""
     warning: str = ""
@@ -203,13 +203,16 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None]:
     commit = samples[BUILD].labels.get("commit") if BUILD in samples else None
     if health == "ready" and values.get(HAS_LEADER) == 0:
         health, error = "no leader", "no leader is known"
+    if unowned := serverz.get("unowned_channels"):
+        text = f"no cluster group owns {_channels(unowned)}: see `stan-admin channels assign`"
+        health, error = "degraded" if health == "ready" else health, "; ".join(filter(None, (error, text)))
     applied = values.get(APPLIED)
     warnings = (_peers_warning(peers), _level_warning(awaited, peers), _load_warning(serverz, values.get(LOAD, 0)))
     node = NodeStatus(
         url=monitor.url,
         health=health,
         error=error,
-        warning="; ".join(filter(None, warnings)),
+        warning="; ".join(filter(None, (*warnings, _stale_warning(serverz)))),
         cluster_id=serverz["cluster_id"],
         cluster_group=serverz.get("cluster_group", ""),
         node_id=serverz.get("node_id"),
@@ -240,6 +243,15 @@ def _level_warning(awaited: Sequence[Sample], peers: Sequence[Sample]) -> str:
     down = {peer.labels["peer"] for peer in peers if not peer.value}
     old = ", ".join(f'"{one.labels["peer"]}"' for one in awaited if one.labels["peer"] not in down)
     return f"the next feature level is waiting for {old} to be upgraded: docs/operate/upgrade.md" if old else ""
+
+
+def _stale_warning(serverz: Entry) -> str:
+    stale = serverz.get("stale_channels")
+    return f"it keeps a stale copy of {_channels(stale)}: docs/operate/backup.md" if stale else ""
+
+
+def _channels(names: Sequence[str]) -> str:
+    return f"channel{'s' * (len(names) > 1)} " + ", ".join(f'"{name}"' for name in names)
 
 
 def _load_warning(serverz: Entry, load: float) -> str:

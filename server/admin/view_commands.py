@@ -44,7 +44,8 @@ clients_app = command_group("clients", "List and close clients.")
 def status(urls: Urls = DEFAULT_URLS, as_json: AsJson = False) -> None:
     """Show the role, health and totals of each node.
 
-    The exit status is 1 if any node is unreachable, not ready, without a leader or low on disk space.
+    The exit status is 1 if any node is unreachable, not ready, without a leader or low on disk space, or if a channel
+    has no owner.
     """
     from server.admin.nodes import nodes_text, read_nodes  # noqa: PLC0415
 

@@ -70,3 +70,8 @@ def marker_subject(cluster_id: str) -> str:
 def move_subject(cluster_id: str, group: str, verb: str) -> str:
     """Return the subject on which a release before 0.4.0 receives requests to move a channel."""
     return f"{PREFIX}.{cluster_id}.move.{group}.{verb}"
+
+
+def owners_subject(cluster_id: str, token: str) -> str:
+    """Return a subject on which the leaders of cluster groups report or query the owners of channels (O780)."""
+    return f"{PREFIX}.{cluster_id}.owners.{token}"

@@ -46,7 +46,7 @@ def replying(done: Respond[T], reply: Callable[[], T]) -> Done:
 
 
 class Extension:
-    """A feature outside the STAN protocol. A new leader calls `recover`, `listen` and `start`, in this order.
+    """A feature outside the STAN protocol. A new leader calls `prepare`, `recover`, `listen` and `start`, in order.
 
     The steps that a method returns are run in time slices. There is no method to stop an extension: its tasks and
     timers belong to the shell, which cancels them, and `Shell.at_end` covers anything else.
@@ -55,6 +55,9 @@ class Extension:
     def data_handlers(self) -> Handlers:
         """Return the handlers of the extension's own data API requests. This is called only if the API is enabled."""
         return {}
+
+    async def prepare(self) -> None:
+        """Wait for whatever the leader must learn from other servers before it acts on its state."""
 
     def recover(self) -> Iterator[None]:
         """Restore whatever must be in place before the first client request arrives."""

@@ -216,6 +216,10 @@ class Server:
         server_id = f"group {options.ft_group}" if options.ft_group else self._server_id
         if options.cluster is not None:
             server_id = CLUSTER_GROUP + options.cluster.group
+
+        def is_outdated() -> bool:
+            return bool(options.cluster_group) and data.store.state.is_restored
+
         exchange = Exchange(
             Ownership(options.limits.channels, options.cluster_group, lambda: data.store.state.homes),
             cluster_id=options.cluster_id,
@@ -223,7 +227,7 @@ class Server:
             loop=self._loop,
             on_fatal=self.shutdown.fail,
             clients=None if options.cluster is None else Subjects(options.cluster_id, options.discover_prefix),
-            may_send=lambda: options.cluster is None or router.is_confirmed_leader(),
+            may_send=lambda: options.cluster is None or (router.is_confirmed_leader() and not is_outdated()),
             **nats.dialling(),
         )
         nats.connections.append(exchange.connection)

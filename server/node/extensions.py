@@ -5,6 +5,7 @@ from collections.abc import Collection
 from server.extensions.jetstream.mirrors import JetStreamConnection, Mirrors
 from server.extensions.moves.service import Moves
 from server.extensions.outbox.service import Outboxes
+from server.extensions.owners.service import Owners
 from server.extensions.port import BrokerPort, Extension
 from server.runtime.loop_load import IDLE, LoadMeter
 
@@ -20,7 +21,7 @@ def build_extensions(
     if jetstream is not None:
         extensions.append(Mirrors(port, jetstream))
     if port.transfer is not None and port.options.cluster_group:
-        extensions += Moves(port, port.transfer), Outboxes(port)
+        extensions += Moves(port, port.transfer), Outboxes(port), Owners(port, port.transfer, heard_groups)
     if port.options.allow_data_requests:
         from server.extensions.data_api.service import DataApi  # noqa: PLC0415  its models would slow every start
 

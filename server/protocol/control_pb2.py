@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dserver/protocol/control.proto\x12\x11streaming.control\"\x92\x01\n\x07\x43ontrol\x12-\n\x04kind\x18\x01 \x01(\x0e\x32\x1f.streaming.control.Control.Kind\x12\x11\n\tserver_id\x18\x02 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\"7\n\x04Kind\x12\x0b\n\x07UNKNOWN\x10\x00\x12\x10\n\x0c\x46T_HEARTBEAT\x10\x03\x12\x10\n\x0cPARTITIONING\x10\x04\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dserver/protocol/control.proto\x12\x11streaming.control\"\xef\x01\n\x07\x43ontrol\x12-\n\x04kind\x18\x01 \x01(\x0e\x32\x1f.streaming.control.Control.Kind\x12\x11\n\tserver_id\x18\x02 \x01(\t\x12\x0c\n\x04\x64\x61ta\x18\x03 \x01(\x0c\x12-\n\x04part\x18\x64 \x01(\x0e\x32\x1f.streaming.control.Control.Part\"7\n\x04Kind\x12\x0b\n\x07UNKNOWN\x10\x00\x12\x10\n\x0c\x46T_HEARTBEAT\x10\x03\x12\x10\n\x0cPARTITIONING\x10\x04\",\n\x04Part\x12\t\n\x05WHOLE\x10\x00\x12\x0e\n\nCONFIGURED\x10\x01\x12\t\n\x05MOVED\x10\x02\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,7 +32,9 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'server.protocol.control_pb2
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_CONTROL']._serialized_start=53
-  _globals['_CONTROL']._serialized_end=199
-  _globals['_CONTROL_KIND']._serialized_start=144
-  _globals['_CONTROL_KIND']._serialized_end=199
+  _globals['_CONTROL']._serialized_end=292
+  _globals['_CONTROL_KIND']._serialized_start=191
+  _globals['_CONTROL_KIND']._serialized_end=246
+  _globals['_CONTROL_PART']._serialized_start=248
+  _globals['_CONTROL_PART']._serialized_end=292
 # @@protoc_insertion_point(module_scope)

@@ -63,6 +63,11 @@ def read_only(setting: str) -> str:
 OUTBOX_IS_READ_ONLY = "stan: publish refused, the channel is filled only by the server"
 
 
+def no_owner(name: str) -> str:
+    """Return the error for a channel that a restore has left without a cluster group (O783)."""
+    return f'stan: channel "{name}" has no owner: an operator must assign it to a cluster group'
+
+
 def case_conflict(name: str, existing: str) -> str:
     """Return the error for a channel name that differs from an existing one only in case (B63).
 

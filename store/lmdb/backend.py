@@ -44,7 +44,7 @@ class LmdbBackend:
     given, messages that limits remove are archived.
     """
 
-    message_max_bytes = (1 << 32) - 1  # LMDB's limit on the size of a value
+    message_max_bytes = cluster_record_max_bytes = (1 << 32) - 1  # LMDB's limit on the size of a value
     write_error = ""  # writes are never retried, because a failed disk write stops the process
 
     def __init__(

@@ -14,6 +14,31 @@ connected by moves alone, which carry all messages along.
 """
 
 
+ENTRY_OVERHEAD_BYTES: Final = 12
+"""Upper bound on the bytes that a stored map entry takes in addition to its strings."""
+
+AMPLE_BYTES: Final = 1 << 20
+"""The size limit from which the cluster-wide record is not measured. Only a MySQL BLOB column is smaller."""
+
+RESERVED_BYTES: Final = 8192
+"""Bytes of the cluster-wide record that are kept free for its other fields and for moves that are under way."""
+
+
+def size_refusal(state: State, name: str, max_bytes: int) -> str:
+    """Return why a cluster-wide record of `max_bytes` has no room for an owner of `name`, or "" if it has."""
+    if name in state.homes or max_bytes >= AMPLE_BYTES:
+        return ""
+    # A name is counted twice, because a later move adds its epoch without this check.
+    entries = (*state.homes.items(), *state.offered.items(), *state.arriving.items(), (name, ""))
+    size = sum(2 * (len(one.encode()) + ENTRY_OVERHEAD_BYTES) + len(home) for one, home in entries)
+    if size + RESERVED_BYTES <= max_bytes:
+        return ""
+    return (
+        f"the SQL column ServerInfo.proto holds {max_bytes} bytes, too few for the owners of {len(entries)} moved "
+        "channels: run `ALTER TABLE ServerInfo MODIFY proto LONGBLOB` for each node, and restart it"
+    )
+
+
 def assigned_epoch(highest: int) -> int:
     """Return the epoch for the assignment of a channel whose highest known epoch is `highest`."""
     return (highest // ASSIGNMENT_STEP + 1) * ASSIGNMENT_STEP

@@ -363,6 +363,10 @@ class State:
         """Return a channel's ownership epoch: 0 if it never moved, and 1 if only releases before 0.4.0 moved it."""
         return self.epochs.get(name, 1) if name in self.homes else 0
 
+    def unowned(self) -> list[str]:
+        """Return the names of the channels that a restore of this cluster group has left without an owner."""
+        return sorted(name for name, home in self.homes.items() if not home)
+
     def set_owner(self, name: str, home: str, epoch: int) -> None:
         """Record the cluster group that owns a channel. An `epoch` of 0, from an earlier release, keeps the epoch."""
         self.homes[name] = home

@@ -142,6 +142,11 @@ class Backend(BlockReader, Protocol):
         ...
 
     @property
+    def cluster_record_max_bytes(self) -> int:
+        """The size limit of the record with the cluster-wide fields of the state, in bytes."""
+        ...
+
+    @property
     def message_max_bytes(self) -> int:
         """The size of the largest encoded message that can be written, in bytes."""
         ...

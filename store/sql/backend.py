@@ -76,7 +76,7 @@ class SqlBackend:
         self._reader = TableReader(database)
         self._tables: Tables | None = None
         self._sizes: Sizes | None = None
-        self.message_max_bytes = 0
+        self.message_max_bytes = self.cluster_record_max_bytes = 0
         self._takes_unicode = False
         """Whether the database can store any Unicode character in a channel name. It is set by `load`."""
 
@@ -100,7 +100,9 @@ class SqlBackend:
             found = self._open_encryption(connection, found)
         with self._database.transaction(is_snapshot=True) as connection:
             driver = self._database.driver
-            self.message_max_bytes = opening.message_max_bytes(connection, driver) - ROW_OVERHEAD_BYTES  # for any node
+            row_max_bytes = opening.value_max_bytes(connection, driver, "messages", "data")
+            self.message_max_bytes = row_max_bytes - ROW_OVERHEAD_BYTES  # for any node
+            self.cluster_record_max_bytes = opening.value_max_bytes(connection, driver, "serverinfo", "proto")
             self._takes_unicode = opening.takes_unicode(connection, driver)
             state, self._tables = load_tables(
                 connection, self.place, found, is_caching=self._is_caching, takes_unicode=self._takes_unicode

@@ -181,16 +181,17 @@ def original_messages(connection: Connection) -> Iterator[bytes]:
             yield _bytes(data)
 
 
-def message_max_bytes(connection: Connection, driver: Driver) -> int:
-    """Return the size in bytes of the largest message that the database accepts.
+def value_max_bytes(connection: Connection, driver: Driver, table: str, column: str) -> int:
+    """Return the size in bytes of the largest value that a binary column accepts. `table` is in lower case.
 
-    In MySQL the message must fit both its column and, hex-encoded, one statement.
+    In MySQL the value must fit both its column and, hex-encoded, one statement.
     """
     if driver == "postgres":
         return BYTEA_MAX_BYTES
     ((column_bytes,),) = connection.rows(
         "SELECT CHARACTER_MAXIMUM_LENGTH FROM information_schema.COLUMNS"
-        " WHERE TABLE_SCHEMA=DATABASE() AND LOWER(TABLE_NAME)='messages' AND COLUMN_NAME='data'"
+        " WHERE TABLE_SCHEMA=DATABASE() AND LOWER(TABLE_NAME)=%s AND COLUMN_NAME=%s",
+        (table, column),
     )
     ((packet_bytes,),) = connection.rows("SELECT @@max_allowed_packet")
     return min(int(cast("int", column_bytes)), (int(cast("int", packet_bytes)) - STATEMENT_BYTES) // 2)

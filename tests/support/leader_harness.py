@@ -332,6 +332,7 @@ class Leader:
         self.wall_offset_ns = EPOCH_NS
         self.refusal = ""
         self.is_clustered = False
+        self.heard_groups: set[str] = set()
         self.is_confirmed = True
         self.confirm_count = 0
         """The number of times that this node's permission to send was checked."""
@@ -373,7 +374,7 @@ class Leader:
                 monotonic_ns=self.monotonic_ns,
                 on_fatal=self._fail,
                 on_unreadable=lambda _: self.unreadable.append(self.loop.now_ns),
-                extensions=build_extensions,
+                extensions=partial(build_extensions, heard_groups=self.heard_groups),
                 refusal=self.refusal,
                 is_clustered=self.is_clustered,
                 is_confirmed=self._confirm,

@@ -109,7 +109,11 @@ def _document(source: MonitoringSource, page: str, query: str = "") -> dict[str,
 
 def _of_both(page: str, *queries: str) -> Iterator[Document]:
     """Yield an endpoint's response for each query, from both the busy and the empty server."""
-    for source in (busy_source(), MonitoringSource(State())):
+    for source in (
+        busy_source(),
+        MonitoringSource(State()),
+        MonitoringSource(State(homes={"a": ""}, stale={"a": True})),
+    ):
         for query in queries or ("",):
             yield _document(source, page, query)
 
@@ -224,6 +228,8 @@ DOCUMENTS: Final = (
             "out_bytes": "size of those messages in bytes",
             "open_fds": "number of open file descriptors; absent if the operating system does not report it",
             "max_fds": "limit on open file descriptors; absent if the operating system does not report it",
+            "unowned_channels": "the channels that a restore of this cluster group has left without an owner",
+            "stale_channels": "the channels of which this cluster group keeps an outdated copy",
         },
     ),
     Described(

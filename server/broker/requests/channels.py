@@ -74,7 +74,9 @@ class Channels:
         self._next_id = self.state.next_channel_id
         for channel in tuple(self.state.channels.values()):
             self._remember(LiveChannel(channel.name, channel.channel_id, channel.last_seq))
-            if channel.name in self.state.arriving or self.state.homes.get(channel.name, self.group) != self.group:
+            is_elsewhere = self.state.homes.get(channel.name, self.group) != self.group
+            is_salvaged = not self.group and channel.name in self.state.stale  # a backup, restored in order to read it
+            if channel.name in self.state.arriving or (is_elsewhere and not is_salvaged):
                 self.frozen.add(channel.name)  # another cluster group serves this channel
             yield
 

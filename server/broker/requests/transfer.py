@@ -199,6 +199,14 @@ class ChannelTransfer:
         """Call `channel_moves.encode`, and include the redelivery counts once the channel is released."""
         return channel_moves.encode(self._state, channel, self._engine.offline_counts)
 
+    def disown(self, name: str) -> None:
+        """Freeze the channel, if it exists, and stop its deliveries, because it turned out to have another owner."""
+        if self.exists(name):
+            self._channels.close(name)
+        if name in self._state.channels:
+            for progress in self._engine.detach_channel(self._state.channels[name]):
+                self._batches.add(progress)
+
     def discard(self, channel: Channel, done: Done) -> None:
         """Delete a frozen channel with its subscriptions."""
         cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST

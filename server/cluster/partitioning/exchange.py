@@ -143,10 +143,15 @@ class Exchange:
         Raises PartitioningError if a name does not fit.
         """
         is_starting = not self._is_started or self._startup_failure is not None
-        announced, max_payload = self._channels.announced(), self.connection.max_payload
-        requests = tuple(lists.requests(self._server_id, announced, max_payload))
+        channels, max_payload = self._channels, self.connection.max_payload
+        part = lists.CONFIGURED if channels.is_group else lists.WHOLE
+        requests = tuple(lists.requests(self._server_id, channels.configured(), max_payload, part))
+        server_id = self._server_id
         if self._is_clustered and (is_starting or len(requests) > 1):
-            requests = tuple(lists.requests(self._server_id + STARTING, announced, max_payload))
+            server_id += STARTING
+            requests = tuple(lists.requests(server_id, channels.configured(), max_payload, part))
+        if moved := channels.moved_here():
+            requests += tuple(lists.requests(server_id, moved, max_payload, lists.MOVED))
         for request in requests:
             self._link.publish(self._subject, request, self._inbox)
 
@@ -192,17 +197,18 @@ class Exchange:
             if server_id.startswith(CLUSTER_GROUP) and len(self.groups) < GROUPS_MAX:
                 self.groups.add(server_id.removeprefix(CLUSTER_GROUP).removesuffix(STARTING)[:SHOWN_MAX])
             if is_request:
-                self._answer(server_id, lists.decode_channels(data), reply)
+                self._answer(server_id, lists.decode_channels(data), reply, lists.part_of(payload))
             elif data:
                 self._on_conflict(server_id, data.decode())
         except ValueError as error:
             if self._log_limit.admit("request", monotonic_ns()) is not None:
                 logger.error("Error processing partitioning request: %s", error)  # noqa: TRY400  bad input
 
-    def _answer(self, server_id: str, channels: list[str], reply: bytes) -> None:
-        if not self._may_speak():
+    def _answer(self, server_id: str, channels: list[str], reply: bytes, part: int) -> None:
+        have_epochs = self._channels.is_group and part != lists.WHOLE
+        if not self._may_speak() or (have_epochs and part == lists.MOVED):
             return
-        common = self._channels.common_with(channels, may_lag=server_id.endswith(STARTING))
+        common = self._channels.common_with(channels, may_lag=have_epochs or server_id.endswith(STARTING))
         if common is not None and self._log_limit.admit(server_id, monotonic_ns()) is not None:
             logger.warning(
                 "Server %s must exit: its channel %s belongs to this server", _shown(server_id), _shown(common)
@@ -214,6 +220,9 @@ class Exchange:
             raise ValueError(
                 f"ignoring a conflict reported for channel {_shown(channel)}, which this server does not have"
             )
+        if server_id.startswith(CLUSTER_GROUP) and self._channels.has_moved_here(channel):
+            # That group runs an earlier release and was restored. It exits when this one objects to its own list.
+            raise ValueError(f"server {_shown(server_id)} does not know that channel {_shown(channel)} has moved here")
         text = f"channel {_shown(channel)} causes conflict with channels on server {_shown(server_id)}"
         self._fail(PartitioningError(text))
 

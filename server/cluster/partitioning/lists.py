@@ -21,29 +21,38 @@ PREFIX: Final = "_STAN.part"
 The cluster ID follows it (O467).
 """
 
+WHOLE: Final = Control.WHOLE
+CONFIGURED: Final = Control.CONFIGURED
+MOVED: Final = Control.MOVED
+"""A cluster group sends its CONFIGURED entries and the channels that have MOVED to it separately.
+
+Cluster groups with ownership epochs settle moved channels among themselves, and check only the configured entries.
+All other servers, including the cluster groups of earlier releases, send the WHOLE list and check every part.
+"""
+
 _LENGTH_BYTES: Final = 2
 
 _FIELD_HEAD_BYTES: Final = 6
 """Maximum size of the protobuf tag and length that precede the channel list."""
 
 
-def requests(server_id: str, channels: Iterable[str], max_payload: int) -> Iterator[bytes]:
+def requests(server_id: str, channels: Iterable[str], max_payload: int, part: Control.Part = WHOLE) -> Iterator[bytes]:
     """Yield messages of at most `max_payload` bytes that together list all `channels`.
 
     Raises PartitioningError if a single name does not fit in a message (O468).
     """
-    capacity = max_payload - _FIELD_HEAD_BYTES - len(_encoded(server_id, b""))
+    capacity = max_payload - _FIELD_HEAD_BYTES - len(_encoded(server_id, b"", part))
     data = b""
     for channel in channels:
         name = channel.encode()
-        part = len(name).to_bytes(_LENGTH_BYTES, "little") + name
-        if len(part) > capacity:
+        item = len(name).to_bytes(_LENGTH_BYTES, "little") + name
+        if len(item) > capacity:
             raise PartitioningError("message payload too small to send channels list")
-        if len(data) + len(part) > capacity:
-            yield _encoded(server_id, data)
+        if len(data) + len(item) > capacity:
+            yield _encoded(server_id, data, part)
             data = b""
-        data += part
-    yield _encoded(server_id, data)
+        data += item
+    yield _encoded(server_id, data, part)
 
 
 def answer(server_id: str, common: str | None) -> bytes:
@@ -65,6 +74,11 @@ def decode(payload: bytes) -> tuple[str, bytes]:
     return message.server_id, message.data
 
 
+def part_of(payload: bytes) -> Control.Part:
+    """Return the part of a list that a valid request carries."""
+    return Control.FromString(payload).part
+
+
 def decode_channels(data: bytes) -> list[str]:
     """Return the channel names in a request's data. Raises ValueError if it is truncated or not valid UTF-8."""
     channels: list[str] = []
@@ -79,5 +93,5 @@ def decode_channels(data: bytes) -> list[str]:
     return channels
 
 
-def _encoded(server_id: str, data: bytes) -> bytes:
-    return Control(kind=Control.PARTITIONING, server_id=server_id, data=data).SerializeToString()
+def _encoded(server_id: str, data: bytes, part: Control.Part = WHOLE) -> bytes:
+    return Control(kind=Control.PARTITIONING, server_id=server_id, data=data, part=part).SerializeToString()

@@ -32,23 +32,25 @@ class Ownership:
         A pattern may also match channels that have moved away.
         """
         named = (one for one in self._widest.entries if self._homes().get(one, self._group) == self._group)
-        return (*named, *(one for one in self._moved_here() if self._widest.entry_of(one) is None))
+        return (*named, *(one for one in self.moved_here() if self._widest.entry_of(one) is None))
 
     def entry_of(self, channel: str) -> str | None:
         """Return the name or wildcard pattern in this server's channel list that covers `channel`, or None."""
-        return self._widest.entry_of(channel) or (channel if self._homes().get(channel) == self._group else None)
+        return self._widest.entry_of(channel) or (channel if self.has_moved_here(channel) else None)
 
     def has(self, channel: str) -> bool:
         home = self._homes().get(channel)
         return self._widest.entry_of(channel) is not None if home is None else home == self._group
 
-    def announced(self) -> list[str]:
-        """Return the list of this server's channels that is sent to other servers, so that they can detect overlaps.
+    @property
+    def is_group(self) -> bool:
+        return bool(self._group)
 
-        It includes the channels that have moved here, and an exclusion for each channel that has moved away.
-        """
-        moved = [WITHOUT + name for name, home in self._homes().items() if home != self._group]
-        return [*dict.fromkeys((*self._list.entries, *self._moved_here())), *moved]
+    def configured(self) -> list[str]:
+        """Return the entries that other servers check for overlaps, and an exclusion for each that has moved away."""
+        homes = self._homes()
+        moved = [WITHOUT + name for name, home in homes.items() if home != self._group]
+        return [*(one for one in self._list.entries if one not in homes), *moved]
 
     def common_with(self, announced: Iterable[str], *, may_lag: bool = False) -> str | None:
         """Check another server's channel list for a conflict: return an entry that overlaps this server's, or None.
@@ -61,8 +63,11 @@ class Ownership:
         not_theirs = {one.removeprefix(WITHOUT) for one in announced if one.startswith(WITHOUT)}
         settled = {name for name, home in self._homes().items() if may_lag or home != self._group}
         not_ours = not_theirs | settled
-        ours = [one for one in (*self._list.entries, *self._moved_here()) if one not in not_ours]
+        ours = [one for one in (*self._list.entries, *self.moved_here()) if one not in not_ours]
         return Sublist(ours).common_with(Sublist(one for one in theirs if one not in settled))
 
-    def _moved_here(self) -> list[str]:
+    def has_moved_here(self, channel: str) -> bool:
+        return self._homes().get(channel) == self._group
+
+    def moved_here(self) -> list[str]:
         return [name for name, home in self._homes().items() if home == self._group]

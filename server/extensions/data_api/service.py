@@ -15,17 +15,22 @@ from server.extensions.port import BrokerPort, Extension, Handlers, Respond
 from server.nats.message import Message
 from server.protocol.data_api import Request, UnknownRequestError, format_value, subject
 from server.protocol.data_requests import (
+    AssignChannel,
     BeginComparison,
     CompareMessages,
+    CopyRequest,
+    DiscardStaleCopy,
     MoveChannel,
     MoveDurable,
     MoveStatus,
+    PlanAssignment,
     PlanDurableMove,
     ReadCopies,
     ReadJetStream,
     ReadLeader,
     ReadLogTime,
     ReadServer,
+    ReadStaleCopy,
     ServerInfo,
 )
 from server.protocol.tokens import new_token
@@ -51,6 +56,10 @@ _NO_JETSTREAM: Final = "no JetStream mirror or source is configured: see `jetstr
 
 UNAVAILABLE: Final[dict[type[Request[Any]], str]] = {
     MoveChannel: "channel moves require partitioning with cluster groups",
+    **dict.fromkeys(
+        (PlanAssignment, AssignChannel, ReadStaleCopy, DiscardStaleCopy),
+        "only cluster groups have owners and stale copies of channels",
+    ),
     ReadJetStream: _NO_JETSTREAM,
     ReadCopies: _NO_JETSTREAM,
     BeginComparison: _NO_JETSTREAM,
@@ -107,7 +116,8 @@ class DataApi(Extension):
 
         try:
             fields = _decode(message.payload)
-            if _is_one_channel(channel := fields.get("channel")) and not port.serves(channel):
+            is_for_owner = verb not in self.verbs or not issubclass(self.verbs[verb][0], CopyRequest)
+            if is_for_owner and _is_one_channel(channel := fields.get("channel")) and not port.serves(channel):
                 return  # the server that has the channel replies
             if verb not in self.verbs:
                 raise _bad_request(f"{UnknownRequestError.PREFIX}{quote(verb)}, allowed: {', '.join(self.verbs)}")

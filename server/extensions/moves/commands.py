@@ -51,7 +51,7 @@ def _move(moves: "Moves", request: MoveChannel, done: Respond[MoveStatus]) -> No
 def _begin(moves: "Moves", name: str, to: str) -> Donor:
     port, state = moves.port, moves.port.store.state
     feed = port.feeds.get(name)
-    if refusal := port.claim_level(SetExtensionState.level):
+    if refusal := port.claim_level(SetExtensionState.level) or port.store.owners_refusal(name):
         raise RequestError(f'group "{moves.group}" cannot move "{name}": {refusal}', field="channel", value=name)
     if feed is not None and feed.position_key not in state.channels[name].extension_state:
         text = f"{feed.setting} has not stored its position with the channel yet: upgrade all nodes, and let it run"

@@ -70,6 +70,8 @@ class Recipient(Side):
         try:
             self.port.require_settings(name, offer.settings)
             self._claim_level(SetExtensionState.level)
+            if refusal := self.port.store.owners_refusal(name):
+                raise self.error(f'group "{self.move.recipient}" cannot receive "{name}": {refusal}')
             channel_id = self.transfer.create(name, offer.sequence, self.peer, self.move.epoch)
             await self.commit(SetExtensionState(channel_id, MOVE_KEY, record))  # in the entry that creates the copy
         except RequestError as error:

@@ -41,9 +41,11 @@ def server_fragments(
         ("out_bytes", traffic.out_bytes),
         *((key, number) for key, number in zip(("open_fds", "max_fds"), descriptors, strict=True) if number),
     ]
-    yield Fragment(
-        more_fields([(key, str(number)) for key, number in fields], "") + close_object(""), _FIELDS * FIELD_US
-    )
+    texts = [(key, str(number)) for key, number in fields]
+    for key, names in (("unowned_channels", state.unowned()), ("stale_channels", sorted(state.stale))):
+        if names:
+            texts.append((key, f"[{', '.join(map(string, names))}]"))
+    yield Fragment(more_fields(texts, "") + close_object(""), _FIELDS * FIELD_US)
 
 
 def _process(source: MonitoringSource, zone: tzinfo | None) -> Iterator[Field]:

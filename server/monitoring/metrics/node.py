@@ -96,6 +96,18 @@ GROUP_INFO: Final = Metric(
     "Always 1. The labels identify the node's cluster group. Reported only with --cluster_group.",
     ("cluster_id", "cluster_group", "node_id"),
 )
+UNOWNED: Final = Metric(
+    MetricType.GAUGE,
+    "stan_channel_unowned",
+    "1 for each channel that a restore of this cluster group has left without an owner.",
+    ("channel",),
+)
+STALE: Final = Metric(
+    MetricType.GAUGE,
+    "stan_channel_stale",
+    "1 for each channel of which this cluster group keeps an outdated copy that it does not serve.",
+    ("channel",),
+)
 HEALTH: Final[tuple[MetricReader[Health], ...]] = (
     _gauge(
         "stan_ready",
@@ -392,6 +404,7 @@ def node_metrics() -> Iterator[Metric]:
     """Return the definitions of all node-level metrics, with related ones next to each other."""
     yield from (NSS_INFO, NSS_ACTIVE, *_metrics(NSS_STORED), *_metrics(NSS_TRAFFIC))
     yield from (BUILD_INFO, GROUP_INFO, *_metrics(HEALTH), *_metrics(STORED), *_metrics(TRAFFIC), *_metrics(DELIVERY))
+    yield from (UNOWNED, STALE)
     yield from (*_metrics(RAFT), RAFT_ROLE, PEER_UP, PEER_LAG, PEER_IN_FLIGHT, *_metrics(LEVEL), LEVEL_AWAITED)
     yield from (*_metrics(STORAGE), JOURNAL_SYNCS, DISK_FREE)
     yield from (*_metrics(NODE), *_metrics(CHILD))

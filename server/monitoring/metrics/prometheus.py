@@ -74,6 +74,8 @@ def _fragments(
         text = format_metrics(definitions.NSS_STORED, stored, server.server_id) + format_metrics(
             definitions.STORED, stored
         )
+        text += _each(definitions.UNOWNED, [(name, 1) for name in state.unowned()])
+        text += _each(definitions.STALE, [(name, 1) for name in state.stale])
         yield Fragment(text, _NODE_US / 3)
 
 

@@ -103,6 +103,8 @@ class Leadership:
                 timeout_s=SECOND_SERVER_PROBE_S,
                 lobby=ports.lobby,
             )
+        for extension in components.extensions:
+            await extension.prepare()
         await self.shell.run_in_slices(chain.from_iterable(one.recover() for one in components.extensions))
         held = [] if ports.lobby is None else await ports.lobby.take_publishes()
         self.listener.open_publishes(ports.core, components)

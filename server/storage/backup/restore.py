@@ -13,6 +13,7 @@ from store.encryption.operator_key import OperatorKey
 from store.files.directory import STORE_DIRECTORY
 from store.lmdb.environment import DATA_FILE, StoreIdentity
 from store.lmdb.snapshot import prepare_copy
+from store.machine.owners import mark_restored
 
 STAGING_SUFFIX: Final = ".restoring"
 """The suffix of a restore's staging directories. If a restore is killed, the next one removes them."""
@@ -97,6 +98,7 @@ def _populate(file: Path, target: NewDirectory, node: NewNode, operator_key: Ope
         keyring_of=lambda wrapped: open_keyring(wrapped, operator_key),
     )
     try:
+        mark_restored(prepared.state)
         prepared.begin_cluster(node.configuration())
         create_journal(target.staged_journal(node), node, prepared.index, prepared.term)
         prepared.install(target.staging / STORE_DIRECTORY).close()

@@ -13,6 +13,10 @@ def of(group: str, *channels: str) -> Ownership:
     return Ownership(channels, group, lambda: HOMES)
 
 
+def announced(ownership: Ownership) -> list[str]:
+    return [*ownership.configured(), *ownership.moved_here()]
+
+
 def test_moved_channels_belong_where_they_are() -> None:
     """O476: the list does not count for them."""
     eu, us = of("eu", "orders.>"), of("us", "stock", "bills")
@@ -41,14 +45,14 @@ def test_entries_listen_to_everything() -> None:
 )
 def test_conflicts(other: Ownership, common: str | None) -> None:
     """O467: a moved channel conflicts only with servers that never gave it up."""
-    assert of("eu", "orders.>").common_with(other.announced()) == common
+    assert of("eu", "orders.>").common_with(announced(other)) == common
 
 
 def test_who_starts_may_not_know_what_has_moved() -> None:
     """A node that was away while a channel left its group is not told to end."""
     late = Ownership(["orders.>"], "eu")
-    assert of("us", "bills").common_with(late.announced()) == "orders.>"
-    assert of("us", "bills").common_with(late.announced(), may_lag=True) is None
+    assert of("us", "bills").common_with(announced(late)) == "orders.>"
+    assert of("us", "bills").common_with(announced(late), may_lag=True) is None
 
 
 @pytest.mark.parametrize("entry", ["stock", "stock.>"])
@@ -56,7 +60,7 @@ def test_who_starts_may_think_it_has_what_has_moved_back(entry: str) -> None:
     """A starting server's list is as old as its store and causes no objection. A leader's list is current."""
     channel = "stock.tea" if entry == "stock.>" else "stock"
     ours = Ownership([entry], "us", lambda: {channel: "us"})
-    told = Ownership(["orders"], "eu", lambda: {channel: "eu"}).announced()
+    told = announced(Ownership(["orders"], "eu", lambda: {channel: "eu"}))
     assert ours.common_with(told, may_lag=True) is None
     assert ours.common_with(told) is not None
 

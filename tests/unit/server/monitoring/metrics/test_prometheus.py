@@ -111,7 +111,9 @@ INHERITED = {
 @pytest.fixture
 def source() -> MonitoringSource:
     """A clustered leader with everything there can be."""
-    source = source_of(busy().state)
+    state = busy().state
+    state.homes["lost"], state.stale["lost"] = "", True
+    source = source_of(state)
     source.process, source.rest, source.current = CLUSTERED, INTERNALS, GROUPED
     return source
 

@@ -17,6 +17,7 @@ from server.storage.backup.restore import restore
 from server.storage.backup.verify import verify
 from server.storage.new_directory import Clustered
 from server.storage.opening import open_data
+from store.machine.owners import mark_restored
 from tests.support.store_digest import digest_state
 from tests.unit.server.storage.backup.backups import GENESIS, INDEX, SOURCE, TERM, machine, make_backup
 
@@ -58,6 +59,7 @@ def test_restored_folder_is_a_new_member_with_the_old_state(backup, tmp_path, mo
     assert data.node_id == made.node_id
     assert (data.log[-1][1:], data.log.getCurrentTerm()) == ((INDEX, TERM), TERM)
     expected = machine().state
+    mark_restored(expected)
     expected.configuration = state.configuration
     assert digest_state(state) == digest_state(expected)
     if clustered is not None:

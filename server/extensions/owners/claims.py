@@ -1,0 +1,76 @@
+"""Decides what a cluster group claims about a channel, and what follows from the claims of others (O780-O783). Pure."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from server.config.units import quote
+from server.errors import RequestError
+from server.extensions.owners.owners_pb2 import Claim
+from store.entries.operations import RecordOwner
+from store.machine.owners import assigned_epoch
+from store.machine.state import State
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """The replicated state of the cluster group `group`, which is read as it is at the time of each call."""
+
+    state: State
+    group: str
+
+    def claim(self, name: str, *, is_owned: bool) -> Claim:
+        """Return this group's claim about a channel. `is_owned` tells whether its list or a move assigns it here."""
+        state = self.state
+        holding = Claim.NOTHING
+        if is_owned:
+            holding = Claim.RESTORED if state.is_restored else Claim.SERVED
+        elif name in state.stale:
+            holding = Claim.STALE
+        elif name in state.homes and name in state.channels and name not in state.arriving:
+            holding = Claim.RELEASED
+        home = state.homes.get(name) or (self.group if is_owned or name in state.homes else "")
+        return Claim(channel=name, home=home, epoch=state.epoch_of(name), holding=holding)
+
+    def correction(self, claim: Claim, *, is_owned: bool) -> RecordOwner | None:
+        """Return the operation by which this group accepts another's claim, or None if the claim changes nothing."""
+        state, name = self.state, claim.channel
+        epoch, is_named = state.epoch_of(name), claim.home == self.group
+        is_concerned = is_owned or is_named or name in state.homes
+        if not is_concerned or not claim.epoch or not claim.home or claim.epoch < epoch or name in state.arriving:
+            return None
+        if claim.epoch == epoch:
+            # Earlier releases give all moves epoch 1, so only an owner's claim about itself can contradict a record.
+            loses_tie = is_owned and (state.is_restored or claim.home < self.group)
+            if is_named or claim.holding != Claim.SERVED or not (loses_tie or state.homes[name] == ""):
+                return None
+        elif is_named and claim.holding == Claim.RELEASED:
+            return None  # the donor still has everything, and repeats its offer
+        return RecordOwner(name, "" if is_named else claim.home, claim.epoch, self.group)
+
+    def may_discard(self, claim: Claim) -> bool:
+        """Return whether the claim shows that the owner has received everything that this group's stale copy has."""
+        state, name = self.state, claim.channel
+        is_current = (claim.home, claim.epoch) == (state.homes.get(name), state.epoch_of(name))
+        return state.stale.get(name) is False and claim.holding == Claim.SERVED and is_current
+
+    def assignment(self, name: str, claims: Mapping[str, Claim]) -> RecordOwner:
+        """Return the operation that assigns a channel to this group, given the claim of each running group.
+
+        Raises RequestError if the channel has an owner, or if a better copy would be abandoned.
+        """
+
+        def refusal(text: str) -> RequestError:
+            return RequestError(f"channel {quote(name)} {text}", field="channel", value=name)
+
+        highest = max(claim.epoch for claim in claims.values())
+        for group, claim in claims.items():
+            if claim.holding in (Claim.SERVED, Claim.RESTORED):
+                raise refusal(f"is served by group {quote(group)}: use `stan-admin channels move`")
+            if claim.holding == Claim.RELEASED and claim.epoch == highest:
+                if claim.home in claims:
+                    raise refusal(f"is being moved from group {quote(group)} to group {quote(claim.home)}")
+                if group != self.group:
+                    raise refusal(f"is still complete in group {quote(group)}: assign it to that group")
+        if name in self.state.arriving:
+            raise refusal(f"is being moved here from group {quote(self.state.arriving[name])}: choose another group")
+        return RecordOwner(name, self.group, assigned_epoch(highest), self.group)

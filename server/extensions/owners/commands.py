@@ -1,0 +1,90 @@
+"""Handles the data API's requests that give a channel an owner, and that delete a stale copy (O783, O784)."""
+
+from functools import partial
+
+from server.cluster.partitioning.exchange import CLUSTER_GROUP
+from server.config.units import quote
+from server.errors import NatsUnavailableError, RequestError
+from server.extensions.owners.census import STATUS_ATTEMPTS
+from server.extensions.owners.owners_pb2 import Claim, Report
+from server.extensions.owners.service import Owners
+from server.extensions.port import Handlers, Respond, replying
+from server.protocol.data_api import InvalidValueError
+from server.protocol.data_requests import (
+    AssignChannel,
+    Assignment,
+    DiscardStaleCopy,
+    PlanAssignment,
+    ReadStaleCopy,
+    StoredCopy,
+)
+from server.protocol.names import is_channel
+from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
+from store.machine.state import Channel, Refusal
+
+
+def handlers(owners: Owners) -> Handlers:
+    return {
+        PlanAssignment: partial(_begin_assignment, owners),
+        AssignChannel: partial(_begin_assignment, owners),
+        ReadStaleCopy: lambda request, done: done(_describe(_stale_copy(owners, request.channel))),
+        DiscardStaleCopy: partial(_discard, owners),
+    }
+
+
+def _begin_assignment(owners: Owners, request: PlanAssignment | AssignChannel, done: Respond[Assignment]) -> None:
+    name = request.channel
+    if not is_channel(name) or name.startswith(INTERNAL_CHANNEL_PREFIX):
+        raise InvalidValueError("channel", name, "a channel name without wildcards")
+
+    async def run() -> None:
+        try:
+            done(await _assign(owners, name, is_planned=not isinstance(request, AssignChannel)))
+        except RequestError as error:
+            done(Refusal(error.wire_text))
+        except (TimeoutError, NatsUnavailableError):
+            done(Refusal("the leader of another cluster group does not respond, and may serve the channel: try again"))
+
+    owners.port.shell.start(run, f"Assigning channel {quote(name)}", retry_s=None)
+
+
+async def _assign(owners: Owners, name: str, *, is_planned: bool) -> Assignment | Refusal:
+    reports: list[Report] = []
+    await owners.census.take(reports.append, channel=name, attempts=STATUS_ATTEMPTS)
+    if listed := await owners.census.find_listed(CLUSTER_GROUP + owners.group, [name], ()):
+        return Refusal(f"channel {quote(name)} is served by server {quote(listed[name])}")
+    claims = {report.group: claim for report in reports for claim in report.claims} | {owners.group: owners.claim(name)}
+    operation = owners.view.assignment(name, claims)
+    if owners.is_busy(name):
+        return Refusal(f"the owner of channel {quote(name)} is changing: try again")
+    if refusal := owners.port.store.owners_refusal(name):
+        return Refusal(refusal)
+    last_owner = max(claims.values(), key=lambda claim: claim.epoch).home
+    channel = owners.state.channels.get(name)
+    plan = Assignment(
+        epoch=operation.epoch,
+        last_owner=last_owner,
+        is_last_owner_running=last_owner in claims,
+        kept=None if channel is None else _describe(channel),
+        other_copies=sorted(
+            group for group, one in claims.items() if one.holding != Claim.NOTHING and group != owners.group
+        ),
+    )
+    result = None if is_planned else await owners.assign(operation)
+    return result if isinstance(result, Refusal) else plan
+
+
+def _discard(owners: Owners, request: DiscardStaleCopy, done: Respond[StoredCopy]) -> None:
+    copy = _describe(_stale_copy(owners, request.channel))
+    owners.discard(request.channel, replying(done, lambda: copy))
+
+
+def _stale_copy(owners: Owners, name: str) -> Channel:
+    if name not in owners.state.stale or owners.is_busy(name):
+        text = f"group {quote(owners.group)} has no stale copy of channel {quote(name)}"
+        raise RequestError(text, field="channel", value=name)
+    return owners.state.channels[name]
+
+
+def _describe(channel: Channel) -> StoredCopy:
+    return StoredCopy(first=channel.first_seq, last=channel.last_seq)

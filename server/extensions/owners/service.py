@@ -1,0 +1,288 @@
+"""Exchanges the owners of moved channels with the other cluster groups, and acts on the differences (O780-O783).
+
+Every leader publishes its claims regularly, and whenever a new leader asks for them. The first leader after a restore
+queries all cluster groups before it listens to clients.
+"""
+
+import asyncio
+import logging
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from server.broker.ingest.batches import Done
+from server.broker.requests.partition import ACK, PUBLISH, ChannelRequest
+from server.broker.requests.transfer import ChannelTransfer
+from server.cluster.partitioning.exchange import CLUSTER_GROUP
+from server.cluster.subjects import owners_subject
+from server.config.units import quote
+from server.errors import NatsUnavailableError
+from server.extensions.owners.census import Census, prefixes_of
+from server.extensions.owners.claims import View
+from server.extensions.owners.owners_pb2 import Claim, Query, Report
+from server.extensions.port import BrokerPort, Extension, Handlers
+from server.nats.message import Message
+from server.protocol import responses
+from server.protocol.names import is_channel
+from server.protocol.stan_pb2 import PubAck, PubMsg, SubscriptionResponse
+from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
+from server.protocol.tokens import new_token
+from store.entries.operations import ConfirmRestore, RecordOwner
+from store.machine.state import Refusal, Result
+
+logger = logging.getLogger(__name__)
+
+REPORT_INTERVAL_S: Final = 5.0
+"""Interval at which a leader publishes its claims, in seconds. It bounds how long a missed report has an effect."""
+
+PAGE_MAX_CLAIMS: Final = 250
+
+EVERYONE: Final = "all"
+"""The subject token on which all leaders receive reports."""
+
+
+class _Ignoring:
+    """Drops the requests for a channel that another cluster group serves."""
+
+    def take(self, channel_request: ChannelRequest) -> bool:  # noqa: ARG002
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class _Refusing:
+    """Answers the requests for a channel that has no owner with an error."""
+
+    port: BrokerPort
+    name: str
+
+    def take(self, channel_request: ChannelRequest) -> bool:
+        error, reply = responses.no_owner(self.name), channel_request.reply
+        if channel_request.kind == PUBLISH:
+            answer = PubAck(guid=PubMsg.FromString(channel_request.payload).guid, error=error).SerializeToString()
+        else:
+            answer = SubscriptionResponse(error=error).SerializeToString()
+        if channel_request.kind != ACK and len(answer) <= self.port.max_payload:
+            self.port.send(reply, answer)
+        return True
+
+
+class Owners(Extension):
+    """Runs the exchange while this node leads. `heard_groups` includes the cluster groups of earlier releases."""
+
+    def __init__(self, port: BrokerPort, transfer: ChannelTransfer, heard_groups: Collection[str]) -> None:
+        self.port, self.transfer, self.census = port, transfer, Census(port)
+        self.state, self.group = port.store.state, port.options.cluster_group
+        self.view = View(self.state, self.group)
+        self._heard_groups = heard_groups
+        self._leadership = new_token()
+        self._is_listening = False
+        """Whether the broker has subscribed to publishes. Until then, it subscribes to diverted channels itself."""
+        self._is_reporting = False
+        self._busy: set[str] = set()
+        """The channels for which an operation is proposed but not applied. Claims about them are skipped."""
+        self._unrecorded: set[str] = set()
+        """The channels whose new owner cannot be recorded yet. They are logged once."""
+
+    def data_handlers(self) -> Handlers:
+        from server.extensions.owners.commands import handlers  # noqa: PLC0415  its models would slow every start
+
+        return handlers(self)
+
+    async def prepare(self) -> None:
+        """Answer the other cluster groups from now on. After a restore, learn what has moved since the backup."""
+        port = self.port
+        for prefix in prefixes_of(self.group):
+            port.listen(owners_subject(port.options.cluster_id, prefix), self._answer)
+        port.listen(owners_subject(port.options.cluster_id, EVERYONE), self._receive)
+        if not self.state.is_restored:
+            return
+        reports: list[Report] = []
+        groups = await self.census.take(reports.append)
+        for report in reports:
+            await self._accept_all(report.claims)
+        if older := {CLUSTER_GROUP + name for name in self._heard_groups if name not in groups}:
+            await self._accept_all(await self._claims_of(older))
+        await port.commit(ConfirmRestore())
+        logger.info("Checked the restored channels with the other cluster groups: %s", quote(", ".join(sorted(groups))))
+
+    async def _claims_of(self, older: Collection[str]) -> list[Claim]:
+        """Return the claims that the servers `older`, which have no epochs, would make about the stored channels."""
+        names = {name for name in self.state.channels if self.port.serves(name)}
+        while True:
+            with suppress(NatsUnavailableError):
+                found = await self.census.find_listed(CLUSTER_GROUP + self.group, names, older)
+                return [
+                    Claim(channel=name, home=home, epoch=self.state.epoch_of(name) + 1, holding=Claim.SERVED)
+                    for name, server_id in found.items()
+                    if (home := server_id.removeprefix(CLUSTER_GROUP)) != server_id
+                ]
+
+    async def _accept_all(self, claims: Collection[Claim]) -> None:
+        """Accept the claims, and wait until the resulting operations are applied."""
+        await self.port.shell.run_in_slices(map(self._accept, claims))
+        while self._busy:  # noqa: ASYNC110  only at the first start after a restore
+            await asyncio.sleep(0.01)
+
+    def recover(self) -> Iterator[None]:
+        """Refuse the requests for channels without an owner from the start, and log what needs an operator."""
+        for name, home in tuple(self.state.homes.items()):
+            if not home or name in self.state.stale:
+                self._refuse_if_unowned(name)
+                self._warn(name)
+            yield
+
+    def listen(self) -> None:
+        self._is_listening = True
+        self._send(Report(group=self.group, wants_reports=True))
+        self._tick()
+
+    # ---- reporting
+
+    def _tick(self) -> None:
+        self.port.shell.call_later(REPORT_INTERVAL_S, self._tick)
+        if self.state.is_restored:  # the feature level was not in effect
+            self.port.propose(ConfirmRestore())
+        self.report()
+
+    def report(self) -> None:
+        """Publish all claims in the background, unless that is already under way."""
+
+        def steps() -> Iterator[None]:
+            for offset in range(0, len(self.state.homes), size := self._page_size):
+                self._send(page := self._page(offset, size))
+                for claim in page.claims:
+                    self._refuse_if_unowned(claim.channel)  # a cancelled move ends the channel's diversion
+                yield
+            self._is_reporting = False
+
+        if self.state.homes and not self._is_reporting:
+            self._is_reporting = True
+            self.port.shell.schedule_in_slices(steps())
+
+    @property
+    def _page_size(self) -> int:
+        return max(1, min(PAGE_MAX_CLAIMS, self.port.max_payload // 1024))
+
+    def _page(self, offset: int, size: int) -> Report:
+        """Return one page of claims. Names are only ever appended to `homes`, so offsets stay valid."""
+        homes = self.state.homes
+        claims = map(self.claim, islice(homes, min(offset, len(homes)), min(offset + size, len(homes))))
+        return Report(group=self.group, claims=claims, has_more=offset + size < len(homes), leadership=self._leadership)
+
+    def claim(self, name: str) -> Claim:
+        return self.view.claim(name, is_owned=self.port.serves(name))
+
+    def _send(self, report: Report) -> None:
+        self.port.send(owners_subject(self.port.options.cluster_id, EVERYONE), report.SerializeToString())
+
+    def _answer(self, message: Message) -> None:
+        with suppress(DecodeError):
+            query = Query.FromString(message.payload)
+            if query.channel:
+                report = Report(group=self.group, claims=[self.claim(query.channel)])
+            else:
+                report = self._page(query.offset, self._page_size)
+            if report.ByteSize() <= self.port.max_payload:
+                self.port.send(message.reply, report.SerializeToString())
+
+    # ---- acting on the claims of others
+
+    def _receive(self, message: Message) -> None:
+        with suppress(DecodeError):
+            report = Report.FromString(message.payload)
+            if report.group != self.group:
+                for claim in report.claims:
+                    self._accept(claim)
+                if report.wants_reports:
+                    self.report()
+
+    def _accept(self, claim: Claim) -> None:
+        name = claim.channel
+        if name in self._busy or not is_channel(name) or name.startswith(INTERNAL_CHANNEL_PREFIX):
+            return
+        is_owned = self.port.serves(name)
+        if (operation := self.view.correction(claim, is_owned=is_owned)) is not None:
+            if is_owned:  # at once, and even if the operation is refused
+                self.transfer.divert(name, _Ignoring())
+                self.transfer.disown(name)
+            self._busy.add(name)
+            recorded = partial(self._recorded, claim, was_owned=is_owned)
+            if refusal := self.port.store.owners_refusal(name):
+                recorded(Refusal(refusal))
+            else:
+                self.port.propose(operation, recorded)
+        elif self.view.may_discard(claim):
+            logger.info("Discarding the stale copy of channel %s, which group %s has", quote(name), quote(claim.home))
+            self.discard(name, lambda _result: None)
+
+    def _recorded(self, claim: Claim, result: Result, *, was_owned: bool) -> None:
+        name = claim.channel
+        self._busy.discard(name)
+        if isinstance(result, Refusal):
+            if result.text not in responses.LOST and name not in self._unrecorded:
+                self._unrecorded.add(name)
+                logger.warning("Cannot record the owner of channel %s yet: %s", quote(name), result.text)
+            return
+        if self.port.has_ended:
+            return
+        if was_owned or name in self.state.stale or isinstance(self.transfer.diversions.get(name), _Refusing):
+            self.transfer.stop_listening(name)
+        self._refuse_if_unowned(name)
+        if self.state.homes[name]:
+            logger.info("Channel %s belongs to group %s: epoch=%d", quote(name), quote(claim.home), claim.epoch)
+        if self._is_listening and not self.view.may_discard(claim):
+            self._warn(name)
+        self._accept(claim)
+
+    def discard(self, name: str, done: Done) -> None:
+        """Delete the stale copy of a channel."""
+
+        def deleted(result: Result) -> None:
+            self._busy.discard(name)
+            done(result)
+
+        self._busy.add(name)
+        self.transfer.discard(self.state.channels[name], deleted)
+
+    def is_busy(self, name: str) -> bool:
+        return name in self._busy
+
+    async def assign(self, operation: RecordOwner) -> Result:
+        """Become the owner of a channel, serve whatever copy of it is stored here, and notify the other groups."""
+        name = operation.name
+        self._busy.add(name)
+        result = await self.port.commit(operation)
+        if not isinstance(result, Refusal):
+            self.transfer.stop_listening(name)
+            self.transfer.listen_for_publishes(name)
+            if name in self.state.channels:
+                await self.port.shell.run_in_slices(self.transfer.unfreeze(self.state.channels[name]))
+            self._send(Report(group=self.group, claims=[self.claim(name)]))
+        self._busy.discard(name)
+        return result
+
+    def _refuse_if_unowned(self, name: str) -> None:
+        if self.state.homes[name] == "" and name not in self.transfer.diversions and name not in self.state.arriving:
+            self.transfer.divert(name, _Refusing(self.port, name))
+            if self._is_listening:
+                self.transfer.listen_for_publishes(name)
+
+    def _warn(self, name: str) -> None:
+        if self.state.homes[name] == "":
+            logger.error(
+                "Channel %s has no owner, because it moved here after this group's backup was taken: "
+                "see `stan-admin channels assign`",
+                quote(name),
+            )
+        elif name in self.state.stale:
+            logger.warning(
+                "Keeping a stale copy of channel %s, which may have messages that its owner, group %s, lacks: "
+                "see docs/operate/backup.md",
+                quote(name),
+                quote(self.state.homes[name]),
+            )

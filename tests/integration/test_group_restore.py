@@ -1,0 +1,74 @@
+"""Each of two cluster groups is restored from a backup that is older than a move between them."""
+
+import shutil
+from contextlib import ExitStack
+from pathlib import Path
+
+from server.protocol import responses
+from tests.support.admin_process import in_process, stan_admin
+from tests.support.client_builds import c_client
+from tests.support.client_worker import ClientWorker, data_of, publish_all
+from tests.support.nats_process import NatsProcess
+from tests.support.server_process import ServerProcess
+
+CLUSTER_ID = "test-cluster"
+
+
+def node_of(nats: NatsProcess, home: Path, channels: str) -> ServerProcess:
+    file = home.with_suffix(".conf")
+    file.write_text(f"streaming {{ partitioning: true, store_limits {{ channels {{ {channels} }} }} }}")
+    options = ("-c", str(file), "-allow_data_requests", "-clustered", "-cluster_group", home.name)
+    options += ("-cluster_node_id", "n", "-cluster_log_path", f"{home}/log", "-cluster_bootstrap")
+    return ServerProcess(directory=home / "store", nats_url=nats.url, monitoring=True, options=options)
+
+
+def restore(node: ServerProcess) -> None:
+    home = node.directory.parent
+    node.kill()
+    shutil.rmtree(home)
+    target = ("--dir", str(node.directory), "--clustered", "--node-id", "n", "--log-path", f"{home}/log")
+    assert in_process("restore", f"{home}.backup", *target).status == 0
+    node.start()
+
+
+def test_restore_of_the_donor_and_of_the_recipient(tmp_path: Path) -> None:
+    """O781-O784: the donor serves the rest, and the recipient refuses the channel until it is assigned."""
+    with ExitStack() as running:
+        nats = running.enter_context(NatsProcess())
+        donor = running.enter_context(node_of(nats, tmp_path / "donor", '">": {}'))
+        recipient = running.enter_context(node_of(nats, tmp_path / "recipient", ""))
+        address = ("--server", nats.url)
+        status = ("status", "--monitor", f"{donor.monitoring_url},{recipient.monitoring_url}")
+        assign = ("channels", "assign", "orders", "--to", "donor", *address)
+
+        def connect(name: str) -> ClientWorker:
+            client = running.enter_context(ClientWorker(c_client(), name))
+            client.connect(nats.url, name, CLUSTER_ID)
+            return client
+
+        publish_all(connect("first"), "orders", "one")
+        for node in (donor, recipient):
+            done = stan_admin("backup", "--dir", str(node.directory), f"{node.directory.parent}.backup")
+            assert done.status == 0, done
+        assert in_process("channels", "move", "orders", "--to", "recipient", *address).status == 0
+        donor.wait_for_log('Channel "orders" has been deleted')
+
+        restore(donor)
+        client = connect("second")
+        publish_all(client, "rest", "one")
+        publish_all(client, "orders", "two")
+        client.subscribe("moved", "orders", "first")
+        assert data_of(client.wait_messages("moved", 2)) == ["one", "two"]
+        assert in_process(*status).status == 0
+        assert 'is served by group "recipient"' in in_process(*assign, "--yes").err
+
+        restore(recipient)
+        client = connect("third")
+        assert responses.no_owner("orders") in client.publish("orders", "refused")
+        found = in_process(*status)
+        assert (found.status, 'no cluster group owns channel "orders"' in found.out) == (1, True)
+        assert "restarts it at sequence 1" in " ".join(in_process(*assign, "--dry-run").out.split())
+        assert in_process(*assign, "--yes", "--json").document["epoch"] == 1000
+        recipient.wait_for_log('Channel "orders" belongs to group "donor"')
+        publish_all(client, "orders", "again")
+        assert in_process(*status).status == 0

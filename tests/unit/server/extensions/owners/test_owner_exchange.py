@@ -1,0 +1,241 @@
+"""Leaders of several cluster groups exchange owners over a NATS that the test controls."""
+
+import asyncio
+import json
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from typing import Any
+
+import pytest
+
+from server.cluster.partitioning import lists
+from server.config.channel_limits import ChannelLimits
+from server.config.cluster import ClusterOptions
+from server.config.model import StoreLimits
+from server.extensions.owners.service import PAGE_MAX_CLAIMS, REPORT_INTERVAL_S
+from server.protocol import responses
+from server.protocol import stan_pb2 as pb
+from store.entries.operations import OfferChannel, RecordOwner, ReleaseChannel
+from store.machine.owners import mark_restored
+from tests.support import data_requests
+from tests.support.leader_harness import Leader, leading
+from tests.support.probe_answers import Frame
+
+
+class Groups:
+    """The group "a" lists all channels, and "b" and "c" list none. Each has the client "me"."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self.leaders: dict[str, Leader] = {}
+        for name in "abc":
+            limits = StoreLimits(channels={">": ChannelLimits()} if name == "a" else {})
+            options = {"store": "FILE", "dir": "unused", "cluster": ClusterOptions(group=name)}
+            leader = leading(limits=limits, partitioning=True, allow_data_requests=True, **options)
+            self.leaders[name] = stack.enter_context(leader)
+        self.clients = {name: leader.client() for name, leader in self.leaders.items()}
+        self.down: set[str] = set()
+        self.slow: set[str] = set()
+        """The groups that are subscribed, but whose messages do not arrive."""
+        self.has_statuses = True
+        self.older: set[str] | None = None
+        """The channels of a cluster group of an earlier release."""
+        self.run(0.1)
+
+    def run(self, seconds: float) -> None:
+        for _ in range(round(seconds * 10)):
+            while sum(map(self._carry, self.leaders)):
+                pass
+            for leader in self.leaders.values():
+                leader.loop.move(0.1)
+
+    def _carry(self, name: str) -> int:
+        sender = self.leaders[name]
+        frames = sender.take()
+        sender.frames_read += [one for one in frames if one.subject == data_requests.REPLY]
+        for frame in frames if name not in self.down else ():
+            if frame.subject.startswith(lists.PREFIX):
+                self._answer_list(sender, frame)
+                continue
+            is_heard = False
+            for other in self.leaders.keys() - self.down:
+                with suppress(AssertionError):  # it is not subscribed
+                    data = self.leaders[other].message(frame.subject, frame.payload, frame.reply)
+                    is_heard = True
+                    self.leaders[other].feed(b"" if other in self.slow else data)
+            if frame.reply and not is_heard and self.has_statuses:
+                sender.answer_request(frame, status="503")
+        return sum(one.subject != data_requests.REPLY for one in frames)
+
+    def _answer_list(self, sender: Leader, frame: Frame) -> None:
+        if self.older is not None:
+            common = self.older.intersection(lists.decode_channels(lists.decode(frame.payload)[1]))
+            sender.answer_request(frame, lists.answer("cluster group old", min(common, default=None)))
+
+    def record(self, group: str, home: str, epoch: int, *names: str) -> None:
+        """Give a group the record that a move would have left."""
+        for name in names or ["orders"]:
+            self.leaders[group].leadership.components.batches.add(RecordOwner(name, home, epoch, group))
+        self.leaders[group].loop.run()
+
+    def restore(self, group: str) -> "asyncio.Task[None]":
+        """Treat the group's state as a backup, and begin to start a leader from it."""
+        leader = self.leaders[group]
+        leader.crash()
+        mark_restored(leader.store.state)
+        leader.log.term += 1
+        return leader.begun()
+
+    def publish(self, group: str, channel: str = "orders") -> str | None:
+        """Return the error of a group's PubAck, or None if it sends none."""
+        leader = self.leaders[group]
+        self.clients[group].publish(channel)
+        return next((pb.PubAck.FromString(one.payload).error for one in leader.take("acks")), None)
+
+    def ask(self, verb: str, group: str) -> Any:
+        data_requests.send(self.leaders[group], verb, channel="orders", server=group)
+        self.run(1.5)
+        (answer,) = self.leaders[group].take(data_requests.REPLY)
+        return json.loads(answer.payload)
+
+
+@pytest.fixture
+def groups() -> Iterator[Groups]:
+    with ExitStack() as stack:
+        found = Groups(stack)
+        assert found.publish("a") == ""
+        yield found
+        assert [error for leader in found.leaders.values() for error in leader.fatal] == []
+
+
+def test_restored_group_waits_for_a_slow_owner_that_it_never_heard_of(groups: Groups) -> None:
+    """O781, O782: the channel has moved on to a third group, whose claims take several pages."""
+    groups.record("b", "c", 2)
+    groups.record("c", "c", 2, *(f"other.{number}" for number in range(PAGE_MAX_CLAIMS)), "orders", "late")
+    groups.slow.add("c")
+    starting, restored = groups.restore("a"), groups.leaders["a"]
+    groups.run(12)
+    assert not starting.done()
+    assert not any(".pub." in subject for subject in restored.nats.subjects.values())
+    groups.slow.clear()
+    while not starting.done():
+        groups.run(0.1)
+    assert (restored.store.state.is_restored, restored.store.state.channels) == (False, {})
+    assert [groups.publish("a", name) for name in ("orders", "late", "rest")] == [None, None, ""]
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_owner_that_is_down_during_the_restore(groups: Groups, *, is_written: bool) -> None:
+    """O780, O782: its next report ends the service, and acknowledged messages are kept, whatever the clock says."""
+    groups.down.add("b")
+    groups.record("b", "b", 1)
+    groups.has_statuses = is_written  # an old NATS server only takes longer
+    starting, restored = groups.restore("a"), groups.leaders["a"]
+    restored.wall_offset_ns -= 3600 * 10**9
+    groups.run(4)
+    assert starting.done()
+    if is_written:
+        assert groups.publish("a") == ""
+    groups.down.clear()
+    groups.run(REPORT_INTERVAL_S + 0.2)
+    assert groups.publish("a") is None
+    assert restored.store.state.stale == ({"orders": True} if is_written else {})
+    if is_written:
+        assert groups.ask("change.channels.discard", "a") == {"result": {"first": 1, "last": 2}}
+    assert restored.store.state.channels == {}
+    assert groups.ask("change.channels.discard", "a") == {"error": 'group "a" has no stale copy of channel "orders"'}
+
+
+@pytest.mark.parametrize("step", [OfferChannel, ReleaseChannel])
+@pytest.mark.parametrize("owner", ["b", "c"])
+def test_backup_of_a_donor_during_a_move(groups: Groups, step: type[OfferChannel], owner: str) -> None:
+    """O781, O782: the move has finished since, and the channel may have moved on."""
+    restored = groups.leaders["a"]
+    restored.leadership.components.batches.add(step(restored.channel("orders").channel_id, "b", 1))
+    restored.loop.run()
+    for group in {"b", owner}:
+        groups.record(group, owner, 1 if owner == "b" else 2)
+    groups.restore("a")
+    groups.run(2)
+    state = restored.store.state
+    assert (state.homes, state.offered, state.channels) == ({"orders": owner}, {}, {})
+
+
+def test_backup_of_a_recipient_during_a_move(groups: Groups) -> None:
+    """O783: the donor has deleted its copy since, so the incomplete one must not be served."""
+    groups.record("a", "b", 1)
+    groups.ask("change.channels.discard", "a")
+    restored = groups.leaders["b"]
+    restored.leadership.components.channels.receive("orders", 1, "a", 1)
+    restored.loop.run()
+    groups.restore("b")
+    groups.run(REPORT_INTERVAL_S + 1)
+    assert (restored.store.state.arriving, groups.publish("b")) == ({}, responses.no_owner("orders"))
+
+
+def test_donor_takes_back_what_a_dissolved_recipient_never_adopted(groups: Groups) -> None:
+    """O784: nothing is lost then."""
+    donor = groups.leaders["a"]
+    donor.leadership.components.batches.add(ReleaseChannel(donor.channel("orders").channel_id, "gone", 1))
+    donor.loop.run()
+    donor.crash()
+    donor.restart()
+    assert 'is still complete in group "a"' in groups.ask("change.channels.assign", "b")["error"]
+    assert groups.ask("change.channels.assign", "a")["result"]["is_last_owner_running"] is False
+    assert (groups.publish("a"), donor.channel("orders").last_seq) == ("", 2)
+
+
+def test_restored_before_a_move_there_and_back(groups: Groups) -> None:
+    """O783, O784: the old copy is served only after an assignment, and then continues its sequences."""
+    groups.record("b", "a", 2)
+    groups.restore("a")
+    groups.run(1)
+    assert groups.publish("a") == responses.no_owner("orders")
+    plan = groups.ask("read.channels.assignment", "c")["result"]
+    assert (plan["kept"], plan["other_copies"], plan["last_owner"]) == (None, ["a"], "a")
+    assert groups.ask("change.channels.assign", "a")["result"]["kept"] == {"first": 1, "last": 1}
+    assert groups.publish("a") == ""
+    groups.clients["a"].subscribe("orders", "inbox")
+    assert groups.leaders["a"].seqs("inbox") == [1, 2]
+    assert groups.leaders["b"].store.state.epoch_of("orders") == 1000
+    assert 'is served by group "a"' in groups.ask("change.channels.assign", "b")["error"]
+
+
+def test_assignment_outranks_a_dissolved_group_that_returns(groups: Groups) -> None:
+    """O784: it also waits for a slow group, and respects a server without epochs."""
+    groups.slow.add("a")
+    data_requests.send(groups.leaders["b"], "change.channels.assign", channel="orders", server="b")
+    groups.run(4)
+    assert "does not respond" in data_requests.answers(groups.leaders["b"])[0]["error"]
+    groups.down, groups.slow, groups.older = {"a"}, set(), {"orders"}
+    assert 'served by server "cluster group old"' in groups.ask("change.channels.assign", "b")["error"]
+    groups.older = None
+    assert groups.ask("change.channels.assign", "b")["result"]["epoch"] == 1000
+    assert groups.publish("b") == ""
+    groups.down.clear()
+    groups.run(REPORT_INTERVAL_S + 0.2)
+    assert (groups.publish("a"), groups.leaders["a"].store.state.stale) == (None, {"orders": True})
+
+
+def test_restored_group_asks_an_earlier_release(groups: Groups) -> None:
+    """O781: such a group names one of the listed channels at a time."""
+    assert [groups.publish("a", name) for name in ("bills", "rest")] == ["", ""]
+    groups.older = {"orders", "bills"}
+    leader = groups.leaders["a"]
+    leader.heard_groups.add("old")
+    groups.restore("a")
+    groups.run(1)
+    assert leader.store.state.homes == {"bills": "old", "orders": "old"}
+    assert [*leader.store.state.channels] == ["rest"]
+
+
+def test_standalone_server_serves_a_stale_copy() -> None:
+    """O782: operators read it from a restored backup."""
+    with leading() as leader:
+        client = leader.client()
+        client.publish("orders")
+        leader.leadership.components.batches.add(RecordOwner("orders", "b", 1, "a"))
+        leader.loop.run()
+        leader.crash()
+        leader.restart()
+        client.subscribe("orders", "inbox")
+        assert leader.seqs("inbox") == [1]
