@@ -28,6 +28,8 @@ class StreamView:
     """The time at which `last_seq` was stored, by this node's clock, even if it was removed since. 0 if unknown."""
     read: Callable[[int], Awaitable[Mark | None]]
     """Returns the mark of a message, or None if it was consumed, deleted, purged or has expired."""
+    read_ahead: Callable[[int, int], Awaitable[None]] | None = None
+    """Fetches the marks from a first to a last sequence at once, which saves `read` a request for each."""
 
     async def mark_of(self, seq: int) -> Mark | None:
         return await self.read(seq) if max(self.first_seq, 1) <= seq <= self.last_seq else None
@@ -74,7 +76,9 @@ async def displaced(
     follow. The stream's last message then looks correct. A suspect that was removed counts if it is below
     `rejected_below`, a sequence that JetStream confirmed after it had rejected an earlier one.
     """
-    found = []
+    found, suspects = [], [seq for seq in suspects if seq >= binding.start + binding.offset]
+    if suspects and stream.read_ahead is not None:
+        await stream.read_ahead(suspects[0], suspects[-1])
     for seq in suspects:
         mark = await stream.mark_of(seq)
         if seq < rejected_below if mark is None else not _is_copy(binding, channel, seq - binding.offset, mark, 0):

@@ -1,12 +1,14 @@
 """Reads the evidence from which a mirror decides where to resume: a stream's state and its messages' headers."""
 
+import asyncio
 from base64 import b64decode
 from collections.abc import Callable
+from contextlib import aclosing, suppress
 from typing import Final
 
 from server.extensions.jetstream.api import NO_MESSAGE_FOUND, JetStream, JetStreamError, time_ns
 from server.extensions.jetstream.frames import Mark, mark_of
-from server.extensions.jetstream.reading import probe
+from server.extensions.jetstream.reading import probe, read_batches
 from server.extensions.jetstream.resume import StreamView
 from server.extensions.jetstream.streams import Info
 
@@ -26,7 +28,16 @@ def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[in
     def local(remote_ns: int) -> int:
         return remote_ns + skew_ns if remote_ns > 0 else 0
 
+    marks: dict[int, Mark] = {}
+
+    async def read_ahead(first: int, last: int) -> None:
+        if info["config"]["retention"] == "limits":  # otherwise reading would consume the messages
+            marks.update(await _marks_of(jetstream, name, first, last, local))
+
     async def read(seq: int) -> Mark | None:
+        if seq in marks:
+            await asyncio.sleep(0)  # the caller compares each mark with the store
+            return marks[seq]
         # A request is cheaper than a consumer, but its reply has the payload in base64. A leaf node closes its
         # connection if that exceeds max_payload.
         if state["bytes"] > small_bytes and not 0 < (size := size_of(seq)) <= small_bytes:
@@ -44,7 +55,21 @@ def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[in
         return mark_of(b64decode(message.get("hdrs", "")), local(time_ns(message["time"])))
 
     first_seq = state["first_seq"] if state["messages"] else state["last_seq"] + 1
-    return StreamView(name, first_seq, state["last_seq"], local(time_ns(state["last_ts"])), read)
+    return StreamView(name, first_seq, state["last_seq"], local(time_ns(state["last_ts"])), read, read_ahead)
+
+
+async def _marks_of(
+    jetstream: JetStream, stream: str, first: int, last: int, local: Callable[[int], int]
+) -> dict[int, Mark]:
+    """Return the marks from `first` to `last` by sequence. After an error, the remaining ones are omitted."""
+    marks: dict[int, Mark] = {}
+    with suppress(JetStreamError):
+        async with aclosing(read_batches(jetstream, stream, first)) as batches:
+            async for messages in batches:
+                marks |= {one.sequence: mark_of(one.headers, local(one.timestamp_ns)) for one in messages}
+                if messages[-1].sequence >= last:
+                    break
+    return marks
 
 
 def hole_count(info: Info) -> int:

@@ -89,9 +89,8 @@ class Window:
         return self.sent
 
     def suspects(self, last_seq: int) -> Iterator[int]:
-        """Yield the sequences up to `last_seq` that another publisher may have taken."""
-        if self.is_rejected or self.confirmed:
-            yield from (seq for seq in range(self.acked + 1, min(last_seq, self.sent) + 1) if seq not in self.confirmed)
+        """Return the sequences up to `last_seq` that another publisher may have taken. A rejection can be lost too."""
+        return (seq for seq in range(self.acked + 1, min(last_seq, self.sent) + 1) if seq not in self.confirmed)
 
 
 def _seq_of(payload: bytes) -> int:

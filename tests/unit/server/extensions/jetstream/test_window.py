@@ -32,3 +32,7 @@ def test_a_missing_ack_is_noticed() -> None:
 def test_a_rejection_shows_that_a_rival_wrote_only_if_the_stream_has_no_room_left() -> None:
     window = after(11, REJECTED)
     assert (window.written(12), window.written(14), after(11).written(14)) == (14, 11, 14)
+
+
+def test_frames_without_any_reply_may_have_been_rejected() -> None:
+    assert list(after(11).suspects(13)) == [12, 13]
