@@ -280,6 +280,18 @@ async def test_removed(scene: Scene, kind: str) -> None:
     assert "the durable was kept" in (await scene.move("d", "--yes")).out
 
 
+async def test_offset(scene: Scene) -> None:
+    """O742: the channel was recreated, so the stream begins with the deleted channel's messages."""
+    await scene.publish(3)
+    words = ("channels", "delete", scene.channel, "--yes", "--server", scene.url)
+    assert (await asyncio.to_thread(in_process, *words)).status == 0
+    await scene.publish(4)
+    await scene.use("d", 4, (1, 3))
+    await scene.wait_for_stream(7)
+    assert await scene.moved("d") == {"consumer": "d", "stream": scene.stream, "next": 5}
+    assert await scene.drain("d") == [5, 7]
+
+
 async def test_placeholder(scene: Scene) -> None:
     """O744: the durable is kept while it alone can deliver a message."""
     await scene.publish(1)

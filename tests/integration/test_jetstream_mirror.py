@@ -16,6 +16,7 @@ import pytest
 
 from server.extensions.jetstream.names import candidates
 from server.nats.reader import header_value
+from server.protocol import stan_pb2 as pb
 from server.protocol.data_api import subject
 from tests.support.admin_process import Done, in_process
 from tests.support.nats_process import NatsProcess
@@ -263,13 +264,20 @@ async def test_streams_reserve_space_only_when_they_need_it(tmp_path: Path) -> N
             os.kill(server.pid, signal.SIGHUP)
             config = await eventually(lambda: scene.config("small-a"), lambda one: one["max_bytes"] == 30000)
             assert (config["description"], config["max_msgs"], config["max_age"]) == ("mine", 5000, 60_000_000_000)
-            await scene.publish("small.b", b"m")
+            await scene.publish("small.b", b"deleted")
             await scene.status("small.b")
+            await scene.delete_channel("small.b")
+            await scene.publish("small.b", b"m")
+            assert (await scene.status("small.b"))["offset"] == 1
         conf.write_text(CONFIGURATION.replace('mirror: [">"]', 'mirror: ["chosen.*"]') % 'source: ["small.b=small-b"]')
         server.restart()
         async with scene_of(server, nats) as scene:
             await scene.nats.request("small.b", b"x" * 19000, timeout_s=DEADLINE_S)
             await eventually(lambda: scene.config("small-b"), lambda one: one["max_bytes"] == 20000)
+            assert (await scene.status("small.b"))["last_sequence"] == 3
+            copied = await scene.client.subscribe("small.b", start=pb.First)
+            await copied.wait_count(2, timeout_s=DEADLINE_S)
+            assert [len(one.data) for one in copied.received] == [1, 19000]
 
 
 @pytest.mark.asyncio

@@ -31,8 +31,7 @@ def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[in
     marks: dict[int, Mark] = {}
 
     async def read_ahead(first: int, last: int) -> None:
-        if info["config"]["retention"] == "limits":  # otherwise reading would consume the messages
-            marks.update(await _marks_of(jetstream, name, first, last, local))
+        marks.update(await _marks_of(jetstream, info, first, last, local))
 
     async def read(seq: int) -> Mark | None:
         if seq in marks:
@@ -59,12 +58,14 @@ def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[in
 
 
 async def _marks_of(
-    jetstream: JetStream, stream: str, first: int, last: int, local: Callable[[int], int]
+    jetstream: JetStream, info: Info, first: int, last: int, local: Callable[[int], int]
 ) -> dict[int, Mark]:
     """Return the marks from `first` to `last` by sequence. After an error, the remaining ones are omitted."""
     marks: dict[int, Mark] = {}
+    if info["config"]["retention"] != "limits":  # reading would consume the messages
+        return marks
     with suppress(JetStreamError):
-        async with aclosing(read_batches(jetstream, stream, first)) as batches:
+        async with aclosing(read_batches(jetstream, info["config"]["name"], first)) as batches:
             async for messages in batches:
                 marks |= {one.sequence: mark_of(one.headers, local(one.timestamp_ns)) for one in messages}
                 if messages[-1].sequence >= last:
