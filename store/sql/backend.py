@@ -24,7 +24,7 @@ from store.sql.lock_keeper import LockKeeper
 from store.sql.outage import Outage
 from store.sql.purge import Purge
 from store.sql.reader import TableReader
-from store.sql.rows import VERSION, new_info
+from store.sql.rows import VERSION, new_info, set_node_id
 from store.sql.sealing import ROW_OVERHEAD_BYTES, RowCipher
 from store.sql.sessions import activity_markers
 from store.sql.sizes import Sizes
@@ -140,8 +140,8 @@ class SqlBackend:
     def _claim(self, info: pb.ServerInfo) -> None:
         """Record this node as the database's owner in `info`, which the next transaction stores."""
         position = info.position
-        position.node_id, position.incarnation = self._identity.node_id, self._identity.incarnation
-        position.is_clustered = self._is_clustered
+        set_node_id(position, self._identity.node_id)
+        position.incarnation, position.is_clustered = self._identity.incarnation, self._is_clustered
 
     def _check_identity(self, found: opening.StoredInfo) -> None:
         expected, recovered = self._identity, found.identity

@@ -18,7 +18,7 @@ from store.sql.database import Connection, Database
 from store.sql.dialect import Row
 from store.sql.load import StoredRows
 from store.sql.pending import PendingRow
-from store.sql.rows import VERSION
+from store.sql.rows import VERSION, node_id_of
 from store.sql.sessions import activity_markers, detect_original
 from store.sql.source import Driver
 
@@ -78,7 +78,7 @@ class StoredInfo:
         """The identity of the node that owns the database, or None if the original Go server wrote it."""
         if not self.info.HasField("position"):
             return None
-        return StoreIdentity(self.info.cluster_id, self.info.position.node_id, self.info.position.incarnation)
+        return StoreIdentity(self.info.cluster_id, node_id_of(self.info.position), self.info.position.incarnation)
 
     @property
     def is_clustered(self) -> bool:

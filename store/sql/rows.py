@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from store.codec import codec_of
-from store.entries.operations import Limits
+from store.entries.operations import FEATURE_LEVEL, Limits
 from store.machine.state import Channel, Client, Group, State, Subscription
 from store.sql import rows_pb2 as pb
 
@@ -75,9 +75,28 @@ def encode_info(info: pb.ServerInfo, state: State, index: int, term: int) -> byt
     The store-wide values of `state` are written to `info.position`.
     """
     position = info.position
-    position.applied_index, position.applied_term = index, term
+    position.applied_index, position.applied_term, node_id = index, term, node_id_of(position)
     _POSITION.write(position, state)
+    set_node_id(position, node_id)
     return info.SerializeToString()
+
+
+def set_node_id(position: pb.Position, node_id: str) -> None:
+    """Store the ID of the node that owns the database, followed by the feature level if one has been used (O701).
+
+    A release below that level then takes the database for another node's, and refuses it. The version column cannot
+    serve that purpose, because the original Go server would refuse the database too.
+    """
+    position.node_id = node_id + _level_suffix(position.used_level)
+
+
+def node_id_of(position: pb.Position) -> str:
+    """Return the ID of the node that owns the database. The suffix of a level that this release lacks is kept."""
+    return position.node_id.removesuffix(_level_suffix(min(position.used_level, FEATURE_LEVEL)))
+
+
+def _level_suffix(level: int) -> str:
+    return f" (requires feature level {level})" if level else ""
 
 
 def decode_info(info: pb.ServerInfo) -> State:

@@ -8,9 +8,11 @@ import psycopg
 import pymysql
 import pytest
 
-from store.errors import CorruptionError, DatabaseError, StoreError, UnreadableError, WriteError
+from store.entries.operations import SetExtensionState
+from store.errors import CorruptionError, DatabaseError, IdentityError, StoreError, UnreadableError, WriteError
 from store.persistence.writer import THREAD_NAME
 from store.sql import backend as module
+from store.sql import rows
 from store.sql.mysql import MysqlSession
 from store.sql.postgres import PostgresSession
 from store.sql.write import OtherWriterError
@@ -48,6 +50,19 @@ def test_any_log_is_kept(driver, is_caching):
     assert digest(store) == expected
     store.close()
     assert host.fatal == []
+
+
+def test_release_below_the_used_level_refuses_the_database(monkeypatch):
+    """O701: it would otherwise run without the positions of sources, and copy their streams again."""
+    tables = Tables("postgres", created("postgres"))
+    for index, operations in enumerate(
+        (SETUP, [SetExtensionState(1, "k", b"1")], [SetExtensionState(1, "k", b"2")]), 1
+    ):
+        with opened(tables) as (store, _):
+            store.apply([log_entry(index, operations)])
+    monkeypatch.setattr(rows, "FEATURE_LEVEL", 3)
+    with pytest.raises(IdentityError, match=r'[^)] \(requires feature level 4\)"'), opened(tables):
+        pass
 
 
 def test_outage_is_outlasted(monkeypatch):
