@@ -5,6 +5,7 @@ number of lines is limited (`truncate`). If the table is still too wide, columns
 `rank`.
 """
 
+import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -24,6 +25,9 @@ TRUNCATED_WIDTH_MIN: Final = 18
 
 Truncation loses information, so other columns are dropped before a column becomes narrower than this.
 """
+
+ALIGNED_WIDTH_MAX: Final = 80
+"""Width above which a cell does not widen its column in output of unlimited width, but shifts the rest of its row."""
 
 HEADING: Final = Style(bold=True)
 
@@ -55,7 +59,9 @@ class Columns:
     def __rich_console__(self, _console: Console, options: ConsoleOptions) -> RenderResult:
         headings = [column.heading for column in self.columns]
         cells = [headings, *([clean(text) for text in row] for row in self.rows)]
-        widest = [max(map(cell_len, texts)) for texts in zip(*cells, strict=True)]
+        is_unlimited = options.max_width == sys.maxsize
+        limit = ALIGNED_WIDTH_MAX if is_unlimited else sys.maxsize
+        widest = [max(one for one in map(cell_len, texts) if one <= limit) for texts in zip(*cells, strict=True)]
         widths = fit(
             [*zip(self.columns, widest, strict=True)],
             options.max_width,
@@ -64,14 +70,14 @@ class Columns:
         row_styles = self.row_styles or {}
         for number, row in enumerate(cells):
             style = row_styles.get(number - 1) if number else HEADING
-            for line in self._lines(row, widths):
+            for line in self._lines(row, widths, is_unlimited=is_unlimited):
                 yield Segment(line, style)
                 yield Segment.line()
 
-    def _lines(self, row: Sequence[str], widths: Sequence[int]) -> Iterable[str]:
+    def _lines(self, row: Sequence[str], widths: Sequence[int], *, is_unlimited: bool) -> Iterable[str]:
         parts = []
         for text, width in zip(row, widths, strict=True):
-            if cell_len(text) <= width:
+            if is_unlimited or cell_len(text) <= width:
                 parts.append([text])
             elif width:
                 chopped = chop_cells(text, width)
@@ -82,7 +88,7 @@ class Columns:
             texts = [
                 _padded(part[number] if number < len(part) else "", width, is_number=column.is_number)
                 for part, width, column in zip(parts, widths, self.columns, strict=True)
-                if width
+                if width or (is_unlimited and any(part))
             ]
             yield GAP.join(texts).rstrip()
 

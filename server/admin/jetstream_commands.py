@@ -57,7 +57,8 @@ def verify(
     """Compare a channel with its stream, message by message.
 
     The comparison ends at the message that is the channel's last when the command starts. The exit status is 0 if both
-    sides are equal up to that sequence, apart from older messages that the limits of either side have removed.
+    sides are equal up to that sequence, apart from older messages that are listed as not compared: those that the
+    limits of either side have removed, and those from before the offset last changed.
     """
     from rich.text import Text  # noqa: PLC0415  only when a command runs
 

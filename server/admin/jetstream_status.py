@@ -101,12 +101,27 @@ def _describe(server: ServerInfo) -> str:
 
 def describe_losses(row: CopyInfo) -> str:
     """Return a sentence that names the messages that a mirror or source has lost."""
-    ranges = ", ".join(str(first) if first == last else f"{first} to {last}" for first, last in row.lost_sequences)
-    is_complete = sum(last + 1 - first for first, last in row.lost_sequences) >= row.lost
-    return (
-        f"channel {quote(row.channel)}: {counted(row.lost, 'message')} could not be copied {row.direction} stream"
-        f" {quote(row.stream)}; stream sequences: {ranges}{'' if is_complete else ', and earlier ones in the log'}"
-    )
+    parts, lost = [], row.lost - _count(row.unmirrored)
+    if lost:
+        more = "" if _count(row.lost_sequences) >= lost else ", and earlier ones in the log"
+        parts.append(
+            f"{counted(lost, 'message')} could not be copied {row.direction} stream {quote(row.stream)};"
+            f" stream sequences: {_listed(row.lost_sequences)}{more}"
+        )
+    if row.unmirrored:
+        parts.append(
+            f"stream {quote(row.stream)} lacks {counted(_count(row.unmirrored), 'message')} that had not been mirrored"
+            f" when it became the source; channel sequences: {_listed(row.unmirrored)}"
+        )
+    return f"channel {quote(row.channel)}: {'; '.join(parts)}"
+
+
+def _count(ranges: Sequence[tuple[int, int]]) -> int:
+    return sum(last + 1 - first for first, last in ranges)
+
+
+def _listed(ranges: Sequence[tuple[int, int]]) -> str:
+    return ", ".join(str(first) if first == last else f"{first} to {last}" for first, last in ranges)
 
 
 def table(rows: Sequence[CopyInfo]) -> Columns:

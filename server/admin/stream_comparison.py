@@ -19,6 +19,7 @@ AGREEMENTS: Final = {
     "removed": "removed from both during the comparison",
     "stream_only": "only in the stream, because the channel has removed them",
     "channel_only": "only in the channel, because the stream's limits have removed them",
+    "shifted": "not compared, because the offset has changed since then",
     "equal": "equal",
 }
 """The description of each finding that is not a difference."""
@@ -30,7 +31,6 @@ DIFFERENCES: Final = {
     "placeholder": "lost, the stream has only a placeholder (Stan-Lost)",
     "foreign": "written to the stream by another publisher",
     "misplaced": "the stream has another message of the channel in this place",
-    "shifted": "not compared, because other messages follow in the stream and changed the offset",
     "payload": "the payload differs in the stream",
     "timestamp": "the timestamp differs in the stream",
     "unreadable": "corrupted in the channel",
@@ -51,7 +51,7 @@ class Summary:
 
     @property
     def first(self) -> int:
-        """The sequence from which both sides were compared: it follows all messages that limits have removed."""
+        """The sequence from which both sides were compared: it follows all messages that were not compared."""
         removed = (total["last"] + 1 for finding, total in self.agreements.items() if finding != "equal")
         return max(removed, default=self.start.first)
 
@@ -98,6 +98,8 @@ class Summary:
             yield f"{both} differ."
         elif self.first < self.next:
             yield f"{both} are equal from sequence {self.first} up to sequence {self.next - 1}."
+        elif "shifted" in self.agreements:
+            yield f"{both} have no messages to compare since the offset changed."
         else:
             yield f"{both} do not differ up to sequence {self.next - 1}, but have no messages in common."
 

@@ -364,6 +364,7 @@ class CopyInfo(Reply):
     offset: int = 0
     lost: int = 0
     lost_sequences: Annotated[tuple[Annotated[tuple[int, int], Strict(False)], ...], Strict(False)] = ()
+    unmirrored: Annotated[tuple[Annotated[tuple[int, int], Strict(False)], ...], Strict(False)] = ()
     group: str = ""
     """The cluster group that has the channel. Only `stan-admin` sets it."""
 

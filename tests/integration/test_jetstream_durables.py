@@ -29,7 +29,7 @@ CONFIGURATION = """streaming {
   allow_data_requests: true
   jetstream { mirror: ["test.>"] }
   store_limits { max_bytes: 16MB, channels {
-    test.queue_group: { max_deliveries: 3, dead_letters: dead, redelivery_backoff: ["20m", "30m", "40m"] }
+    test.queue_group: { max_deliveries: 3, dead_letters: "dead.{channel}", redelivery_backoff: ["20m", "30m", "40m"] }
     test.single_attempt: { max_deliveries: 1 }
   } }
 }"""
@@ -193,6 +193,7 @@ async def test_queue_group(scene: Scene) -> None:
     done = await scene.move("d:g", "--deliver-subject", "push.{consumer}", "--yes")
     assert 'delivering to "push.d-g" and its queue group "g"' in done.out, done
     assert "JetStream has no dead letters" in done.err
+    assert '"dead.test.queue_group"' in done.err
     config = (await scene.api("CONSUMER.INFO", "d-g"))["config"]
     assert (config["max_ack_pending"], config["max_deliver"]) == (4, 3)
     assert config["backoff"] == [ACK_WAIT_S * S, 1200 * S, 1800 * S]

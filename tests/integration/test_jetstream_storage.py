@@ -112,6 +112,7 @@ def test_streams_are_encrypted_and_stay_readable(tmp_path: Path) -> None:
     refused.spawn()
     assert refused.wait_end() == 1
     assert "encryption key does not match" in refused.log
+    assert "NATS_STREAMING_ENCRYPTION_OLD_KEYS" in refused.log
     assert "Starting nats-server" not in refused.log
     assert contents(streams) == before
 

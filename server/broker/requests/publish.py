@@ -57,7 +57,7 @@ class PublishGate:
                 self.refused.publish(message)
             raise
         try:
-            self._check_writable(message.subject)
+            self._check_writable(message)
             return self.storable(message, message.subject)
         except RequestError as error:
             self.refused.store(message, line.subject, error.wire_text)
@@ -73,9 +73,11 @@ class PublishGate:
         if not self._is_registered(message):
             raise UnknownClientError(responses.INVALID_PUBLISH, field="clientID", value=message.clientID)
 
-    def _check_writable(self, name: str) -> None:
-        if (feed := self.channels.feeds.get(name)) is not None and feed.refuses_publishes:
-            raise RequestError(responses.read_only(feed.setting), field="subject", value=name)
+    def _check_writable(self, message: PubMsg) -> None:
+        if (feed := self.channels.feeds.get(name := message.subject)) is not None:
+            if feed.refuses_publishes:
+                raise RequestError(responses.read_only(feed.setting), field="subject", value=name)
+            self.refused.beside_feed(message, feed.setting)
 
     def storable(self, message: PubMsg, name: str) -> LiveChannel:
         """Return the channel `name` if `message` can be stored in it (B93, B97). Raises RequestError otherwise.

@@ -22,6 +22,9 @@ logger = logging.getLogger(__name__)
 INTERVAL_NS: Final = 1_000_000_000
 """Minimum interval between two log lines of the same kind, in nanoseconds."""
 
+FEED_INTERVAL_NS: Final = 60 * INTERVAL_NS
+"""Minimum interval between two warnings about publishes to one channel that has a feed, in nanoseconds."""
+
 
 class RefusedRequests(Observer):
     """Logs the client requests that the leader refuses, with rate limiting.
@@ -34,6 +37,7 @@ class RefusedRequests(Observer):
         self._channels = channels
         self._monotonic_ns = monotonic_ns
         self._limit = RateLimit(INTERVAL_NS)
+        self._feed_limit = RateLimit(FEED_INTERVAL_NS)
 
     def connect(self, request: ConnectRequest, text: str) -> None:
         """Log a connect that was refused with the error `text`. `request` is empty if it could not be decoded."""
@@ -109,6 +113,15 @@ class RefusedRequests(Observer):
         if suppressed is not None:
             description = f'Error processing message for subject "{subject.decode(errors="replace")}"'
             self._log(f"[Client:{message.clientID}] {description}: {text}", suppressed)
+
+    def beside_feed(self, message: PubMsg, setting: str) -> None:
+        """Warn of an accepted publish to a channel that `setting` fills. The parser's fast path does not call this."""
+        if self._feed_limit.admit(message.subject, self._monotonic_ns()) is not None:
+            logger.warning(
+                "[Client:%s] Publishing to channel %s, which is filled by %s: these messages do not reach the stream."
+                " To refuse them, set refuse_publishes",
+                message.clientID, quote(message.subject), setting,
+            )  # fmt: skip
 
     def channel(self, name: str, text: str) -> None:
         suppressed = self._admit("channel", text)

@@ -4,6 +4,7 @@ The record is part of the channel's extension state, so it is deleted, restored 
 hold the mirror's position, which is the stream's last sequence, and so it changes rarely.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import Final
@@ -22,9 +23,9 @@ class Binding:
     stream: str = ""
     """The stream's name, or "" if the mirror has not reached JetStream yet."""
     offset: int = 0
-    """A message's sequence in the stream minus its sequence in the channel."""
+    """A message's sequence in the stream minus its sequence in the channel. It can be negative after a source."""
     start: int = 1
-    """The first channel sequence to which `offset` applies. Earlier messages were mirrored with a smaller offset."""
+    """The first channel sequence to which `offset` applies. Earlier messages were mirrored with another offset."""
     origin: int = 1
     """The first stream sequence whose absence is a loss. Earlier messages were gone before mirroring began."""
     is_new: bool = False
@@ -32,6 +33,12 @@ class Binding:
     blocked_at: int = 0
     """The first channel sequence that is not in the stream because another publisher wrote to it, or 0."""
     losses: Losses = field(default_factory=Losses)
+    copied_to: int = 0
+    """The source's `Position.copied_to` that the mirror has taken into account."""
+    reversed_at: int = 0
+    """The first channel sequence that was not mirrored when the stream became the source. It is 0 while mirroring."""
+    unmirrored: tuple[tuple[int, int], ...] = ()
+    """The ranges of channel sequences that the stream lacks because it became the source too early."""
 
     def with_loss(self, first: int, last: int) -> "Binding":
         """Return this binding with the stream sequences `first` to `last` recorded as lost.
@@ -58,6 +65,9 @@ class Binding:
             blocked_at=self.blocked_at,
             lost=self.losses.count,
             lost_ranges=chain.from_iterable(self.losses.ranges),
+            copied_to=self.copied_to,
+            reversed_at=self.reversed_at,
+            unmirrored=chain.from_iterable(self.unmirrored),
         ).SerializeToString()
 
 
@@ -66,5 +76,10 @@ def binding_of(channel: Channel) -> Binding | None:
     if (value := channel.extension_state.get(BINDING_KEY)) is None:
         return None
     one = pb.Binding.FromString(value)
-    losses = Losses(one.lost, tuple(zip(one.lost_ranges[::2], one.lost_ranges[1::2], strict=True)))
-    return Binding(one.stream, one.offset, one.start, one.origin, one.is_new, one.blocked_at, losses)
+    losses = Losses(one.lost, _pairs(one.lost_ranges))
+    reversal = one.copied_to, one.reversed_at, _pairs(one.unmirrored)
+    return Binding(one.stream, one.offset, one.start, one.origin, one.is_new, one.blocked_at, losses, *reversal)
+
+
+def _pairs(numbers: Sequence[int]) -> tuple[tuple[int, int], ...]:
+    return tuple(zip(numbers[::2], numbers[1::2], strict=True))

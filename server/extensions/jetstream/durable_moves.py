@@ -8,7 +8,7 @@ unfinished when a move begins has been abandoned.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -174,8 +174,10 @@ class DurableMoves:
         choice = consumer_plans.choose(origin, whole, request.consumer, existing)
         stored = whole.starting_at(channel.first_seq + mirror.offset)
         position = whole.starting_at(max(stream_first, mirror.start + mirror.offset))
+        limits = port.limits_of(channel.name)
+        limits = replace(limits, dead_letters=limits.dead_letter_channel(channel.name))
         config, notes = consumer_plans.delivery_settings(
-            one, port.limits_of(channel.name), request.max_ack_pending, is_prepared=bool(position.acked)
+            one, limits, request.max_ack_pending, is_prepared=bool(position.acked)
         )
         if request.deliver_subject is not None:
             config |= consumer_plans.push_settings(origin, choice.name, request.deliver_subject)

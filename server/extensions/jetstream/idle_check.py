@@ -11,7 +11,8 @@ from typing import Final, TypeAlias
 
 from server.errors import ServerError
 from server.extensions.jetstream.api import JetStream
-from server.extensions.jetstream.mirror import Mirror, Shared
+from server.extensions.jetstream.mirror import Mirror
+from server.extensions.jetstream.shared import Shared
 from server.extensions.jetstream.stream_view import hole_count
 from server.extensions.jetstream.streams import Info
 

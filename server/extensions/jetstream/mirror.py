@@ -13,21 +13,23 @@ import logging
 import math
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Final
 
 from server.config.channel_limits import EffectiveLimits
 from server.errors import ServerError
 from server.extensions.jetstream import streams
-from server.extensions.jetstream.api import NOT_CONNECTED, RETRY_DELAYS_S, JetStream, JetStreamError
+from server.extensions.jetstream.after_source import foreign_message_error, past_copies, reopened
+from server.extensions.jetstream.api import NOT_CONNECTED, RETRY_DELAYS_S, JetStreamError
 from server.extensions.jetstream.binding import BINDING_KEY, Binding, binding_of
 from server.extensions.jetstream.frames import Framer
+from server.extensions.jetstream.mirror_log import log_deletion, log_position
 from server.extensions.jetstream.resume import ChannelView, StreamView, displaced, resume
+from server.extensions.jetstream.shared import Shared
 from server.extensions.jetstream.status import SHOWN_RANGES_MAX, CopyStatus
-from server.extensions.jetstream.stream_view import hole_count, holes_of, view_of
+from server.extensions.jetstream.stream_view import hole_count, holes_of, stored_message, view_of
 from server.extensions.jetstream.streams import Destination, Info
 from server.extensions.jetstream.window import IN_FLIGHT_MAX, Window
-from server.extensions.port import BrokerPort
 from server.nats.lines import hpub_head
 from server.nats.link import new_inbox
 from server.nats.reader import Received
@@ -53,9 +55,6 @@ CATCH_UP_TIMEOUT_S: Final = 10.0
 POLL_INTERVAL_S: Final = 0.02
 """Interval at which the progress of the mirror or the store is polled, in seconds."""
 
-SLOTS: Final = 16
-"""Number of mirrors that may have messages in flight at once, about 1 MiB each. As many may check their streams."""
-
 MESSAGES_PER_SLOT_MAX: Final = 65536
 """Number of messages after which a mirror gives up its slot, so that one long backlog does not block the others."""
 
@@ -64,27 +63,6 @@ RECORD_OVERHEAD_BYTES: Final = 34
 
 NOT_CHECKED: Final = "the stream has not been checked yet"
 _REMOVED: Final = "the channel no longer has them, because of its limits, a deletion or corruption"
-
-
-@dataclass(slots=True)
-class Shared:
-    """What all mirrors of one leadership have in common."""
-
-    port: BrokerPort
-    jetstream: JetStream
-    connection_number: int = 1
-    """Increases with each NATS connection. A check is valid only for the connection on which it began."""
-    sending: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SLOTS))
-    checking: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SLOTS))
-    creating: set[str] = field(default_factory=set)
-    """The names of the streams that are being created."""
-    unverified_ends: dict[str, int] = field(default_factory=dict)
-    """The last confirmed sequence of each stream whose channel was deleted while the stream could not be checked."""
-
-    def serves(self, channel: Channel) -> bool:
-        """Return whether `channel` exists and is served here, unlike the second copy during a channel move."""
-        state, name = self.port.store.state, channel.name
-        return state.channels.get(name) is channel and name not in state.arriving and self.port.serves(name)
 
 
 class Mirror:
@@ -96,7 +74,8 @@ class Mirror:
         self.has_ended = asyncio.Event()
         self._shared, self._port, self._jetstream = shared, shared.port, shared.jetstream
         self._channel, self._destination = channel, destination
-        self._binding = binding_of(channel) or Binding(origin=1 if is_new else channel.first_seq, is_new=is_new)
+        binding = binding_of(channel) or Binding(origin=1 if is_new else channel.first_seq, is_new=is_new)
+        self._binding = reopened(binding, channel)
         """The committed binding. Below feature level 4 it exists only in memory, and its offset is 0."""
         self._window = Window(0, 0)
         self._written = 0 if is_new else channel.last_seq
@@ -154,9 +133,10 @@ class Mirror:
         channel, acked, losses = self._channel, self._window.acked, self._binding.losses
         lag = max(channel.last_seq + self.offset - acked, 0)
         lag = lag if self._is_checked else min(lag, channel.count)
-        return CopyStatus(
+        status = CopyStatus(
             self.name, self.stream, "to", acked, lag, self._trouble, self.offset, losses.count, losses.ranges
         )
+        return status.with_unmirrored(self._binding.unmirrored)
 
     def idle_state(self) -> tuple[int, int] | None:
         """Return the stream's expected last sequence and `hole_count`, or None if the mirror is busy or failing."""
@@ -224,9 +204,31 @@ class Mirror:
         finally:
             self._checked_on = 0
             self._listen_for_acks("")
-        self._log_deletion()
+        if self._port.serves(self.name):
+            window = self._window
+            first = max(window.acked - self.offset + 1, self.start)
+            is_certain = self._sole_writer_ns > 0 and window.sent == window.acked
+            log_deletion(self._channel, self.stream, first, is_certain=is_certain)
         self.has_ended.set()
         _release(self._waiters)
+
+    async def run_until(self, seq: int) -> None:
+        """Mirror the messages up to `seq`, instead of `run`. Raises ServerError if a retry does not help."""
+        failed_at = -1
+        try:
+            while True:
+                framer = await self._check_for_waiters()
+                if self._has_reached(seq):
+                    return
+                try:
+                    await self._catch_up(framer)
+                except JetStreamError:
+                    if failed_at == self._window.acked:
+                        raise
+                    failed_at = self._window.acked
+                await asyncio.sleep(POLL_INTERVAL_S)
+        finally:
+            self._listen_for_acks("")
 
     def _report(self, error: Exception) -> None:
         if self._error_text != str(error) and self.channel is not None:
@@ -246,16 +248,6 @@ class Mirror:
                     self._wakeup.clear()
                     await self._wakeup.wait()
         self._failures += 1
-
-    def _log_deletion(self) -> None:
-        channel, window = self._channel, self._window
-        first = max(window.acked - self.offset + 1, self.start)
-        if first <= channel.last_seq and self._port.serves(self.name):
-            is_certain = self._sole_writer_ns and window.sent == window.acked
-            logger.warning(
-                'Channel "%s" was deleted before stream "%s" confirmed its messages %d to %d: they %s lost',
-                self.name, self.stream, first, channel.last_seq, "are" if is_certain else "may be",
-            )  # fmt: skip
 
     # ---- the binding
 
@@ -323,8 +315,13 @@ class Mirror:
         port, jetstream, destination = self._port, self._jetstream, self._destination
         limits = port.limits_of(self.name)
         info = await streams.find_or_create(jetstream, destination, self._binding.stream, limits, self._shared.creating)
+        if self._binding.stream not in ("", info["config"]["name"]):
+            before, self._window = Binding(origin=self._channel.first_seq), Window(0, 0)
+        else:
+            before = self._binding
         await self._find_position(
-            view_of(jetstream, info, port.shell.wall_ns(), lambda seq: len(self._message(seq - self.offset)))
+            await past_copies(jetstream, info, self._channel, before),
+            view_of(jetstream, info, port.shell.wall_ns(), lambda seq: len(self._message(seq - self.offset))),
         )
         if hole_count(info) not in (0, self._holes):
             await self._record_holes(info)
@@ -339,11 +336,9 @@ class Mirror:
         head = hpub_head(destination.subject, inbox)
         return Framer(head, self.stream.encode(), self.offset, min(size for size in sizes if size > 0))
 
-    async def _find_position(self, stream: StreamView) -> None:
+    async def _find_position(self, before: Binding, stream: StreamView) -> None:
         """Commit the binding that fits `stream`, and start a window at its end. Raises JetStreamError."""
-        before, window, last = self._binding, self._window, stream.last_seq
-        if before.stream not in ("", stream.name):
-            before, window = Binding(origin=self._channel.first_seq), Window(0, 0)
+        window, last = self._window, stream.last_seq
         written = max(self._written, window.written(last) - before.offset)
         channel = ChannelView(self._channel.last_seq, self._timestamp_of, written, self._sole_writer_ns)
         binding = await resume(before, stream, channel)
@@ -366,33 +361,9 @@ class Mirror:
         self._listen_for_acks("")
         self._window, self._written = Window(position, position), max(written, position - binding.offset)
         if binding.blocked_at:
-            raise JetStreamError(
-                f"stream message {last} does not match the channel: another publisher wrote it. Stop that publisher "
-                f"and remove the message (nats stream rmm {stream.name} {last}), and mirroring will continue after it"
-            )
+            raise JetStreamError(foreign_message_error(self._channel, stream.name, last))
         self._sole_writer_ns = self._sole_writer_ns or max(self._port.shell.wall_ns(), self._channel.last_timestamp_ns)
-        self._log_position(before, window, stream)
-
-    def _log_position(self, before: Binding, window: Window, stream: StreamView) -> None:
-        last = stream.last_seq
-        if self.offset != before.offset:
-            logger.log(
-                logging.WARNING if before.stream else logging.INFO,
-                'Stream "%s" ends with messages that channel "%s" does not have. Message %d follows them at '
-                "sequence %d, so the offset is now %d",
-                self.stream, self.name, self.start, self.start + self.offset, self.offset,
-            )  # fmt: skip
-        elif last < window.acked:
-            logger.warning(
-                'Stream "%s" has lost the acknowledged messages %d to %d: mirroring them again from channel "%s"',
-                self.stream, last + 1, window.acked, self.name,
-            )  # fmt: skip
-        elif not before.stream and self._channel.first_seq <= last < stream.first_seq:
-            logger.warning(
-                'Stream "%s" is empty, but its last sequence and time fit channel "%s": continuing after message %d. '
-                "If the earlier messages were never mirrored, delete the stream",
-                self.stream, self.name, last,
-            )  # fmt: skip
+        log_position(self._channel, stream, before, binding, window.acked)
 
     async def _record_holes(self, info: Info) -> None:
         known = self._binding.losses.ranges
@@ -403,10 +374,7 @@ class Mirror:
     def _message(self, seq: int) -> bytes:
         """Return a stored message, or b"" if the channel does not have it."""
         self._require_channel()
-        if not self._channel.first_seq <= seq <= self._channel.last_seq:
-            return b""
-        first, messages = self._port.store.read_messages(self._channel, seq, 1, 1)
-        return messages[0] if first == seq else b""
+        return stored_message(self._port.store, self._channel, seq)
 
     def _timestamp_of(self, seq: int) -> int:
         return timestamp_ns(self._message(seq))
@@ -477,6 +445,8 @@ class Mirror:
                 await self._wait_for_ack()
             elif (self._is_check_due and window.sent > began) or self._incoming_bytes or self.channel is None:
                 until = window.sent
+            elif self._limits != self._port.limits_of(self.name):  # the stream's old limits could drop messages
+                until, self._is_check_due = window.sent, True
             else:
                 await self._send(framer)
                 await asyncio.sleep(0)

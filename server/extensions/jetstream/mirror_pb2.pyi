@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Binding(_message.Message):
-    __slots__ = ("stream", "offset", "start", "origin", "is_new", "blocked_at", "lost", "lost_ranges")
+    __slots__ = ("stream", "offset", "start", "origin", "is_new", "blocked_at", "lost", "lost_ranges", "copied_to", "reversed_at", "unmirrored")
     STREAM_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -17,6 +17,9 @@ class Binding(_message.Message):
     BLOCKED_AT_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
     LOST_RANGES_FIELD_NUMBER: _ClassVar[int]
+    COPIED_TO_FIELD_NUMBER: _ClassVar[int]
+    REVERSED_AT_FIELD_NUMBER: _ClassVar[int]
+    UNMIRRORED_FIELD_NUMBER: _ClassVar[int]
     stream: str
     offset: int
     start: int
@@ -25,7 +28,10 @@ class Binding(_message.Message):
     blocked_at: int
     lost: int
     lost_ranges: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, stream: _Optional[str] = ..., offset: _Optional[int] = ..., start: _Optional[int] = ..., origin: _Optional[int] = ..., is_new: _Optional[bool] = ..., blocked_at: _Optional[int] = ..., lost: _Optional[int] = ..., lost_ranges: _Optional[_Iterable[int]] = ...) -> None: ...
+    copied_to: int
+    reversed_at: int
+    unmirrored: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, stream: _Optional[str] = ..., offset: _Optional[int] = ..., start: _Optional[int] = ..., origin: _Optional[int] = ..., is_new: _Optional[bool] = ..., blocked_at: _Optional[int] = ..., lost: _Optional[int] = ..., lost_ranges: _Optional[_Iterable[int]] = ..., copied_to: _Optional[int] = ..., reversed_at: _Optional[int] = ..., unmirrored: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class StoredMessage(_message.Message):
     __slots__ = ("sequence", "subject", "reply", "data", "timestamp")

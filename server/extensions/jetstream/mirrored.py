@@ -28,4 +28,6 @@ def is_mirrored_from(store: Store, channel: Channel, stream: str, message: Strea
         first, stored = store.read_messages(channel, mark.sequence, 1, 1)
         if stored and first == mark.sequence:  # otherwise the channel's message was lost to corruption
             return timestamp_ns(stored[0]) == mark.timestamp_ns
+    if is_bound and binding is not None and 0 < binding.reversed_at <= mark.sequence:
+        return False  # the channel was restored, and has reused the sequence
     return is_bound or message.subject.endswith(channel.name.encode())

@@ -10,8 +10,9 @@ from server.config.channel_limits import ChannelLimits, EffectiveLimits, LimitRu
 from server.errors import NatsUnavailableError, RequestError
 from server.extensions.jetstream.api import RETRY_DELAYS_S, JetStream
 from server.extensions.jetstream.idle_check import check_idle_mirrors
-from server.extensions.jetstream.mirror import Mirror, Shared
+from server.extensions.jetstream.mirror import Mirror
 from server.extensions.jetstream.position_channel import POSITION_CHANNEL_PREFIX
+from server.extensions.jetstream.shared import Shared
 from server.extensions.jetstream.source import Source
 from server.extensions.jetstream.status import MirrorOrSource
 from server.extensions.jetstream.streams import Destination, limit_former_mirror
@@ -80,7 +81,9 @@ class Mirrors(Extension):
         """The newest mirror for each channel name."""
         self._by_channel: dict[int, Mirror | None] = {}
         """The mirror of each channel seen so far, keyed by channel ID. None if the channel is not mirrored."""
-        self._sources = [Source(name, stream, port, self._jetstream) for name, stream in options.sources().items()]
+        self._sources = [
+            Source(name, stream, port, self._jetstream, self._new_mirror) for name, stream in options.sources().items()
+        ]
         port.feeds.update((source.name, source.feed) for source in self._sources)
         port.unexpiring.update(POSITION_CHANNEL_PREFIX + source.name for source in self._sources)
 
@@ -130,6 +133,12 @@ class Mirrors(Extension):
         """Return the mirror of `channel`. Raises RequestError if it is not mirrored."""
         self._note(channel.channel_id)
         mirror = self._by_channel.get(channel.channel_id)
+        if mirror is None and channel.name in self._options.sources():
+            text = (
+                f'channel "{channel.name}" has a source, so its sequences do not correspond to those of the stream: '
+                "create the consumer with JetStream's tools, or go back to mirroring the channel first"
+            )
+            raise RequestError(text, field="channel", value=channel.name)
         if mirror is None:
             raise RequestError(f'channel "{channel.name}" is not mirrored', field="channel", value=channel.name)
         return mirror
@@ -143,13 +152,16 @@ class Mirrors(Extension):
             return False
         return self._rules.limits_of(name).max_msgs > 0
 
-    def _start_mirror(self, channel: Channel) -> Mirror:
-        port, options, name = self._port, self._options, channel.name
-        stream = self._stream_names.get(name, "")
+    def _new_mirror(self, channel: Channel, stream: str, *, is_new: bool = False) -> Mirror:
+        options, name = self._options, channel.name
         destination = Destination(name, options.prefix + name, options.replicas, stream, self._chosen_names)
+        return Mirror(self._shared, channel, destination, is_new=is_new)
+
+    def _start_mirror(self, channel: Channel) -> Mirror:
+        port, name = self._port, channel.name
         is_new = channel.channel_id >= self._first_new_id and name not in port.store.state.homes
         previous = self._by_name.get(name)
-        mirror = self._by_name[name] = Mirror(self._shared, channel, destination, is_new=is_new)
+        mirror = self._by_name[name] = self._new_mirror(channel, self._stream_names.get(name, ""), is_new=is_new)
 
         async def run() -> None:
             nonlocal previous

@@ -20,7 +20,10 @@ Anchor: TypeAlias = tuple[int, int]
 
 NO_ANCHOR: Final = (0, 0)
 
-_FIXED: Final = struct.Struct("<8q?B")
+POSITION_KEY: Final = "jetstream.source"
+"""The key of the position in the channel's extension state."""
+
+_FIXED: Final = struct.Struct("<9q?B")
 """The start of an encoded position. Its last field counts the `_RANGE`s that follow; the rest is the stream's name."""
 
 _RANGE: Final = struct.Struct("<2q")
@@ -73,6 +76,8 @@ class Position:
     holes_to: int = 0
     """The stream's last sequence at the first attachment."""
     losses: Losses = field(default_factory=Losses)
+    copied_to: int = 0
+    """The channel sequence of the last message that was copied. A mirror continues after it."""
 
     def has_taken(self, message: StreamMessage) -> bool:
         """Return whether the message is older than the position. Only needed if the anchor cannot decide that."""
@@ -80,15 +85,18 @@ class Position:
 
     def encode(self) -> bytes:
         numbers = (*self.anchor, self.passed, self.highest, self.newest_ns, self.holes, self.holes_to)
-        fixed = _FIXED.pack(*numbers, self.losses.count, self.is_exact, len(self.losses.ranges))
+        fixed = _FIXED.pack(*numbers, self.copied_to, self.losses.count, self.is_exact, len(self.losses.ranges))
         return b"".join((fixed, *(_RANGE.pack(*one) for one in self.losses.ranges), self.stream.encode()))
 
 
 def decode(record: bytes) -> Position:
-    sequence, time_ns, passed, highest, newest_ns, holes, holes_to, lost, is_exact, count = _FIXED.unpack_from(record)
+    *numbers, copied_to, lost, is_exact, count = _FIXED.unpack_from(record)
+    sequence, time_ns, passed, highest, newest_ns, holes, holes_to = numbers
     end = _FIXED.size + count * _RANGE.size
     stream, losses = record[end:].decode(), Losses(lost, tuple(_RANGE.iter_unpack(record[_FIXED.size : end])))
-    return Position(stream, (sequence, time_ns), passed, highest, newest_ns, is_exact, holes, holes_to, losses)
+    return Position(
+        stream, (sequence, time_ns), passed, highest, newest_ns, is_exact, holes, holes_to, losses, copied_to
+    )
 
 
 def anchor_of(message: StreamMessage | None) -> Anchor:
@@ -167,7 +175,10 @@ def take(
         if not payload and _is_delete_marker(headers):
             continue
         is_exact = True
-        if len(payload) <= max_bytes:
+        if not payload and header_value(headers, b"Stan-Lost") is not None:  # a mirror's placeholder
+            step.removed.append((sequence, sequence))
+            step.position = replace(step.position, losses=step.position.losses.plus(sequence, sequence))
+        elif len(payload) <= max_bytes:
             step.payloads.append(payload)
         else:
             step.too_large.append(sequence)

@@ -48,15 +48,16 @@ async def read(port: BrokerPort, jetstream: JetStream, name: str, stream: str) -
     info = await stream_info(jetstream, stream)
     clock_lead_ns = max(time_ns(info["ts"]) - port.shell.wall_ns(), 0)  # never too high, which could skip messages
     state, written_ns = state_of(info), channel.last_timestamp_ns + clock_lead_ns
+    copied_to = 0 if target is None else target.last_seq
     if not stored:
         logger.warning(
             'The position of channel "%s" in stream "%s" was removed by limits under an earlier release: '
             "continuing with the messages that are newer than the last copy", name, stream,
         )  # fmt: skip
-        highest = state.removed_to + state.holes + (0 if target is None else target.last_seq)
-        return Position(stream, passed=state.removed_to, highest=highest, newest_ns=written_ns)
+        highest = state.removed_to + state.holes + copied_to
+        return Position(stream, passed=state.removed_to, highest=highest, newest_ns=written_ns, copied_to=copied_to)
     (former, _, created), sequence = stored[-1].reply.rpartition(" "), int(stored[-1].data)
-    position = Position(former, passed=sequence, highest=sequence, newest_ns=written_ns)
+    position = Position(former, passed=sequence, highest=sequence, newest_ns=written_ns, copied_to=copied_to)
     if former != stream or state.last < sequence:
         return position
     async with open_consumer(jetstream, stream, sequence) as consumer:

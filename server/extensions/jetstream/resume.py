@@ -103,6 +103,8 @@ def _is_copy(binding: Binding, channel: ChannelView, seq: int, mark: Mark | None
 
 def _is_foreign(binding: Binding, channel: ChannelView, seq: int, mark: Mark) -> bool:
     """Return whether a message that is not the channel's comes from an application or from another server's mirror."""
+    if 0 < binding.copied_to < binding.start and seq <= binding.copied_to:  # a source has copied it to the channel
+        return False
     if mark.sequence is None:
         return not mark.is_marker
     if binding.blocked_at:

@@ -8,6 +8,7 @@ deliver first. A stream that changes while the source attaches therefore cannot 
 import asyncio
 import hashlib
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -16,6 +17,7 @@ from typing import Final
 from server.broker.requests.channels import Feed
 from server.errors import RequestError
 from server.extensions.jetstream import position_channel, stream_search
+from server.extensions.jetstream.after_mirror import Reversal
 from server.extensions.jetstream.api import (
     NOT_CONNECTED,
     REQUEST_TIMEOUT_S,
@@ -24,9 +26,12 @@ from server.extensions.jetstream.api import (
     JetStreamError,
     stream_info,
 )
+from server.extensions.jetstream.binding import Binding, binding_of
+from server.extensions.jetstream.mirror import Mirror
 from server.extensions.jetstream.mirrored import is_mirrored_from
 from server.extensions.jetstream.position import (
     NO_ANCHOR,
+    POSITION_KEY,
     Position,
     Step,
     StreamState,
@@ -39,15 +44,13 @@ from server.extensions.jetstream.position import (
 )
 from server.extensions.jetstream.reading import Consumer, ConsumerLostError, StreamMessage, open_consumer
 from server.extensions.jetstream.status import CopyStatus
+from server.extensions.jetstream.streams import Info, owner_of
 from server.extensions.port import BrokerPort
 from store.entries.operations import Operation, SetExtensionState
 from store.errors import CorruptionError
-from store.machine.state import Refusal
+from store.machine.state import Channel, Refusal
 
 logger = logging.getLogger(__name__)
-
-POSITION_KEY: Final = "jetstream.source"
-"""The key of the position in the channel's extension state."""
 
 CHECK_HEARTBEATS: Final = 5
 """Number of idle heartbeats after which a source compares its position with the stream again."""
@@ -73,6 +76,8 @@ class Source:
     stream: str
     port: BrokerPort
     jetstream: JetStream
+    new_mirror: Callable[[Channel, str], Mirror]
+    """Returns a mirror of a channel to a stream, which is not running."""
     _trouble: str = NOT_ATTACHED
     _logged: str = ""
     """The error that was logged last, until copying resumes."""
@@ -113,7 +118,13 @@ class Source:
             lag = max(pending, self._state.count_after(position.passed))
         trouble = self._trouble or ("" if self.jetstream.link.connection.is_connected else NOT_CONNECTED)
         lost = position.losses
-        return CopyStatus(self.name, self.stream, "from", position.passed, lag, trouble, 0, lost.count, lost.ranges)
+        status = CopyStatus(self.name, self.stream, "from", position.passed, lag, trouble, 0, lost.count, lost.ranges)
+        return status.with_unmirrored(binding.unmirrored if (binding := self._binding()).stream == self.stream else ())
+
+    def _binding(self) -> Binding:
+        """Return the binding of the channel's former mirror. It names no stream if there was none."""
+        channel = self.port.store.state.channels.get(self.name)
+        return (channel and binding_of(channel)) or Binding()
 
     def connected(self) -> None:
         """Notify the source of a new NATS connection. Messages in flight on the previous one are lost."""
@@ -177,14 +188,17 @@ class Source:
                 'Stream "%s" has the retention policy "interest", so it keeps no messages for channel "%s" while the '
                 'source is detached: use "limits"', self.stream, self.name,
             )  # fmt: skip
-        self._state = state = stream_search.state_of(info)
+        is_first_attempt, self._state = self._state is None, stream_search.state_of(info)
         self._created, self._record = info["created"], self._stored_record()
         self._position = (
             self._read_record()
             or self._position
             or await position_channel.read(self.port, self.jetstream, self.name, self.stream)
         )
-        step = Step(await self._locate(self._position or beginning(self.stream, state), state))
+        self._check_owner(owner_of(info["config"]), must_warn=is_first_attempt)
+        info = await self._end_mirror(info)
+        self._state = state = stream_search.state_of(info)
+        step = Step(await self._place(state))
         step.pass_missing(step.position.passed + 1, state.removed_to)
         passed = step.position.passed
         may_end_with_hole = state.holes and state.last > passed
@@ -192,6 +206,43 @@ class Source:
             step.pass_missing(passed + 1, state.last)
         await self._commit(step)
         return step.position
+
+    def _check_owner(self, owner: str, *, must_warn: bool) -> None:
+        """Warn if the stream mirrors another channel, `owner`. Raises JetStreamError if that must be a mistake."""
+        if owner in ("", self.name):
+            return
+        if self._position is None and (own := self._binding().stream) not in ("", self.stream):
+            raise JetStreamError(
+                f'the stream mirrors channel "{owner}", and this channel was mirrored to stream "{own}": '
+                f'set the source to "{self.name}={own}"'
+            )
+        if must_warn:
+            logger.warning(
+                'Stream "%s" mirrors channel "%s", so its source copies the messages of that channel to channel "%s"',
+                self.stream, owner, self.name,
+            )  # fmt: skip
+
+    async def _end_mirror(self, info: Info) -> Info:
+        """End the channel's mirror if the direction has just changed, and return the stream's new description."""
+        if (channel := self.port.store.state.channels.get(self.name)) is None:
+            return info
+
+        async def keep_place() -> None:
+            await self._commit(Step(await self._place(stream_search.state_of(info))))
+
+        reversal = Reversal(self.port, self.jetstream, channel, self.stream, self.new_mirror)
+        has_ended = await reversal.complete(info, keep_place, is_first=self._position is None)
+        return await stream_info(self.jetstream, self.stream) if has_ended else info
+
+    async def _place(self, state: StreamState) -> Position:
+        """Return the position at which to continue."""
+        before, binding = self._position or beginning(self.stream, state), self._binding()
+        found = await self._locate(before, state)
+        mirrored_to = binding.reversed_at - 1 + binding.offset
+        if binding.reversed_at and binding.stream == before.stream == self.stream and before.passed < mirrored_to:
+            # The channel has the messages that were mirrored since the source last ran, so their removal is no loss.
+            return replace(found, passed=max(found.passed, min(mirrored_to, state.removed_to)))
+        return found
 
     async def _locate(self, position: Position, state: StreamState) -> Position:
         """Return `position` if the stream has its anchor, and otherwise the position before the first new message."""
@@ -325,19 +376,23 @@ class Source:
 
     async def _commit(self, step: Step) -> None:
         """Store the step's messages and position in one log entry, unless that would change nothing."""
-        port, position, record = self.port, step.position, step.position.encode()
+        port, position = self.port, step.position
         has_level = not port.claim_level(SetExtensionState.level)
         if has_level and port.store.state.used_level < SetExtensionState.level:
             await self._record_level()
         self._require_channel()
         former = position_channel.find(port, self.name)
-        is_stored = record == self._record if has_level else position == self._position and former and former.count
+        is_stored = (
+            position.encode() == self._record if has_level else position == self._position and former and former.count
+        )
         if step.payloads or not is_stored:
             channel_id = port.check_append(self.name, "", b"")
             if not has_level:
                 position_channel.check(port, self.name)
             last = port.append(self.name, "", *step.payloads)[1] if step.payloads else 0
+            position = replace(position, copied_to=last or position.copied_to)
             if has_level:
+                record = position.encode()
                 await self._apply(SetExtensionState(channel_id, POSITION_KEY, record, last))
                 self._record = record
             else:

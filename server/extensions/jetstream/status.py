@@ -1,6 +1,6 @@
 """Data types for the status of copying between channels and JetStream streams, for the data API and the metrics."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 SHOWN_RANGES_MAX: Final = 16
@@ -40,9 +40,15 @@ class CopyStatus:
     offset: int = 0
     """A mirrored message's sequence in the stream minus its sequence in the channel. It is 0 for a source."""
     lost: int = 0
-    """See `Losses.count`."""
+    """The sum of `Losses.count` and the number of `unmirrored` messages."""
     lost_sequences: tuple[tuple[int, int], ...] = ()
     """See `Losses.ranges`."""
+    unmirrored: tuple[tuple[int, int], ...] = ()
+    """The ranges of channel sequences that had not been mirrored when the stream became the channel's source."""
+
+    def with_unmirrored(self, ranges: tuple[tuple[int, int], ...]) -> "CopyStatus":
+        count = sum(last + 1 - first for first, last in ranges)
+        return replace(self, lost=self.lost + count, unmirrored=ranges) if count else self
 
 
 class MirrorOrSource(Protocol):

@@ -11,9 +11,19 @@ from server.extensions.jetstream.frames import Mark, mark_of
 from server.extensions.jetstream.reading import probe, read_batches
 from server.extensions.jetstream.resume import StreamView
 from server.extensions.jetstream.streams import Info
+from store.machine.state import Channel
+from store.store import Store
 
 LISTED_SEQUENCE_BYTES: Final = 12
 """Upper estimate of the size of one sequence in a JSON list, in bytes."""
+
+
+def stored_message(store: Store, channel: Channel, seq: int) -> bytes:
+    """Return a stored message, or b"" if the channel does not have it."""
+    if not channel.first_seq <= seq <= channel.last_seq:
+        return b""
+    first, messages = store.read_messages(channel, seq, 1, 1)
+    return messages[0] if first == seq else b""
 
 
 def view_of(jetstream: JetStream, info: Info, now_ns: int, size_of: Callable[[int], int]) -> StreamView:

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from server.cluster.partitioning.sublist import Sublist
 from server.config.channel_limits import EffectiveLimits
+from server.config.units import format_duration, quote
 from server.extensions.jetstream import names
 from server.extensions.jetstream.api import (
     INSUFFICIENT_STORAGE,
@@ -67,17 +68,23 @@ class Destination:
 
     def owns(self, config: Info, bound: str) -> bool:
         """Return whether an existing stream is this channel's. Raises JetStreamError if it is, but is unusable."""
-        owner = (config.get("metadata") or {}).get(CHANNEL_KEY)
+        owner = owner_of(config)
         has_subject = Sublist(config.get("subjects") or ()).entry_of(self.subject) is not None
         if not self.stream and (owner != self.channel if owner else not (has_subject or config["name"] == bound)):
             return False
         if not has_subject:
             raise JetStreamError(
-                f'the subjects of the stream do not include "{self.subject}", on which mirrored messages are published'
+                f'the subjects of the stream do not include "{self.subject}", on which mirrored messages are published:'
+                " restore the earlier jetstream.prefix, or add that subject to the stream (nats stream edit)"
             )
         if config.get("no_ack"):
             raise JetStreamError("the stream has no_ack set, so JetStream would not confirm the mirrored messages")
         return True
+
+
+def owner_of(config: Info) -> str:
+    """Return the channel for whose mirror this server created a stream, or ""."""
+    return str((config.get("metadata") or {}).get(CHANNEL_KEY, ""))
 
 
 async def info_of(jetstream: JetStream, stream: str) -> Info | None:
@@ -145,6 +152,10 @@ async def _create(jetstream: JetStream, destination: Destination, name: str, lim
                 raise
             info = await jetstream.request(verb, **_with_limits(config, wanted))
     except JetStreamError as error:
+        if error.code == SUBJECTS_OVERLAP:
+            others = (await jetstream.request("STREAM.NAMES", subject=destination.subject))["streams"] or ()
+            text = f"{error}: {', '.join(map(quote, others))}" if others else str(error)
+            raise _explained(JetStreamError(text, error.code), limits) from error
         raise _explained(error, limits) from error
     logger.info('Created stream "%s" for channel "%s"', name, destination.channel)
     return info
@@ -208,7 +219,8 @@ async def apply_limits(jetstream: JetStream, info: Info, limits: EffectiveLimits
     except JetStreamError as error:
         explained = _explained(error, limits)
         raise JetStreamError(f"cannot set {' and '.join(changes)} of the stream: {explained}", error.code) from error
-    logger.info('Set the limits of stream "%s": %s', name, ", ".join(f"{key} {one}" for key, one in changes.items()))
+    shown = (f"{key} {format_duration(one) if key == 'max_age' else one}" for key, one in changes.items())
+    logger.info('Set the limits of stream "%s": %s', name, ", ".join(shown))
     return updated
 
 
@@ -221,7 +233,7 @@ async def limit_former_mirror(port: BrokerPort, jetstream: JetStream, name: str,
     while True:
         try:
             info = await info_of(jetstream, stream)
-            if info is not None and (info["config"].get("metadata") or {}).get(CHANNEL_KEY) != name:
+            if info is not None and owner_of(info["config"]) != name:
                 return
             if info is not None and name in port.store.state.channels and port.serves(name):
                 await apply_limits(jetstream, info, port.limits_of(name))

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from server.config.encryption import OLD_KEYS_VARIABLE
 from server.config.nats_jetstream import NatsJetStream
 from server.config.units import quote
 from server.errors import DataError
@@ -140,4 +141,5 @@ def _explained(directory: Path) -> Iterator[None]:
     try:
         yield
     except EncryptionKeyError as error:
-        raise DataError(f"JetStream directory {quote(str(directory))}: {error}") from error
+        advice = f"If the key was replaced, pass the earlier one in {OLD_KEYS_VARIABLE}"
+        raise DataError(f"JetStream directory {quote(str(directory))}: {error}. {advice}") from error

@@ -1,6 +1,7 @@
 """Covers server/admin/columns.py."""
 
 import io
+import sys
 
 import pytest
 from rich.cells import cell_len
@@ -16,6 +17,13 @@ def lines(rows, width, **options):
     out = io.StringIO()
     Console(file=out, width=width).print(Columns(COLUMNS, rows, **options))
     return out.getvalue().split("\n")[:-1]
+
+
+def test_a_very_long_name_does_not_widen_other_rows_in_a_pipe():
+    assert lines([("x" * 250, "a", "1", ""), ("b", "c", "2", "")], sys.maxsize)[1:] == [
+        "x" * 250 + "  a           1",
+        "b     c           2",
+    ]
 
 
 def test_columns_are_as_wide_as_their_texts():

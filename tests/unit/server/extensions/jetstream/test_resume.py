@@ -118,8 +118,9 @@ def test_a_loss_is_counted_once() -> None:
 
 def test_the_largest_binding_can_be_stored() -> None:
     large = 1 << 63
-    binding = Binding("s" * 255, large, large + 1, large + 2, is_new=True, blocked_at=large + 3)
+    binding = Binding("s" * 255, -large, large + 1, large + 2, is_new=True, blocked_at=large + 3)
     for seq in range(large, large + 100, 2):
         binding = binding.with_loss(seq, seq)
+    binding = replace(binding, copied_to=large, reversed_at=large, unmirrored=binding.losses.ranges)
     assert len(binding.encode()) <= VALUE_MAX_BYTES
     assert binding_of(Channel(1, "a", NO_LIMITS, extension_state={BINDING_KEY: binding.encode()})) == binding

@@ -90,6 +90,19 @@ def test_mirror_with_a_binding(parts: tuple[Leader, BrokerPort]) -> None:
     assert copied(StreamMessage(4, 1, b"foo", b"", b"foreign"), own) == [b"foreign"]
     assert copied(mirrored(3, 5)) + copied(own, mirrored(4, 5)) == [b"3", b"4"]
 
+    # After a restore, the stream has mirrored messages whose sequences the channel has reused and then removed.
+    channel.extension_state[BINDING_KEY] = Binding("S", offset=2, reversed_at=2).encode()
+    port.propose(Expire(channel.channel_id, 3))
+    leader.loop.run()
+    assert copied(mirrored(1, 5), mirrored(2, 5)) == [b"2"]
+
+
+def test_a_placeholder_is_a_loss() -> None:
+    """O732."""
+    placeholder = StreamMessage(1, 1, b"foo", b"NATS/1.0\r\nStan-Sequence: 1\r\nStan-Lost: true\r\n\r\n", b"")
+    step = take(Position("S"), [placeholder], 9, lambda _: False)
+    assert (step.payloads, step.position.losses.ranges) == ([], ((1, 1),))
+
 
 def test_largest_payload(parts: tuple[Leader, BrokerPort]) -> None:
     """O732: only a message that the channel would refuse counts as too large."""

@@ -93,7 +93,7 @@ def test_corrupted_messages_are_a_difference(bridge: Bridge, monkeypatch: pytest
     assert ask(bridge.leader, VERB, **EVERYTHING) == [["equal", 1, 3], ["unreadable", 4, 5], ["equal", 6, 10]]
 
 
-def test_messages_under_an_earlier_offset_do_not_pass(bridge: Bridge) -> None:
+def test_messages_under_an_earlier_offset_are_not_compared(bridge: Bridge) -> None:
     """O751."""
     bridge.start = 4
     assert ask(bridge.leader, VERB, **EVERYTHING) == [["shifted", 1, 3]]

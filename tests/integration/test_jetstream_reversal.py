@@ -1,0 +1,113 @@
+"""Channels that change between a mirror and a source, while one side has messages that the other lacks."""
+
+import os
+import shutil
+import signal
+from base64 import b64decode
+from pathlib import Path
+
+from tests.integration.test_jetstream_source import TIMEOUT_S, Application, configure
+from tests.support.nats_process import NatsProcess
+from tests.support.processes import wait_until
+from tests.support.server_process import ServerProcess
+
+MIRRORED = ("late", "raced", "again", "back", "restored", "few", "a.b", "a-b")
+
+
+def payloads(jetstream: Application, stream: str) -> str:
+    state = jetstream.api(f"STREAM.INFO.{stream}")["state"]
+    sequences = range(state["first_seq"], state["last_seq"] + 1)
+    found = (jetstream.api(f"STREAM.MSG.GET.{stream}", seq=seq)["message"]["data"] for seq in sequences)
+    return b" ".join(map(b64decode, found)).decode()
+
+
+def trouble(app: Application, channel: str, text: str) -> None:
+    wait_until(lambda: text in app.statuses().get(channel, {}).get("trouble", ""), text, timeout_s=TIMEOUT_S)
+
+
+def test_changes_of_direction(tmp_path: Path) -> None:
+    """O723, O734, O737, O738, O739."""
+    hub = NatsProcess(configuration=f'jetstream {{ store_dir: "{tmp_path}/jetstream" }}')
+    data, backup = tmp_path / "data", tmp_path / "backup"
+
+    def settings(*sources: str, few: int = 2, more: str = "") -> tuple[str, ...]:
+        limits = f"store_limits {{ channels {{ few {{ max_msgs: {few} }} }} }}"
+        jetstream = f'mirror: [">"], url: "{hub.url}", {more}'
+        return configure(tmp_path / "stan.conf", sources, jetstream=jetstream, streaming=limits)
+
+    with hub, ServerProcess(directory=data, options=settings()) as server:
+        old, new = Application(server.url), Application(hub.url)
+        for name in MIRRORED:
+            old.publish(name, "1", "2")
+            old.settled(name, 2)
+        settings(few=9)
+        os.kill(server.pid, signal.SIGHUP)
+        server.wait_for_log("Reloaded")
+        old.publish("few", "3", "4")
+        old.settled("few", 4)
+        assert payloads(new, "few") == "1 2 3 4"
+
+        # The mirrors are behind when their streams become sources.
+        hub.stop()
+        trouble(old, "late", "not connected")
+        assert old.admin("channels", "delete", "again", "--yes").status == 0
+        for name in ("again", "late", "raced"):
+            old.publish(name, "3", "4")
+        server.stop()
+        hub.start()
+        for name in ("raced", "again"):
+            new.write(name, "x")
+        settings("late", "raced", "again", "back", "a-b", "other=a-b")
+        server.start()
+        old.settled("late", 4)
+        for name in ("late", "back"):
+            new.write(name, "x")
+        assert old.copied("late", 5) == old.copied("raced", 3) == (["1", "2", "3", "4", "x"], [])
+        assert payloads(new, "late") == "1 2 3 4 x"
+        assert old.copied("again", 3) == (["3", "4", "x"], [])
+        lost = {name: (row["lost"], row["unmirrored"]) for name, row in old.statuses().items() if row.get("lost")}
+        assert lost == {"raced": (2, [[3, 4]]), "again": (2, [[1, 2]])}
+        assert "became the source; channel sequences: 3 to 4" in old.admin("jetstream", "status").err
+        server.wait_for_log('Stream "raced" is missing messages 3 to 4 of channel "raced"')
+        trouble(old, "a-b", 'the stream mirrors channel "a.b"')
+        assert old.copied("other", 2) == (["1", "2"], [])
+        server.wait_for_log('so its source copies the messages of that channel to channel "other"')
+        old.settled("back", 3)
+        old.publish("back", "overlooked")
+        server.wait_for_log('Publishing to channel "back", which is filled by jetstream source "back=back"')
+        server.stop()
+        shutil.copytree(data, backup)
+
+        # The mirrors continue after what their sources have copied.
+        new.write("late", "y")
+        settings(more='streams: ["few=FEW"]')
+        server.start()
+        for name in ("late", "raced", "restored"):
+            old.publish(name, "z")
+        old.settled("back", 4)
+        assert payloads(new, "back") == "1 2 x overlooked"
+        status = old.settled("raced", 4)
+        assert (payloads(new, "raced"), status["offset"], status["unmirrored"]) == ("1 2 x z", -2, [[3, 4]])
+        done = old.admin("jetstream", "verify", "back")
+        assert (done.status, "not compared" in done.out, "equal from sequence 4" in done.out) == (0, True, True)
+        assert old.admin("jetstream", "verify", "raced", "--json").document["equal"] == 1
+        trouble(old, "late", 'run the source "late=late" until its lag is 0')
+        trouble(old, "few", 'stream: "few"')
+        old.settled("restored", 3)
+        server.stop()
+
+        new.api("STREAM.PURGE.back")
+        settings("late", "back")
+        server.start()
+        assert old.copied("late", 6) == (["1", "2", "3", "4", "x", "z", "y"], [])
+        assert old.statuses()["late"]["unmirrored"] == [[6, 6]]
+        assert old.copied("back", 4) == (["1", "2", "x", "overlooked"], [])
+        server.stop()
+
+        # The restored channel lacks a message that it once mirrored.
+        shutil.rmtree(data)
+        backup.rename(data)
+        new.write("restored", "x")
+        settings("restored")
+        server.start()
+        assert old.copied("restored", 4) == (["1", "2", "z", "x"], [])
