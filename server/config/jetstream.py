@@ -40,7 +40,8 @@ class JetStreamOptions(Frozen):
     """Path of the NATS credentials file for JetStream, or empty to use this server's credentials."""
     prefix: str = default("jetstream.prefix")
     """Prefix that is added to a channel name to form the subject of its mirror stream."""
-    replicas: int = default("jetstream.replicas")
+    replicas: int | None = None
+    """Number of replicas of each mirror stream, or None to let the server choose."""
     domain: str = default("jetstream.domain")
     """The JetStream domain, or empty for the account's default domain."""
 
@@ -120,7 +121,7 @@ class JetStreamOptions(Frozen):
                     option="jetstream.source",
                 )
         self._check_streams()
-        if not 1 <= self.replicas <= REPLICAS_MAX:
+        if self.replicas is not None and not 1 <= self.replicas <= REPLICAS_MAX:
             raise OptionError(
                 f"replicas of a stream must be 1 to {REPLICAS_MAX}, got {self.replicas}", option="jetstream.replicas"
             )

@@ -29,6 +29,7 @@ class NatsJetStream:
     previous_key: str = field(default="", repr=False)
     has_tpm: bool = False
     """Whether nats-server takes its key from a Trusted Platform Module."""
+    domain: str = ""
 
     @property
     def has_own_key(self) -> bool:
@@ -40,7 +41,7 @@ class NatsJetStream:
             return cls()
         settings = options.nats_settings
         value = settings.get("jetstream", options.jetstream.is_used and not options.jetstream.url)
-        section = {name.lower(): one for name, one in value.items()} if isinstance(value, Mapping) else {}
+        section = _section(value)
         switch = section.get("enabled", section.get("enable", value))
         return cls(
             is_enabled=isinstance(switch, Mapping) or switch is True or str(switch).lower() in ("enable", "enabled"),
@@ -48,17 +49,48 @@ class NatsJetStream:
             key=_value(section, JETSTREAM_KEY_NAMES),
             previous_key=_value(section, _OLD_KEY_NAMES),
             has_tpm="tpm" in section,
+            domain=_value(section, ("domain",)),
         )
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """The names under which the embedded NATS server is a peer of a JetStream cluster. Both are empty if it is not."""
+
+    server_name: str = ""
+    cluster_name: str = ""
+
+    @classmethod
+    def of(cls, options: Options) -> Self | None:
+        """Return None for a leaf node that may join its hub's JetStream cluster, which its settings do not show."""
+        settings = _section(options.nats_settings)
+        cluster, gateway = _section(settings.get("cluster")), _section(settings.get("gateway"))
+        if not any(_value(one, ("listen", "port")) for one in (cluster, gateway)):
+            hint = _value(_section(settings.get("jetstream")), ("extension_hint",))
+            return None if hint.lower() == "will_extend" else cls()
+        return cls(
+            _value(settings, ("server_name",)) or default_server_name(options),
+            _value(cluster, ("name",)) or _value(gateway, ("name",)) or options.cluster_id,
+        )
+
+
+def default_server_name(options: Options) -> str:
+    """Return the name of an embedded NATS server that has none in its settings. JetStream needs one in a cluster."""
+    is_needed = options.jetstream.is_used and not options.jetstream.url
+    return options.cluster.node_id if is_needed and options.cluster is not None else ""
 
 
 def warnings(options: Options) -> tuple[str, ...]:
     """Return a warning if messages are encrypted at rest, but are copied to a JetStream on another server."""
-    ours, section = options.jetstream, options.nats_settings.get("jetstream")
-    domains = [one for name, one in section.items() if name.lower() == "domain"] if isinstance(section, Mapping) else []
-    is_external = options.nats_urls or ours.url or ours.domain not in ("", *domains)
+    ours = options.jetstream
+    is_external = options.nats_urls or ours.url or ours.domain not in ("", NatsJetStream.of(options).domain)
     if not (options.encryption.is_on and ours.is_used and is_external):
         return ()
     return (_EXTERNAL_TEXT,)
+
+
+def _section(value: object) -> dict[str, object]:
+    return {name.lower(): one for name, one in value.items()} if isinstance(value, Mapping) else {}
 
 
 def _value(section: Mapping[str, object], names: tuple[str, ...]) -> str:

@@ -150,8 +150,9 @@ SECTIONS: Final[dict[str, tuple[Option, ...]]] = {
                key="jetstream.refuse_publishes", default="false"),
         Option("jetstream.prefix", STRING, "Prefix added to a channel name to form the subject of its mirror stream",
                key="jetstream.prefix"),
-        Option("jetstream.replicas", INTEGER, "Number of replicas of each mirror stream", key="jetstream.replicas",
-               default="1"),
+        Option("jetstream.replicas", INTEGER,
+               "Number of replicas of each mirror stream (if not set: up to 3 in an embedded NATS cluster, else 1)",
+               key="jetstream.replicas"),
         Option("jetstream.domain", STRING, "JetStream domain", key="jetstream.domain"),
         Option("jetstream.url", LIST,
                "URLs of the NATS servers with JetStream, including credentials, if JetStream needs a separate "

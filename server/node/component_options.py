@@ -5,7 +5,7 @@ from typing import Final, cast
 
 from server.config.grammar import PlainValue
 from server.config.model import Options
-from server.config.nats_jetstream import NatsJetStream
+from server.config.nats_jetstream import NatsJetStream, default_server_name
 from server.config.nats_urls import PORT_RANDOM
 from server.nats.address import Login
 from server.nats.dial import Security
@@ -43,9 +43,8 @@ def child_config(options: Options, storage: StreamStorage | None = None) -> Chil
     settings = dict(options.nats_settings)
     if options.jetstream.is_used and not options.jetstream.url:
         settings.setdefault("jetstream", True)
-        if options.cluster is not None and options.cluster.node_id:
-            # JetStream identifies the servers of a NATS cluster by name.
-            settings.setdefault("server_name", options.cluster.node_id)
+    if server_name := default_server_name(options):
+        settings.setdefault("server_name", server_name)
     if storage.directory is not None and not nats.store_dir:
         settings["store_dir"] = str(storage.directory)
     return ChildConfig(

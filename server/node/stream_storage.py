@@ -11,11 +11,12 @@ from hashlib import sha256
 from pathlib import Path
 
 from server.config.model import Options
-from server.config.nats_jetstream import NatsJetStream
+from server.config.nats_jetstream import Identity, NatsJetStream
 from server.config.option_error import OptionError
 from server.config.units import quote
 from server.errors import DataError
 from server.nats.embedded.supervisor import keep_private
+from server.storage.streams.identity import check_identity, record_identity
 from server.storage.streams.layout import SUBDIRECTORY, has_key, streams
 from store.encryption.operator_key import OperatorKey
 from store.errors import DirectoryInUseError
@@ -38,8 +39,8 @@ class StreamStorage:
 def prepare(options: Options) -> StreamStorage:
     """Choose the directory of the streams, and encrypt them if necessary. Blocks.
 
-    Raises DataError if nats-server could not decrypt them, because it might then delete them. Also raises StoreError
-    and OSError.
+    Raises DataError if nats-server might delete them, because it could not decrypt them or has another identity. Also
+    raises StoreError and OSError.
     """
     nats = NatsJetStream.of(options)
     operator_key = options.encryption.operator_key()
@@ -48,8 +49,13 @@ def prepare(options: Options) -> StreamStorage:
             _follow_rotation(Path(nats.store_dir) if nats.store_dir else _own_directory(options), operator_key)
             return StreamStorage()
         found = StreamStorage(Path(nats.store_dir)) if nats.store_dir else _choose_directory(options)
+        if not found.is_temporary:
+            _check_identity(options, found.directory)
         if found.directory is not None:
-            return StreamStorage(found.directory, key=_open(options, nats, found.directory, operator_key))
+            key = _open(options, nats, found.directory, operator_key)
+            if (identity := Identity.of(options)) is not None:
+                record_identity(found.directory, identity, nats.domain, is_encrypted=bool(key or nats.key))
+            return StreamStorage(found.directory, key=key)
         if found.is_temporary and options.encryption.is_on and not nats.has_own_key:
             return StreamStorage(is_temporary=True, key=f"stan{secrets.token_hex(32)}")
         return found
@@ -68,6 +74,21 @@ def check_reload(old: Options, new: Options, storage: StreamStorage) -> None:
         raise OptionError(
             "with encryption, enabling JetStream or changing its directory or key needs a restart", option="jetstream"
         )
+    try:
+        if nats.store_dir or not storage.is_temporary:
+            _check_identity(new, Path(nats.store_dir) if nats.store_dir else storage.directory)
+    except DataError as error:
+        raise OptionError(str(error), option="jetstream") from error
+
+
+def _check_identity(options: Options, directory: Path | None) -> None:
+    if (identity := Identity.of(options)) is not None:
+        check_identity(directory or _shared_directory(), identity)
+
+
+def _shared_directory() -> Path:
+    """Return the directory that nats-server uses if its settings name none."""
+    return Path(tempfile.gettempdir(), "nats")
 
 
 def _own_directory(options: Options) -> Path | None:
@@ -85,7 +106,7 @@ def _choose_directory(options: Options) -> StreamStorage:
     nats-server's own choice is a temporary directory that all its processes share. Releases up to 0.3.0 accepted that,
     except with --dir and no `jetstream` in the NATS settings, so their streams may still be there.
     """
-    own, shared = _own_directory(options), Path(tempfile.gettempdir(), "nats")
+    own, shared = _own_directory(options), _shared_directory()
     is_configured, is_used = "jetstream" in options.nats_settings, options.jetstream.is_used
     is_temporary = own is None and options.store == "MEMORY" and is_used
     directory = own or _lasting_temporary_directory(options)

@@ -12,6 +12,7 @@ from server.extensions.jetstream.api import RETRY_DELAYS_S, JetStream
 from server.extensions.jetstream.idle_check import check_idle_mirrors
 from server.extensions.jetstream.mirror import Mirror
 from server.extensions.jetstream.position_channel import POSITION_CHANNEL_PREFIX
+from server.extensions.jetstream.replicas import RETRY_S, Replicas
 from server.extensions.jetstream.shared import Shared
 from server.extensions.jetstream.source import Source
 from server.extensions.jetstream.status import MirrorOrSource
@@ -74,6 +75,7 @@ class Mirrors(Extension):
         self._rules = LimitRules(NOT_MIRRORED, dict.fromkeys(options.mirror, MIRRORED))
         self._stream_names = options.stream_names()
         self._chosen_names = frozenset(self._stream_names.values())
+        self._replicas = Replicas.of(port.options)
         self._shared = Shared(port, self._jetstream)
         self._first_new_id = port.store.state.next_channel_id
         """The ID of the first channel that is created during this leadership."""
@@ -96,12 +98,27 @@ class Mirrors(Extension):
         port.shell.schedule_in_slices(map(self._note, tuple(port.store.state.channels_by_id)))
         idle_check = partial(check_idle_mirrors, self._shared, lambda: tuple(self._by_name.values()))
         port.shell.start(idle_check, "Checking the streams of idle mirrors", retry_s=RETRY_DELAYS_S[-1])
+        port.shell.start(self._retry_replicas, "Adding replicas to streams", retry_s=RETRY_DELAYS_S[-1])
         for source in self._sources:
             label = f'Copying stream "{source.stream}" to channel "{source.name}"'
             port.shell.start(source.run, label, retry_s=RETRY_DELAYS_S[-1])
             limit = partial(limit_former_mirror, port, self._jetstream, source.name, source.stream)
             port.shell.start(limit, f'Limiting stream "{source.stream}"', retry_s=RETRY_DELAYS_S[-1])
             yield
+
+    async def _retry_replicas(self) -> None:
+        """Periodically check the streams that lack replicas, until JetStream refuses one again."""
+        pending = self._replicas.pending
+        while True:
+            await asyncio.sleep(RETRY_S)
+            for name in tuple(pending):
+                if (mirror := self._by_name.get(name)) is None:
+                    pending.pop(name, None)
+                    continue
+                await mirror.refresh()
+                if name in pending:
+                    pending[name] = pending.pop(name)  # the next round begins with another stream
+                    break
 
     def _note(self, channel_id: int) -> None:
         """Wake the mirror of a channel that is new or has new messages, starting the mirror if necessary."""
@@ -154,7 +171,7 @@ class Mirrors(Extension):
 
     def _new_mirror(self, channel: Channel, stream: str, *, is_new: bool = False) -> Mirror:
         options, name = self._options, channel.name
-        destination = Destination(name, options.prefix + name, options.replicas, stream, self._chosen_names)
+        destination = Destination(name, options.prefix + name, self._replicas, stream, self._chosen_names)
         return Mirror(self._shared, channel, destination, is_new=is_new)
 
     def _start_mirror(self, channel: Channel) -> Mirror:

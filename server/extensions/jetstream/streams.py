@@ -10,6 +10,7 @@ import logging
 import math
 from collections.abc import Collection
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 from server.cluster.partitioning.sublist import Sublist
@@ -23,6 +24,7 @@ from server.extensions.jetstream.api import (
     JetStreamError,
     stream_info,
 )
+from server.extensions.jetstream.replicas import Replicas
 from server.extensions.port import BrokerPort
 
 logger = logging.getLogger(__name__)
@@ -53,7 +55,7 @@ class Destination:
 
     channel: str
     subject: str
-    replicas: int
+    replicas: Replicas
     stream: str = ""
     """The stream's name, if the user has chosen one."""
     reserved: Collection[str] = ()
@@ -105,6 +107,16 @@ async def find_or_create(
     `creating` holds the names of the streams that are being created. A NATS cluster may accept two concurrent requests
     for one name.
     """
+    try:
+        info = await _find_or_create(jetstream, destination, bound, limits, creating)
+    except JetStreamError as error:
+        raise destination.replicas.explained(destination.channel, error) from error.__cause__
+    return await destination.replicas.adjust(jetstream, destination.channel, info)
+
+
+async def _find_or_create(
+    jetstream: JetStream, destination: Destination, bound: str, limits: EffectiveLimits, creating: set[str]
+) -> Info:
     candidates, free = destination.candidates(bound), []
     for name in candidates:
         if (info := await info_of(jetstream, name)) is None:
@@ -139,18 +151,17 @@ async def _create(jetstream: JetStream, destination: Destination, name: str, lim
         "storage": "file",
         "retention": "limits",
         "discard": "old",
-        "num_replicas": destination.replicas,
         "allow_direct": True,
         "metadata": {CHANNEL_KEY: destination.channel},
     }
-    wanted, verb = _wanted(limits), f"STREAM.CREATE.{name}"
+    wanted, send = _wanted(limits), partial(jetstream.request, f"STREAM.CREATE.{name}")
     try:
         try:
-            info: Info = await jetstream.request(verb, **_with_limits(config, wanted | {"max_bytes": -1}))
+            info: Info = await destination.replicas.place(send, _with_limits(config, wanted | {"max_bytes": -1}))
         except JetStreamError as error:
             if error.code != MAX_BYTES_REQUIRED or not limits.max_bytes:
                 raise
-            info = await jetstream.request(verb, **_with_limits(config, wanted))
+            info = await destination.replicas.place(send, _with_limits(config, wanted))
     except JetStreamError as error:
         if error.code == SUBJECTS_OVERLAP:
             others = (await jetstream.request("STREAM.NAMES", subject=destination.subject))["streams"] or ()

@@ -3,6 +3,7 @@
 jetstream/ACCOUNT/streams/STREAM/   a stream, with its consumers in obs/
 jetstream/ACCOUNT/_js_/GROUP/       the Raft log of a clustered JetStream, in the format of a stream
 key/                                this server's key for the streams, if it has encrypted them
+stan-streams.conf                   the NATS settings with which the streams were last used
 conversion/                         the old and the new copy of a stream whose encryption is being changed
 """
 
@@ -19,6 +20,7 @@ SUBDIRECTORY: Final = "jetstream"
 LOCATION_FILE: Final = "jetstream.path"
 """The file in a data directory that names the JetStream directory, if that is somewhere else."""
 
+CONFIG_FILE: Final = "stan-streams.conf"
 KEY_DIRECTORY: Final = "key"
 CONVERSION_DIRECTORY: Final = "conversion"
 CONSUMERS_DIRECTORY: Final = "obs"

@@ -12,12 +12,13 @@ from server.cli.flag_table import FLAGS
 from server.cli.flags import parse
 from server.config.encryption import KEY_VARIABLE, OLD_KEYS_VARIABLE
 from server.config.model import Evaluation
+from server.config.option_error import OptionError
 from server.errors import DataError
 from server.node.component_options import child_config
-from server.node.stream_storage import StreamStorage, prepare
+from server.node.stream_storage import StreamStorage, check_reload, prepare
 from server.storage.streams import conversion
 from server.storage.streams.file_format import copy_store, is_encrypted_with
-from server.storage.streams.layout import has_key
+from server.storage.streams.layout import CONFIG_FILE, has_key
 from store.encryption.ciphers import Cipher
 from store.encryption.key_file import open_key_file
 from store.encryption.operator_key import OperatorKey
@@ -227,3 +228,59 @@ def test_warning_about_an_external_jetstream(words: str, text: str, is_external:
     assert ["external JetStream" in one for one in evaluated(f"-encrypt {words}", text, "one").warnings] == (
         [True] if is_external else []
     )
+
+
+def clustered(node_id: str, more: str = "") -> str:
+    routes = "-cluster nats://127.0.0.1:6222 -routes nats://127.0.0.1:6223"
+    return f"{FILE} -clustered -cluster_node_id {node_id} {routes} {more}"
+
+
+def make_group(name: str) -> None:
+    """Create a Raft group of JetStream whose only peer is the server `n0`."""
+    group = STREAMS / "jetstream" / "$SYS" / "_js_" / name
+    group.mkdir(parents=True)
+    (group / "peers.idx").write_bytes(b"\3\0\0\0\1\0\0\0" + b"6DVFpukC" + b"\0\0")
+
+
+def test_standalone_streams_do_not_join_a_cluster() -> None:
+    """O764: neither at a start nor by a reload, and not after a stay outside the cluster."""
+    make_stream(STREAMS)
+    with pytest.raises(DataError, match=r'"data/jetstream" has streams \(1\) of a standalone NATS server'):
+        prepared(clustered("n0"))
+    old, new = (evaluated(clustered("n0", f"-sd {STREAMS}"), text).options for text in ("streaming {}", MIRROR))
+    with pytest.raises(OptionError, match="of a standalone NATS server"):
+        check_reload(old, new, StreamStorage())
+    prepared(f"{FILE} -clustered -cluster_node_id n0")
+    make_group("_meta_")
+    with pytest.raises(DataError, match=r"has used since .* delete stan-streams\.conf"):
+        prepared(clustered("n0"))
+    (STREAMS / CONFIG_FILE).unlink()
+    prepared(clustered("n0"))
+
+
+def test_clustered_streams_keep_their_names() -> None:
+    """O764: the directory of an earlier release has no record of the names."""
+    make_group("_meta_")
+    prepared(clustered("any"))  # there are no streams to lose
+    (STREAMS / CONFIG_FILE).unlink()
+    make_stream(STREAMS)
+    with pytest.raises(DataError, match='has no server "n1"'):
+        prepared(clustered("n1"))
+    prepared(clustered("n0"))
+    with pytest.raises(DataError, match='of the NATS server "n0", which a server named "n1" would delete'):
+        prepared(clustered("n1"))
+    with pytest.raises(DataError, match='of the NATS cluster "test-cluster"'):
+        prepared(clustered("n0", "-cluster_name other"))
+    prepared(clustered("n1", "-server_name n0"))
+    make_group("S-R1F-abcdefgh")
+    with pytest.raises(DataError, match="with replicas, which a standalone NATS server cannot open"):
+        prepared(FILE)
+
+
+def test_the_settings_for_another_nats_server() -> None:
+    """O764: they name the variable for the key, and do not contain the key."""
+    key = prepared(clustered("n0", "-encrypt"), key="secret").key
+    text = (STREAMS / CONFIG_FILE).read_text()
+    for expected in ('server_name: "n0"', 'name: "test-cluster"', f'store_dir: "{STREAMS.absolute()}"', "key: $JS_KEY"):
+        assert expected in text
+    assert key not in text

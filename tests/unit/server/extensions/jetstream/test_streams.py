@@ -6,6 +6,7 @@ import pytest
 
 from server.config.channel_limits import EffectiveLimits
 from server.extensions.jetstream.api import JetStreamError
+from server.extensions.jetstream.replicas import Replicas
 from server.extensions.jetstream.streams import Destination, Info, limit_changes
 
 LIMITS = EffectiveLimits(0, 10, 1000, 1, 0)
@@ -35,7 +36,8 @@ def test_limit_changes(stream: Info, incoming: int, changes: dict[str, int]) -> 
 
 
 def test_a_stream_belongs_to_the_channel_whose_subject_it_has() -> None:
-    ours, other = Destination("a.b", "js.a.b", 1), Destination("a-b", "js.a-b", 1)
+    replicas = Replicas(1, is_explicit=False)
+    ours, other = Destination("a.b", "js.a.b", replicas), Destination("a-b", "js.a-b", replicas)
     config: dict[str, Any] = {"name": "a-b", "subjects": ["js.a.*"]}
     assert (ours.owns(config, ""), other.owns(config, "")) == (True, False)
     assert not other.owns(config | {"metadata": CREATED}, "a-b")

@@ -1,0 +1,122 @@
+"""Chooses the number of replicas of the streams that this server creates, and keeps them at that number.
+
+The size of a JetStream cluster is not visible to an ordinary account, and changes as nodes join or fail. By default, a
+stream therefore gets as many replicas as JetStream accepts, up to three, and the missing ones are added later.
+"""
+
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, Self
+
+from server.config.model import Options
+from server.config.nats_jetstream import Identity, NatsJetStream
+from server.extensions.jetstream.api import JetStream, JetStreamError
+
+logger = logging.getLogger(__name__)
+
+CLUSTER_DEFAULT: Final = 3
+"""The default number of replicas if the embedded NATS servers form a JetStream cluster."""
+
+RETRY_S: Final = 15.0
+"""Interval between attempts to give a stream the number of replicas that JetStream has refused, in seconds."""
+
+REPLICAS_KEY: Final = "stan.num_replicas"
+"""The metadata key for the number that this server last set. A stream with another number was edited by the user."""
+
+_CANNOT_PLACE: Final = frozenset((10005, 10023, 10074, 10120))
+"""JetStream's error codes for too few peers, too few resources, no cluster, and no account limits for that number."""
+
+_STREAM_OFFLINE: Final = 10118
+
+
+class Replicas:
+    """The number of replicas of all mirror streams, for one leadership."""
+
+    def __init__(self, wanted: int, *, is_explicit: bool) -> None:
+        self._wanted, self._is_explicit = wanted, is_explicit
+        self.pending: dict[str, None] = {}
+        """The channels whose streams could not be given the wanted number, in the order of the attempts."""
+        self._only_server: dict[str, str] = {}
+        """The NATS server of each channel's stream, if it has one replica in a cluster."""
+        self._logged: set[str] = set()
+
+    @classmethod
+    def of(cls, options: Options) -> Self:
+        ours, nats, identity = options.jetstream, NatsJetStream.of(options), Identity.of(options)
+        is_embedded = nats.is_enabled and not ours.url and ours.domain in ("", nats.domain)
+        default = CLUSTER_DEFAULT if is_embedded and identity is not None and identity.cluster_name else 1
+        return cls(ours.replicas or default, is_explicit=ours.replicas is not None)
+
+    async def place(self, send: Callable[..., Awaitable[Any]], config: dict[str, Any], minimum: int = 1) -> Any:
+        """Call `send` with a stream's `config` and the wanted number of replicas, and return its result.
+
+        Unless the user chose the number, smaller ones down to `minimum` are tried too. Raises JetStreamError.
+        """
+        count = self._wanted
+        while True:
+            metadata = (config.get("metadata") or {}) | {REPLICAS_KEY: str(count)}
+            try:
+                return await send(**config | {"num_replicas": count, "metadata": metadata})
+            except JetStreamError as error:
+                if self._is_explicit or count <= minimum or error.code not in _CANNOT_PLACE:
+                    raise
+            count -= 1
+
+    async def adjust(self, jetstream: JetStream, channel: str, info: dict[str, Any]) -> dict[str, Any]:
+        """Give a stream that this server created the wanted number of replicas, and return its description.
+
+        The default never removes replicas. A failure is only logged, because the stream remains usable.
+        """
+        config = info["config"]
+        name, count = config["name"], config["num_replicas"]
+        is_different = count != self._wanted if self._is_explicit else count < self._wanted
+        self.pending.pop(channel, None)
+        if is_different and (config.get("metadata") or {}).get(REPLICAS_KEY) == str(count):
+            try:
+                updated = await self.place(
+                    lambda **fields: jetstream.request(f"STREAM.UPDATE.{name}", **fields), config, count + 1
+                )
+            except JetStreamError as error:
+                self._warn(
+                    name, f'Stream "{name}" has {count} of {self._wanted} replicas, and will be retried: {error}'
+                )
+            else:
+                info, count = info | {"config": updated["config"]}, updated["config"]["num_replicas"]
+                logger.info('Set the replicas of stream "%s" to %d', name, count)
+            if count != self._wanted:
+                self.pending[channel] = None
+        elif is_different:
+            self._warn(
+                name,
+                f'Stream "{name}" keeps its number of replicas, {count}, because you or an earlier release chose it:'
+                f" to change it, run nats stream edit {name} --replicas {self._wanted}",
+            )
+        self._note_server(channel, name, count, info.get("cluster") or {})
+        return info
+
+    def _note_server(self, channel: str, stream: str, count: int, cluster: dict[str, Any]) -> None:
+        self._only_server.pop(channel, None)
+        if count == 1 and cluster.get("name") and (server := cluster.get("leader")):
+            self._only_server[channel] = server
+            self._warn(
+                "",
+                f'Stream "{stream}" has one replica, so it and its consumers are lost with the disk of NATS server'
+                f' "{server}": see the option jetstream.replicas. Other such streams are not logged',
+            )
+
+    def _warn(self, key: str, text: str) -> None:
+        if key not in self._logged:
+            self._logged.add(key)
+            logger.warning("%s", text)
+
+    def explained(self, channel: str, error: JetStreamError) -> JetStreamError:
+        """Add the likely cause to an error that JetStream gives if the server of a channel's stream is down."""
+        if error.code != _STREAM_OFFLINE and not isinstance(error.__cause__, TimeoutError):
+            return error
+        if server := self._only_server.get(channel):
+            cause = f'The only replica of the stream is on NATS server "{server}", which may be down'
+        elif error.code or self._wanted > 1:
+            cause = "The NATS servers that store the stream may be down"
+        else:
+            cause = "In a NATS cluster, the server with the stream's only replica may be down"
+        return JetStreamError(f"{error}. {cause} (see the option jetstream.replicas)", error.code)

@@ -1,0 +1,81 @@
+"""The number of replicas of a mirror's stream in a NATS cluster that grows."""
+
+import asyncio
+import json
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from server.config.channel_limits import EffectiveLimits
+from server.config.nats_jetstream import Identity
+from server.errors import DataError
+from server.extensions.jetstream.api import JetStream, JetStreamError, error_from_reply
+from server.extensions.jetstream.replicas import Replicas
+from server.extensions.jetstream.streams import Destination, find_or_create
+from server.storage.streams.identity import check_identity
+from tests.support.nats_process import HOST, NatsProcess, free_port
+from tests.support.raw_nats import RawNats
+
+
+class Api:
+    """The requests of `JetStream`, on a connection of the test."""
+
+    def __init__(self, nats: RawNats) -> None:
+        self._nats = nats
+
+    async def request(self, verb: str, **fields: object) -> Any:
+        try:
+            async with asyncio.timeout(2):
+                reply = await self._nats.request(f"$JS.API.{verb}", json.dumps(fields).encode() if fields else b"")
+        except TimeoutError as error:
+            raise JetStreamError("no reply") from error
+        if "error" in (answer := json.loads(reply.data or '{"error": {}}')):
+            raise error_from_reply(answer["error"])
+        return answer
+
+
+async def settle(url: str, replicas: Replicas, count: int) -> None:
+    """Check the stream as a mirror does, until it has `count` replicas and no change is under way."""
+    destination, before = Destination("orders", "orders", replicas), 0
+    async with await RawNats.connect(url) as nats, asyncio.timeout(120):
+        while True:
+            with suppress(JetStreamError):  # the cluster or the stream is electing a leader
+                jetstream = cast("JetStream", Api(nats))
+                info = await find_or_create(jetstream, destination, "", EffectiveLimits(0, 0, 0, 0, 0), set())
+                others = [one["current"] for one in info["cluster"].get("replicas", ())]
+                if before == info["config"]["num_replicas"] == count and others == [True] * (count - 1):
+                    return
+                before = info["config"]["num_replicas"]
+            await asyncio.sleep(0.2)
+
+
+def test_replicas_follow_the_cluster_and_the_option(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """O765, and O764 for the peer IDs that nats-server really writes."""
+    ports = [free_port() for _ in range(3)]
+    routes = json.dumps([f"nats://{HOST}:{port}" for port in ports[:2]])
+    nodes = [
+        NatsProcess(
+            options=("-js", "-sd", str(tmp_path / f"n{index}"), "-n", f"n{index}"),
+            configuration=f'cluster {{ name: test, listen: "{HOST}:{port}", routes: {routes} }}',
+        )
+        for index, port in enumerate(ports)
+    ]
+    default, one = Replicas(3, is_explicit=False), Replicas(1, is_explicit=True)
+    with ExitStack() as stack:
+        for node in nodes[:2]:
+            stack.enter_context(node)
+        asyncio.run(settle(nodes[0].url, default, 2))
+        assert list(default.pending) == ["orders"]
+        stack.enter_context(nodes[2])
+        asyncio.run(settle(nodes[0].url, default, 3))
+        assert not default.pending
+        check_identity(tmp_path / "n0", Identity("n0", "test"))
+        with pytest.raises(DataError, match='has no server "other"'):
+            check_identity(tmp_path / "n0", Identity("other", "test"))
+        with pytest.raises(DataError, match="with replicas"):
+            check_identity(tmp_path / "n0", Identity())
+        asyncio.run(settle(nodes[0].url, one, 1))
+    assert caplog.text.count('Stream "orders" has one replica') == 1
+    assert 'is on NATS server "n' in str(one.explained("orders", JetStreamError("stream is offline", 10118)))
