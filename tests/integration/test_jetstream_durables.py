@@ -29,7 +29,7 @@ CONFIGURATION = """streaming {
   allow_data_requests: true
   jetstream { mirror: ["test.>"] }
   store_limits { max_bytes: 16MB, channels {
-    test.queue_group: { max_deliveries: 3, dead_letters: dead, redelivery_backoff: ["20m", "30m", "40m"] }
+    test.queue_group: { max_deliveries: 3, dead_letters: "dead.{channel}", redelivery_backoff: ["20m", "30m", "40m"] }
     test.single_attempt: { max_deliveries: 1 }
   } }
 }"""
@@ -193,6 +193,7 @@ async def test_queue_group(scene: Scene) -> None:
     done = await scene.move("d:g", "--deliver-subject", "push.{consumer}", "--yes")
     assert 'delivering to "push.d-g" and its queue group "g"' in done.out, done
     assert "JetStream has no dead letters" in done.err
+    assert '"dead.test.queue_group"' in done.err
     config = (await scene.api("CONSUMER.INFO", "d-g"))["config"]
     assert (config["max_ack_pending"], config["max_deliver"]) == (4, 3)
     assert config["backoff"] == [ACK_WAIT_S * S, 1200 * S, 1800 * S]
@@ -278,6 +279,18 @@ async def test_removed(scene: Scene, kind: str) -> None:
     assert (moved["next"], moved["missing"]) == (20, 3)
     assert await scene.drain("d") == [20, 700, last - 5]
     assert "the durable was kept" in (await scene.move("d", "--yes")).out
+
+
+async def test_offset(scene: Scene) -> None:
+    """O742: the channel was recreated, so the stream begins with the deleted channel's messages."""
+    await scene.publish(3)
+    words = ("channels", "delete", scene.channel, "--yes", "--server", scene.url)
+    assert (await asyncio.to_thread(in_process, *words)).status == 0
+    await scene.publish(4)
+    await scene.use("d", 4, (1, 3))
+    await scene.wait_for_stream(7)
+    assert await scene.moved("d") == {"consumer": "d", "stream": scene.stream, "next": 5}
+    assert await scene.drain("d") == [5, 7]
 
 
 async def test_placeholder(scene: Scene) -> None:

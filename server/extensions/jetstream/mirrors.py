@@ -10,8 +10,10 @@ from server.config.channel_limits import ChannelLimits, EffectiveLimits, LimitRu
 from server.errors import NatsUnavailableError, RequestError
 from server.extensions.jetstream.api import RETRY_DELAYS_S, JetStream
 from server.extensions.jetstream.idle_check import check_idle_mirrors
-from server.extensions.jetstream.mirror import Mirror, Shared
+from server.extensions.jetstream.mirror import Mirror
 from server.extensions.jetstream.position_channel import POSITION_CHANNEL_PREFIX
+from server.extensions.jetstream.replicas import RETRY_S, Replicas
+from server.extensions.jetstream.shared import Shared
 from server.extensions.jetstream.source import Source
 from server.extensions.jetstream.status import MirrorOrSource
 from server.extensions.jetstream.streams import Destination, limit_former_mirror
@@ -74,6 +76,7 @@ class Mirrors(Extension):
         self._rules = LimitRules(NOT_MIRRORED, dict.fromkeys(options.mirror, MIRRORED))
         self._stream_names = options.stream_names()
         self._chosen_names = frozenset(self._stream_names.values())
+        self._replicas = Replicas.of(port.options)
         self._shared = Shared(port, self._jetstream)
         self._first_new_id = port.store.state.next_channel_id
         """The ID of the first channel that is created during this leadership."""
@@ -81,7 +84,9 @@ class Mirrors(Extension):
         """The newest mirror for each channel name."""
         self._by_channel: dict[int, Mirror | None] = {}
         """The mirror of each channel seen so far, keyed by channel ID. None if the channel is not mirrored."""
-        self._sources = [Source(name, stream, port, self._jetstream) for name, stream in options.sources().items()]
+        self._sources = [
+            Source(name, stream, port, self._jetstream, self._new_mirror) for name, stream in options.sources().items()
+        ]
         port.feeds.update((source.name, source.feed) for source in self._sources)
         port.unexpiring.update(POSITION_CHANNEL_PREFIX + source.name for source in self._sources)
         port.requirements.append(self._settings_of)
@@ -106,12 +111,27 @@ class Mirrors(Extension):
         port.shell.schedule_in_slices(map(self._note, tuple(port.store.state.channels_by_id)))
         idle_check = partial(check_idle_mirrors, self._shared, lambda: tuple(self._by_name.values()))
         port.shell.start(idle_check, "Checking the streams of idle mirrors", retry_s=RETRY_DELAYS_S[-1])
+        port.shell.start(self._retry_replicas, "Adding replicas to streams", retry_s=RETRY_DELAYS_S[-1])
         for source in self._sources:
             label = f'Copying stream "{source.stream}" to channel "{source.name}"'
             port.shell.start(source.run, label, retry_s=RETRY_DELAYS_S[-1])
             limit = partial(limit_former_mirror, port, self._jetstream, source.name, source.stream)
             port.shell.start(limit, f'Limiting stream "{source.stream}"', retry_s=RETRY_DELAYS_S[-1])
             yield
+
+    async def _retry_replicas(self) -> None:
+        """Periodically check the streams that lack replicas, until JetStream refuses one again."""
+        pending = self._replicas.pending
+        while True:
+            await asyncio.sleep(RETRY_S)
+            for name in tuple(pending):
+                if (mirror := self._by_name.get(name)) is None:
+                    pending.pop(name, None)
+                    continue
+                await mirror.refresh()
+                if name in pending:
+                    pending[name] = pending.pop(name)  # the next round begins with another stream
+                    break
 
     def _note(self, channel_id: int) -> None:
         """Wake the mirror of a channel that is new or has new messages, starting the mirror if necessary."""
@@ -143,6 +163,12 @@ class Mirrors(Extension):
         """Return the mirror of `channel`. Raises RequestError if it is not mirrored."""
         self._note(channel.channel_id)
         mirror = self._by_channel.get(channel.channel_id)
+        if mirror is None and channel.name in self._options.sources():
+            text = (
+                f'channel "{channel.name}" has a source, so its sequences do not correspond to those of the stream: '
+                "create the consumer with JetStream's tools, or go back to mirroring the channel first"
+            )
+            raise RequestError(text, field="channel", value=channel.name)
         if mirror is None:
             raise RequestError(f'channel "{channel.name}" is not mirrored', field="channel", value=channel.name)
         return mirror
@@ -156,13 +182,16 @@ class Mirrors(Extension):
             return False
         return self._rules.limits_of(name).max_msgs > 0
 
+    def _new_mirror(self, channel: Channel, stream: str, *, is_new: bool = False) -> Mirror:
+        options, name = self._options, channel.name
+        destination = Destination(name, options.prefix + name, self._replicas, stream, self._chosen_names)
+        return Mirror(self._shared, channel, destination, is_new=is_new)
+
     def _start_mirror(self, channel: Channel) -> Mirror:
-        port, options, name = self._port, self._options, channel.name
-        stream = self._stream_names.get(name, "")
-        destination = Destination(name, options.prefix + name, options.replicas, stream, self._chosen_names)
+        port, name = self._port, channel.name
         is_new = channel.channel_id >= self._first_new_id and name not in port.store.state.homes
         previous = self._by_name.get(name)
-        mirror = self._by_name[name] = Mirror(self._shared, channel, destination, is_new=is_new)
+        mirror = self._by_name[name] = self._new_mirror(channel, self._stream_names.get(name, ""), is_new=is_new)
 
         async def run() -> None:
             nonlocal previous
