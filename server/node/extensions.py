@@ -24,6 +24,8 @@ def build_extensions(
         extensions += Moves(port, port.transfer), Outboxes(port), Owners(port, port.transfer, heard_groups)
     if port.options.allow_data_requests:
         from server.extensions.data_api.service import DataApi  # noqa: PLC0415  its models would slow every start
+        from server.extensions.owners.commands import OwnerCommands  # noqa: PLC0415
 
+        extensions += [OwnerCommands(one) for one in extensions if isinstance(one, Owners)]
         extensions.append(DataApi(port, extensions, heard_groups, meter))
     return extensions

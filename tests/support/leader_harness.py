@@ -332,7 +332,6 @@ class Leader:
         self.wall_offset_ns = EPOCH_NS
         self.refusal = ""
         self.is_clustered = False
-        self.heard_groups: set[str] = set()
         self.is_confirmed = True
         self.confirm_count = 0
         """The number of times that this node's permission to send was checked."""
@@ -374,7 +373,7 @@ class Leader:
                 monotonic_ns=self.monotonic_ns,
                 on_fatal=self._fail,
                 on_unreadable=lambda _: self.unreadable.append(self.loop.now_ns),
-                extensions=partial(build_extensions, heard_groups=self.heard_groups),
+                extensions=build_extensions,
                 refusal=self.refusal,
                 is_clustered=self.is_clustered,
                 is_confirmed=self._confirm,

@@ -15,24 +15,20 @@ from server.extensions.port import BrokerPort, Extension, Handlers, Respond
 from server.nats.message import Message
 from server.protocol.data_api import Request, UnknownRequestError, format_value, subject
 from server.protocol.data_requests import (
-    AssignChannel,
     BeginComparison,
     CompareMessages,
-    CopyRequest,
-    DiscardStaleCopy,
     MoveChannel,
     MoveDurable,
     MoveStatus,
-    PlanAssignment,
     PlanDurableMove,
     ReadCopies,
     ReadJetStream,
     ReadLeader,
     ReadLogTime,
     ReadServer,
-    ReadStaleCopy,
     ServerInfo,
 )
+from server.protocol.owner_requests import AssignChannel, CopyRequest, DiscardStaleCopy, PlanAssignment, ReadStaleCopy
 from server.protocol.tokens import new_token
 from server.runtime.logs.output import RateLimit
 from server.runtime.loop_load import IDLE, LoadMeter

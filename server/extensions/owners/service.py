@@ -25,7 +25,7 @@ from server.errors import NatsUnavailableError
 from server.extensions.owners.census import Census, prefixes_of
 from server.extensions.owners.claims import View
 from server.extensions.owners.owners_pb2 import Claim, Query, Report
-from server.extensions.port import BrokerPort, Extension, Handlers
+from server.extensions.port import BrokerPort, Extension
 from server.nats.message import Message
 from server.protocol import responses
 from server.protocol.names import is_channel
@@ -88,11 +88,6 @@ class Owners(Extension):
         self._unrecorded: set[str] = set()
         """The channels whose new owner cannot be recorded yet. They are logged once."""
 
-    def data_handlers(self) -> Handlers:
-        from server.extensions.owners.commands import handlers  # noqa: PLC0415  its models would slow every start
-
-        return handlers(self)
-
     async def prepare(self) -> None:
         """Answer the other cluster groups from now on. After a restore, learn what has moved since the backup."""
         port = self.port
@@ -108,7 +103,7 @@ class Owners(Extension):
         if older := {CLUSTER_GROUP + name for name in self._heard_groups if name not in groups}:
             await self._accept_all(await self._claims_of(older))
         await port.commit(ConfirmRestore())
-        logger.info("Checked the restored channels with the other cluster groups: %s", quote(", ".join(sorted(groups))))
+        logger.info("Checked the restored channels with the other cluster groups: count=%d", len(groups) + len(older))
 
     async def _claims_of(self, older: Collection[str]) -> list[Claim]:
         """Return the claims that the servers `older`, which have no epochs, would make about the stored channels."""

@@ -164,8 +164,11 @@ def test_size_of_messages_is_what_the_tables_take():
     database = tables.connect()
     with database.transaction() as connection:
         connection.execute("ALTER TABLE Messages MODIFY data BLOB")
+        connection.execute("ALTER TABLE ServerInfo MODIFY proto BLOB")
     database.close()
     with opened(tables) as (store, _):
+        store.state.homes.update((f"orders.{number}", "us") for number in range(2000))
+        assert "ServerInfo.proto holds 65535 bytes" in store.owners_refusal("new")
         assert store.message_max_bytes == 65535 - ROW_OVERHEAD_BYTES
 
 

@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Any
 
 import pytest
@@ -13,11 +14,12 @@ from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.extensions.owners.service import PAGE_MAX_CLAIMS, REPORT_INTERVAL_S
+from server.node.extensions import build_extensions
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import OfferChannel, RecordOwner, ReleaseChannel
 from store.machine.owners import mark_restored
-from tests.support import data_requests
+from tests.support import data_requests, leader_harness
 from tests.support.leader_harness import Leader, leading
 from tests.support.probe_answers import Frame
 
@@ -216,12 +218,12 @@ def test_assignment_outranks_a_dissolved_group_that_returns(groups: Groups) -> N
     assert (groups.publish("a"), groups.leaders["a"].store.state.stale) == (None, {"orders": True})
 
 
-def test_restored_group_asks_an_earlier_release(groups: Groups) -> None:
+def test_restored_group_asks_an_earlier_release(groups: Groups, monkeypatch: pytest.MonkeyPatch) -> None:
     """O781: such a group names one of the listed channels at a time."""
     assert [groups.publish("a", name) for name in ("bills", "rest")] == ["", ""]
     groups.older = {"orders", "bills"}
     leader = groups.leaders["a"]
-    leader.heard_groups.add("old")
+    monkeypatch.setattr(leader_harness, "build_extensions", partial(build_extensions, heard_groups={"old"}))
     groups.restore("a")
     groups.run(1)
     assert leader.store.state.homes == {"bills": "old", "orders": "old"}
