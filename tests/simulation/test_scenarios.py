@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.simulation import client_scenarios, dead_letter_scenarios  # noqa: F401  they register their scenarios
+from tests.simulation import client_scenarios, dead_letter_scenarios, partition_scenarios  # noqa: F401  they register their scenarios
 from tests.simulation.client import Client
 from tests.simulation.defects import DEFECTS, planted
 from tests.simulation.network import NetworkFaults

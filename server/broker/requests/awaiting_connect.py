@@ -51,6 +51,8 @@ class EarlyRequests:
     """Buffers requests that arrive before their client's connect has been applied, in order of arrival."""
 
     shell: Shell
+    on_unknown: Callable[[Key], None] = lambda _key: None
+    """Called with the key of each request, other than a close, that cannot be handled yet."""
     _held: OrderedDict[int, _Held] = field(default_factory=OrderedDict)
     """The requests by arrival number. A plain dict becomes slow when entries are removed from its front."""
     _numbers: dict[Key, list[int]] = field(default_factory=dict)
@@ -78,6 +80,8 @@ class EarlyRequests:
         not a close.
         """
         size = payload_bytes + REQUEST_BYTES
+        if not is_close:
+            self.on_unknown(key)
         if (key in self._refused and not is_close) or self._bytes + size > HELD_MAX_BYTES:
             refuse()
             return
@@ -106,6 +110,15 @@ class EarlyRequests:
             if not self._numbers[held.key]:
                 del self._numbers[held.key]
             held.retry()
+
+    def is_wanted(self, key: Key) -> bool:
+        """Return whether requests with this key are waiting, or have waited in vain."""
+        return key in self._numbers or key in self._refused
+
+    def refuse(self, key: Key) -> None:
+        """Refuse the buffered requests with this key now."""
+        for number in self._numbers.pop(key, ()):
+            self._take(number).refuse()
 
     def _take(self, number: int) -> _Held:
         held = self._held.pop(number)

@@ -181,6 +181,7 @@ class Clients:
             del self.connecting[client_id]
             if not isinstance(result, Refusal) and self.unapplied.client(client_id) is not None:
                 self.unapplied.unconfirmed.add(client_id)
+                self.note_heard(client_id)
                 self.prober.start(client_id)
                 if self.early is not None:
                     self.early.registered(client_id, client.conn_id)
@@ -258,6 +259,8 @@ class Clients:
             self._answer_close(reply, "")
             self.requests.shell.call_later(LATE_CONNECT_S, partial(self._close_unless_alive, client))
         else:
+            if self.early is not None and client_id not in self.connecting:
+                self.early.refuse(client_id)  # or the client's next connection would inherit its waiting subscriptions
             self.departures.begin(
                 client_id, lambda result: self._answer_close(reply, result.text if isinstance(result, Refusal) else "")
             )
@@ -310,6 +313,8 @@ class Clients:
         if is_answered or self.is_closed(_digest(request), old.client_id):
             self.connecting.pop(request.clientID, None)
             self._refuse_connect(reply, responses.DUPLICATE_CLIENT_ID, request)
+            if is_answered and self.unapplied.client(old.client_id) is old:
+                self.note_heard(old.client_id)
             if self.early is not None:
                 self.early.registered(old.client_id, old.conn_id)
             return
@@ -358,6 +363,7 @@ class Clients:
 
     def _accept(self, request: ConnectRequest, reply: bytes) -> None:
         self._note_answered(request.clientID, reply)
+        self.note_heard(request.clientID)
         subjects = self.subjects
         response = ConnectResponse(
             pubPrefix=subjects.publish_prefix,
@@ -372,6 +378,11 @@ class Clients:
             response.pingInterval = request.pingInterval
             response.pingMaxOut = request.pingMaxOut
         self.outbox.send(reply, response.SerializeToString())
+
+    def note_heard(self, client_id: str) -> None:
+        """Note that the registered connection with this client ID is alive now."""
+        if self.early is not None and self.unapplied.client(client_id) is not None:
+            self.unapplied.heard_ns[client_id] = self.requests.shell.monotonic_ns()
 
     def _note_answered(self, client_id: str, reply: bytes) -> None:
         """Note that this leader has answered a connect request, so that it is not replayed as a missed one.

@@ -56,6 +56,8 @@ class Subscriptions:
     replace_durable: bool
     partition: Partition | None = None
     """The request filter for partitioning, or None if this server serves all channels (B140)."""
+    confirm: Callable[[Client], bool] = lambda _client: True
+    """With partitioning, `RegistrationCheck.confirm`."""
     ack_inbox_prefix: str = ""
     """The prefix of the subjects to which subscribers send acks, `_INBOX.<token>` (B17). The token is a part of the
     replicated state, so the prefix is the same under every leader."""
@@ -85,12 +87,14 @@ class Subscriptions:
                 return
             self.partition.connect_if_missed(request.clientID)
         is_contested = self.partition is not None and request.clientID in self.unapplied.contested
-        if is_contested or self.unapplied.client(request.clientID) is None:
+        client = self.unapplied.client(request.clientID)
+        if is_contested or client is None or not self.confirm(client):
             if self.partition is not None:
+                later = message if is_contested or client is None else self._with_fixed_start(message, request)
                 self.partition.early.hold(
                     request.clientID,
                     len(message.payload),
-                    retry=lambda: self.subscribe(message),
+                    retry=lambda: self.subscribe(later),
                     refuse=lambda: self._refuse_early(message, request),
                     channel=request.subject,
                 )
@@ -111,6 +115,15 @@ class Subscriptions:
             if max_subs and not self.unapplied.can_add_subscription(channel.channel_id, max_subs):
                 raise RequestError(responses.TOO_MANY_SUBSCRIPTIONS, field="subject", value=channel.name)
         self._register(request, message, channel, durable)
+
+    def _with_fixed_start(self, message: Message, request: SubscriptionRequest) -> Message:
+        """Return a request that starts where `request` would start now, although later publishes overtake it (B126)."""
+        if request.startPosition not in (stan_pb2.NewOnly, stan_pb2.LastReceived):
+            return message
+        channel, fixed = self.channels.by_name.get(request.subject), SubscriptionRequest.FromString(message.payload)
+        fixed.startSequence = 1 if channel is None else self.resolve_start(request, channel) + 1
+        fixed.startPosition = stan_pb2.SequenceStart
+        return Message(message.sid, message.subject, message.reply, b"", fixed.SerializeToString())
 
     def _offline_durable(self, key: DurableKey) -> AnySubscription | None:
         """Return the durable to resume, or None if it does not exist.

@@ -35,6 +35,8 @@ class Unapplied:
     unconfirmed: set[str] = field(default_factory=set)
     """IDs of the clients that were registered on the word of another cluster group, until their own connect request
     arrives. A close request with such an ID may be a late one of an earlier connection (O792)."""
+    heard_ns: dict[str, int] = field(default_factory=dict)
+    """With partitioning, the monotonic time at which each client last connected or answered a heartbeat (O793)."""
     _registering: dict[int, dict[str, Subscribe]] = field(default_factory=dict)
     """The unapplied Subscribe operations, by channel ID and ack inbox."""
     _by_key: dict[DurableKey | GroupKey, list[Subscribe]] = field(default_factory=dict)
@@ -50,6 +52,7 @@ class Unapplied:
         assert client_id not in self._closing
         self._closing.add(client_id)
         self.unconfirmed.discard(client_id)
+        self.heard_ns.pop(client_id, None)
         self.on_client_closing(client_id, self.state.clients[client_id].conn_id)
 
     def finish_client_close(self, client_id: str) -> None:

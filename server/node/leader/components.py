@@ -21,12 +21,14 @@ from server.broker.outgoing_requests import Requests
 from server.broker.requests.administration import Administration
 from server.broker.requests.awaiting_connect import EarlyRequests
 from server.broker.requests.channels import Channels
+from server.broker.requests.client_merge import ClientMerge
 from server.broker.requests.clients import Clients
 from server.broker.requests.destinations import Destinations
 from server.broker.requests.disconnects import Disconnects
 from server.broker.requests.partition import Partition
 from server.broker.requests.publish import PublishGate
 from server.broker.requests.refusal_log import RefusedRequests
+from server.broker.requests.registration_check import RegistrationCheck
 from server.broker.requests.subscriptions import Subscriptions
 from server.broker.requests.transfer import ChannelTransfer, SubjectListener
 from server.broker.requests.unapplied import Unapplied
@@ -34,6 +36,7 @@ from server.broker.retention.limit_warnings import LimitWarnings
 from server.broker.retention.sweeper import Sweeper
 from server.cluster.partitioning.missed_connects import MissedConnects
 from server.cluster.partitioning.ownership import Ownership
+from server.cluster.subjects import PREFIX
 from server.config.model import Options
 from server.extensions.port import BrokerPort, BuildExtensions
 from server.nats.connection import NatsConnection
@@ -177,14 +180,21 @@ class Components:
             shell=shell,
             timeout_s=options.hb_timeout_ns / 1e9,
             on_timed_out=self.departures.time_out,
-            on_ended=lambda client_id, is_answered: probes.heartbeat_ended(client_id, is_answered=is_answered),
+            on_ended=self._heartbeat_ended,
         )
         self.clients = Clients(
             self.batches, outbox, self.requests, self.prober, self.departures, self.subjects,
             self.refused, self.unapplied, self.early, ports.missed,
         )  # fmt: skip
+        self.registrations: RegistrationCheck | None = None
         if self.partition is not None:
             self.partition.connect_if_missed = self.clients.connect_if_missed
+            self.registrations = RegistrationCheck(
+                self.clients, self.partition.early, probes, ClientMerge(state, shell, self.clients),
+                f"{PREFIX}.{options.cluster_id}.clients.", options.cluster_group,
+            )  # fmt: skip
+            self.subscriptions.confirm = self.registrations.confirm
+            self.partition.early.on_unknown = self.registrations.look_up_soon
         self.applied = AppliedEntries(store, self.engine, self.sweeper, shell)
         self.watchdog = Watchdog(self.engine, shell, is_behind=lambda: self.applied.is_busy)
         self.proposer = Proposer(
@@ -214,3 +224,8 @@ class Components:
             destinations=destinations,
         )  # fmt: skip
         self.extensions = ports.extensions(port)
+
+    def _heartbeat_ended(self, client_id: str, is_answered: bool) -> None:
+        self.delivery.probes.heartbeat_ended(client_id, is_answered=is_answered)
+        if is_answered:
+            self.clients.note_heard(client_id)

@@ -67,6 +67,8 @@ class Listener:
                 one.close: clients.close,
                 f"{one.connect}.pings": clients.ping,
             }
+        if (registrations := components.registrations) is not None and registrations.group:
+            handlers[f"{registrations.subject_prefix}*"] = registrations.answer
         handlers |= dict.fromkeys((one.connect for one in components.served), clients.connect)
         sids = {subject: self.listen(subject, handler) for subject, handler in handlers.items()}
         self.connect_sid = sids[subjects.connect]

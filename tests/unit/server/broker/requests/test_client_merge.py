@@ -6,9 +6,11 @@ import pytest
 
 from server.broker.requests.client_merge import CONTEST_S, ClientMerge
 from server.broker.requests.clients import LATE_CONNECT_S
+from server.broker.requests.registration_check import SILENCE_S
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
+from server.protocol import stan_pb2 as pb
 from store.entries.operations import CloseClient, ConnectClient
 from store.machine import client_view
 from store.machine.state import Result
@@ -96,3 +98,37 @@ def test_close_after_a_merge(leader: Leader, is_late: bool) -> None:
     leader.loop.move(LATE_CONNECT_S)
     leader.answer_request(*leader.take("new"), status="503")
     assert inboxes(leader) == ["new"] * is_late
+
+
+def test_subscription_that_waits_for_a_heartbeat(leader: Leader) -> None:
+    """O793: it receives what the client has published meanwhile, whether the client answers or is busy."""
+    me = leader.client()
+    for seq, inbox in enumerate(("answered", "busy"), 1):
+        leader.loop.move(2)
+        leader.feed(me.subscribe_bytes("foo", inbox, start=pb.NewOnly) + me.publish_bytes("foo"))
+        (heartbeat,) = leader.take(me.heartbeat_inbox)
+        assert leader.take(f"r.sub.{inbox}") == []
+        if inbox == "answered":
+            leader.answer_request(heartbeat)
+        else:
+            leader.loop.move(SILENCE_S)
+        assert leader.seqs(inbox) == [seq]
+
+
+def test_waiting_subscription_ends_with_its_connection(leader: Leader) -> None:
+    """O793: the client's next connection does not inherit it."""
+    old, new = leader.client(), Client(leader, "me", "new")
+    leader.loop.move(2)
+    leader.feed(old.subscribe_bytes("foo", "inbox") + old.close_bytes() + new.connect_bytes())
+    assert leader.answer("r.sub.inbox", pb.SubscriptionResponse).error
+    assert (inboxes(leader), leader.store.state.subscriptions) == (["new"], {})
+
+
+def test_silence_after_a_leader_change(leader: Leader) -> None:
+    """O793: the connection may have been replaced while there was no leader, and NATS may not report no responders."""
+    me = leader.client()
+    leader.lose()
+    leader.regain()
+    leader.feed(me.subscribe_bytes("foo", "inbox"))
+    leader.loop.move(2)
+    assert leader.answer("r.sub.inbox", pb.SubscriptionResponse).error

@@ -1,0 +1,132 @@
+"""With partitioning, detects and repairs registrations that are out of date (O793, O794).
+
+A server can miss a client's close and connect requests while another server answers them. A subscribe request names
+only the client ID, so its subscription would then belong to the earlier connection, and end silently with that one.
+The request therefore waits until the registered connection has answered a heartbeat. Meanwhile, a cluster group asks
+the others for the client's current connection.
+"""
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from server.broker.delivery.probes import Probes
+from server.broker.requests.awaiting_connect import REFUSED_KEY_MAX, EarlyRequests, Key
+from server.broker.requests.client_merge import ClientMerge
+from server.broker.requests.clients import Clients
+from server.nats.message import Message
+from server.protocol import names
+from store.machine import subscribers
+from store.machine import subscribers_pb2 as pb
+from store.machine.state import Client
+
+FRESH_NS: Final = 1_000_000_000
+"""How long a connection that has connected or answered a heartbeat counts as current, in nanoseconds.
+
+A NATS server waits at least this long before it restores a route, which is an outage that this server cannot see.
+"""
+
+SILENCE_S: Final = 0.5
+"""Time after which a client that has not answered is assumed to be busy, in seconds. See `confirm`."""
+
+LOOKUP_DELAY_S: Final = 0.2
+"""Time that a request waits before other cluster groups are asked, in seconds. Most connects are applied sooner."""
+
+LOOKUP_TIMEOUT_S: Final = 4.0
+
+LOOKUPS_MAX: Final = 1000
+"""Maximum number of lookups that are started within `LOOKUP_DELAY_S`."""
+
+
+@dataclass(slots=True)
+class RegistrationCheck:
+    """Checks registrations for subscribe requests, and exchanges them with other cluster groups."""
+
+    _clients: Clients
+    _early: EarlyRequests
+    _probes: Probes
+    _merge: ClientMerge
+    subject_prefix: str
+    """The beginning of the subject of a lookup. The name of the cluster group that asks follows it."""
+    group: str
+    """The name of this cluster group. Without one, there is nobody to ask."""
+    _probing: set[int] = field(default_factory=set)
+    """The numbers of the clients whose heartbeat reply is awaited."""
+    _wanted: set[Key] = field(default_factory=set)
+
+    def confirm(self, client: Client) -> bool:
+        """Return whether a connection is known to be current. If not, send it a heartbeat.
+
+        The requests that wait for the client ID are retried when it replies. Silence, as opposed to "no responders",
+        is accepted too, but only from a connection that has been heard since this leader last connected to NATS.
+        """
+        clients, shell = self._clients, self._early.shell
+        heard_ns = clients.unapplied.heard_ns.get(client.client_id)
+        is_doubted = heard_ns is None or heard_ns < self._probes.reconnected_ns
+        if not is_doubted and shell.monotonic_ns() - (heard_ns or 0) < FRESH_NS:
+            return True
+        if client.number not in self._probing:
+            self._probing.add(client.number)
+            is_doubted |= clients.prober.heartbeats.is_failing(client.client_id)
+            timer = None if is_doubted else shell.set_timeout(SILENCE_S, partial(self._confirmed, client))
+
+            def replied(answer: bytes | None) -> None:
+                self._probing.discard(client.number)
+                if timer is not None:
+                    timer.cancel()
+                if answer is not None:
+                    self._confirmed(client)
+
+            clients.requests.send(client.heartbeat_inbox, b"", clients.prober.timeout_s, replied)
+        return False
+
+    def _confirmed(self, client: Client) -> None:
+        clients = self._clients
+        self._probing.discard(client.number)
+        if clients.unapplied.client(client.client_id) is client:
+            clients.note_heard(client.client_id)
+            if client.client_id not in clients.connecting:
+                self._early.registered(client.client_id, client.conn_id)
+
+    # ---- lookups
+
+    def look_up_soon(self, key: Key) -> None:
+        """Ask the other cluster groups for a client ID or connection ID, unless its requests are served soon."""
+        if self.group and key not in self._wanted and len(key) <= REFUSED_KEY_MAX and len(self._wanted) < LOOKUPS_MAX:
+            self._wanted.add(key)
+            self._early.shell.call_later(LOOKUP_DELAY_S, partial(self._look_up, key))
+
+    def _look_up(self, key: Key) -> None:
+        self._wanted.discard(key)
+        if self._early.is_wanted(key):
+            question = pb.Client(client_id=key) if isinstance(key, str) else pb.Client(conn_id=key)
+            subject = self.subject_prefix + self.group
+            self._clients.requests.send(subject, question.SerializeToString(), LOOKUP_TIMEOUT_S, self._found)
+
+    def _found(self, answer: bytes | None) -> None:
+        with suppress(DecodeError):
+            client = subscribers.decode_client(0, answer or b"")
+            if names.is_client_id(client.client_id) and names.is_inbox(client.heartbeat_inbox):
+                self._merge.settle(client, lambda _result: None)
+
+    def answer(self, message: Message) -> None:
+        """Answer another cluster group's lookup, if the connection is registered here and replies to a heartbeat."""
+        try:
+            question = pb.Client.FromString(message.payload)
+        except DecodeError:
+            return
+        clients = self._clients
+        client = clients.unapplied.client(question.client_id) or clients.unapplied.client_of_connection(
+            question.conn_id
+        )
+        if client is None or not message.reply or message.subject == (self.subject_prefix + self.group).encode():
+            return
+
+        def replied(answer: bytes | None) -> None:
+            if answer is not None:
+                clients.outbox.send(message.reply, subscribers.encode_client(client))
+
+        clients.requests.send(client.heartbeat_inbox, b"", LOOKUP_TIMEOUT_S, replied)

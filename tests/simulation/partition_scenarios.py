@@ -1,0 +1,109 @@
+"""Scripted situations in which one cluster group misses requests of a client that another cluster group answers."""
+
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from tests.support.history import Kind
+
+from .client import Client, Subscription
+from .scenarios import Scenario, scenario
+from .violation import ViolationError
+
+
+def _without_nats(world: Scenario, work: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+    """Let a client act while the first cluster group's node has no connection to NATS."""
+    leader = world.serving()
+    world.network.offline.add(leader.host.node_id)
+    for socket in leader.sockets:
+        socket.abort()
+    world.do(work())
+    world.network.offline.clear()
+    world.until(lambda: leader.serves_clients, "the leader did not reconnect")
+    world.wait(3.0)
+
+
+def _without_route(world: Scenario, client: Client, work: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+    """Let a client act while its route to the first cluster group is down, which that cluster group cannot notice."""
+    heal = world.network.cut([(client.server, "eu1")])
+    world.do(work())
+    world.wait(1.0)
+    heal()
+
+
+def _client(world: Scenario) -> Client:
+    world.form()
+    return Client(world, "me")
+
+
+def _subscribe(world: Scenario, client: Client) -> bool:
+    """Subscribe, and return whether that succeeded. If so, the subscription must outlast the heartbeat timeout."""
+    recording = world.record("a", Kind.PLAIN)
+    sent_at = world.time.now
+    if not world.do(Subscription(client, recording).open()):
+        recording.is_abandoned = True
+        if world.time.now >= sent_at + client.request_s:
+            raise ViolationError("O793", "the subscribe request got no reply")
+        return False
+    world.wait(8.0)
+    guid = client.publish("a")
+    world.wait(2.0)
+    if not recording.seen or not world.history.publishes[guid].ack_count:
+        raise ViolationError("O793", "the subscription was accepted, but the client is not served")
+    return True
+
+
+def _expect_service(world: Scenario, client: Client) -> None:
+    if not _subscribe(world, client):
+        raise ViolationError("O794", "the subscription was refused although another cluster group knows the client")
+
+
+async def _reconnect(client: Client) -> None:
+    await client.close()
+    await client.connect()
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def missed_close_and_connect(world: Scenario) -> None:
+    """The leader keeps an earlier connection of the client, whether or not it notices the outage (O793, O794)."""
+    client = _client(world)
+    world.do(client.connect())
+    _without_nats(world, lambda: _reconnect(client))
+    _expect_service(world, client)
+    world.history.recordings[0].is_abandoned = True
+    _without_route(world, client, lambda: _reconnect(client))
+    _expect_service(world, client)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def missed_connect(world: Scenario) -> None:
+    """The leader learns of the client from the other cluster group, at its first publish or subscription (O794)."""
+    subscriber, publisher = _client(world), Client(world, "publisher")
+    _without_nats(world, subscriber.connect)
+    _expect_service(world, subscriber)
+    _without_route(world, publisher, publisher.connect)
+    guid = publisher.publish("a")
+    world.until(lambda: world.history.publishes[guid].ack_count, "the publish was not acknowledged")
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def missed_close(world: Scenario) -> None:
+    """The client's next connection replaces the one that the leader has kept (B50)."""
+    client = _client(world)
+    world.do(client.connect())
+    _without_nats(world, client.close)
+    world.do(client.connect())
+    _expect_service(world, client)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def missed_close_and_connect_with_nobody_to_ask(world: Scenario) -> None:
+    """The subscription is refused, and is accepted once the client has connected again (O793)."""
+    client = _client(world)
+    world.do(client.connect())
+    _without_nats(world, lambda: _reconnect(client))
+    heal = world.part("eu1", ["us1"])
+    if _subscribe(world, client):
+        raise ViolationError("O793", "the subscription was accepted for the earlier connection")
+    world.do(client.connect())
+    _expect_service(world, client)
+    heal()
