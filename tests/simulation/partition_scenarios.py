@@ -107,3 +107,15 @@ def missed_close_and_connect_with_nobody_to_ask(world: Scenario) -> None:
     world.do(client.connect())
     _expect_service(world, client)
     heal()
+
+
+@scenario(node_counts=(1, 1))
+def idle_client_subscribes_during_a_move(world: Scenario) -> None:
+    """The forwarded request does not wait for a heartbeat, after which it would be taken for a direct one (O793)."""
+    client = _client(world)
+    world.do(client.connect())
+    client.publish("a")
+    world.wait(2.0)
+    world.do(client.command("change.channels.move", channel="a", to="us"))
+    world.until(lambda: world.serving().store.state.homes, "the channel was not released")
+    _expect_service(world, client)

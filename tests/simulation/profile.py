@@ -3,7 +3,6 @@
 Each seed has its own mix of faults, because enabling all of them at once explores fewer states.
 """
 
-import os
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
@@ -40,9 +39,6 @@ HARMLESS: Final = ("starve", "slow_disk")
 """The faults that must not depose a leader if each lasts at most `HARMLESS_S` (F16)."""
 
 HARMLESS_S: Final = 0.3
-
-HARD_MOVES: Final = bool(os.environ.get("HARD_MOVES"))
-"""Whether two cluster groups face long delays and separated dead-letter channels."""
 
 WEATHERS: Final = ("rough", "harmless", "calm")
 """The kinds of run: with any faults, with only the `HARMLESS` ones, and without faults."""
@@ -154,7 +150,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
             has_wildcard=random.random() < 0.4,
             shares_nats=node_counts == (1, 1) and random.random() < 0.3,
         )
-        if random.random() < 0.15 and HARD_MOVES:  # the global settings that let `jobs` move suit no other channel
+        if random.random() < 0.15:  # the global settings that let `jobs` move suit no other channel
             profile = replace(profile, channels=("jobs",), has_global_dead_letters=True)
     if weather == "calm":
         return profile
@@ -177,5 +173,5 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         ),
         slow_disk_s=choice((0.05, 0.3, 0.8)),
         snapshot_failure=choice((0.0, 0.0, 0.2)),
-        lag_max_s=choice((0.1, 0.5, 3.0, 3.0)) if HARD_MOVES or len(node_counts) == 1 else 0.1,
+        lag_max_s=choice((0.1, 0.5, 3.0, 3.0)),
     )

@@ -25,7 +25,7 @@ def run_until_it_fails(scenario: str) -> None:
 
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_scenario_ends_well(name: str) -> None:
-    """R1, R6, R7, R8, R19, R20, B126, B277, O476, O795, O796, O797: the guarantees hold in the worst situations."""
+    """R1, R6, R7, R8, R19, R20, B126, B277, O476, O794, O795, O796, O797: the guarantees hold in the worst cases."""
     try:
         SCENARIOS[name](SEED)
     except ViolationError as violation:

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 from tests.support.history import Kind, Recording
 
 from .client import SUBJECTS, Client, Link, Subscription
-from .profile import HARD_MOVES
 
 if TYPE_CHECKING:
     from .group import Group
@@ -144,7 +143,7 @@ class Users:
         """Move channels back and forth. Some moves are cancelled, and some are reversed as soon as they finish."""
         world, random, profile = self._world, self._random, self._profile
         channels = [one for one in profile.channels if one != "jobs" or profile.has_global_dead_letters]
-        channels += ["dead.jobs"] * ("jobs" in profile.channels and HARD_MOVES)
+        channels += ["dead.jobs"] * ("jobs" in profile.channels)
         while await self._pause(profile.command_interval_s):
             channel = random.choice(channels)
             donor, recipient = world.groups if self._is_served(channel, world.groups[0]) else world.groups[::-1]

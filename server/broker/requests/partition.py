@@ -93,7 +93,7 @@ class Partition:
     """
     _is_handed_back: bool = False
     """Whether the current request comes from a diversion, so that it must not be diverted again."""
-    _was_registered: bool = False
+    was_registered: bool = False
     """Whether the diversion knows that the current request's client was registered when it sent the request."""
 
     def open(self, subscribe: Callable[[str], int]) -> frozenset[int]:
@@ -152,11 +152,11 @@ class Partition:
         self._as_handed_back(lambda: handle(Message(0, b"", channel_request.reply, b"", channel_request.payload)))
 
     def _as_handed_back(self, handle: Callable[[], None], was_registered: bool = False) -> None:
-        self._is_handed_back, self._was_registered = True, was_registered
+        self._is_handed_back, self.was_registered = True, was_registered
         try:
             handle()
         finally:
-            self._is_handed_back = self._was_registered = False
+            self._is_handed_back = self.was_registered = False
 
     def warn_of_others(self, channels: Iterable[str]) -> None:
         """Log a warning if any of the stored `channels` is not in this server's channel list."""
@@ -198,7 +198,7 @@ class Partition:
             self.core.ignore(line, name)
             return NO_CHANNEL
         try:
-            return self.gate.admit(message, line, payload, may_be_early=True, was_registered=self._was_registered)
+            return self.gate.admit(message, line, payload, may_be_early=True, was_registered=self.was_registered)
         except UnknownClientError:
             self.early.hold(
                 message.connID or message.clientID,

@@ -88,7 +88,8 @@ class Subscriptions:
             self.partition.connect_if_missed(request.clientID)
         is_contested = self.partition is not None and request.clientID in self.unapplied.contested
         client = self.unapplied.client(request.clientID)
-        if is_contested or client is None or not self.confirm(client):
+        is_identified = self.partition is not None and self.partition.was_registered
+        if is_contested or client is None or not (is_identified or self.confirm(client)):
             if self.partition is not None:
                 later = message if is_contested or client is None else self._with_fixed_start(message, request)
                 self.partition.early.hold(
