@@ -147,11 +147,15 @@ class Partition:
         line = Line(KIND_PUBLISH, subject, self._sid_of(channel), channel_request.reply, 0)
         self._as_handed_back(lambda: self.core.general_publish(line, channel_request.payload), was_registered)
 
-    def request(self, handle: Callable[[Message], None], channel_request: ChannelRequest) -> None:
+    def request(
+        self, handle: Callable[[Message], None], channel_request: ChannelRequest, *, was_registered: bool
+    ) -> None:
         """Call `handle` for a client request that a diversion hands back."""
-        self._as_handed_back(lambda: handle(Message(0, b"", channel_request.reply, b"", channel_request.payload)))
+        self._as_handed_back(
+            lambda: handle(Message(0, b"", channel_request.reply, b"", channel_request.payload)), was_registered
+        )
 
-    def _as_handed_back(self, handle: Callable[[], None], was_registered: bool = False) -> None:
+    def _as_handed_back(self, handle: Callable[[], None], was_registered: bool) -> None:
         self._is_handed_back, self.was_registered = True, was_registered
         try:
             handle()

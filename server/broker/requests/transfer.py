@@ -176,7 +176,7 @@ class ChannelTransfer:
         else:
             served = self._subscriptions
             handlers = {SUBSCRIBE: served.subscribe, UNSUBSCRIBE: served.unsubscribe, CLOSE: served.close}
-            self._partition.request(handlers[request.kind], request)
+            self._partition.request(handlers[request.kind], request, was_registered=was_registered)
         return True
 
     # ---- giving a channel up
