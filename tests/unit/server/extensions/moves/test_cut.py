@@ -1,0 +1,208 @@
+"""The cut of client traffic, under random interleavings of its paths (O770, R2, R5)."""
+
+import math
+from collections import deque
+from collections.abc import Callable
+from itertools import count
+from random import Random
+
+import pytest
+
+from server.broker.requests.partition import ACK, PUBLISH, SUBSCRIBE, ChannelRequest
+from server.broker.requests.transfer import Sender
+from server.extensions.moves import cut
+from server.extensions.moves.cut import Cut, Incoming, Outgoing
+
+FENCE = 5
+ME, DEAD, NEW = Sender(b"me", "me", 1), Sender(b"dead", "dead", 2), Sender(b"new", "new", FENCE)
+SESSION = 7
+REQUESTS = 12
+
+Item = ChannelRequest | int
+"""A request or a marker."""
+
+
+class Move:
+    """One client, the two leaders, and the paths between them. Each path keeps its order."""
+
+    def __init__(self, seed: int = 0, *, has_faults: bool = False) -> None:
+        self.random, self.has_faults, self.sender = Random(seed), has_faults, ME
+        self.to_donor, self.to_recipient, self.probes = deque[Item](), deque[Item](), deque[int]()
+        self.forwarded = deque[tuple[int, Item]]()
+        self.stored, self.refused, self.sent = list[int](), list[int](), 0
+        self.numbers, self.leaders = count(1), count(1_000_000, -1000)
+        self.outgoing: Outgoing | None = None
+        self.is_adopted = False
+        self.incoming = self.new_leader()
+
+    def new_leader(self) -> Incoming:
+        return Incoming(
+            lambda _request: self.sender, lambda: FENCE if self.is_adopted else math.inf, self.store,
+            lambda request: self.refused.append(int(request.payload)), next(self.leaders),
+        )  # fmt: skip
+
+    def store(self, request: ChannelRequest, _was_registered: object = None) -> None:
+        self.stored.append(int(request.payload))
+
+    def forward(self, item: Item, _connection: str = "") -> None:
+        self.forwarded.append((next(self.numbers), item))
+
+    def send(self, item: Item) -> None:
+        self.to_donor.append(item)
+        self.to_recipient.append(item)
+
+    # ---- the steps
+
+    def request(self) -> None:
+        if self.sent < REQUESTS:
+            self.sent += 1
+            self.send(ChannelRequest(self.random.choice([PUBLISH, PUBLISH, SUBSCRIBE]), b"", b"%d" % self.sent))
+
+    def answer(self) -> None:
+        if self.probes:
+            self.send(self.probes.popleft())
+
+    def donor_reads(self) -> None:
+        item = self.to_donor.popleft() if self.to_donor else None
+        if isinstance(item, ChannelRequest):
+            (self.store if self.outgoing is None else self.outgoing.take)(item)
+        elif item is not None and self.outgoing is not None:
+            self.outgoing.marked.add(ME.connection)
+            self.forward(item)
+
+    def recipient_reads(self) -> None:
+        item = self.to_recipient.popleft() if self.to_recipient else None
+        if isinstance(item, int):
+            self.incoming.marker(ME.connection, item)
+        elif item is not None and not self.incoming.take(item):
+            self.store(item)
+
+    def recipient_reads_forwarded(self) -> None:
+        if self.forwarded:
+            number, item = self.forwarded.popleft()
+            self.incoming.forwarded(SESSION, number, ME.connection, item)
+
+    def advance(self) -> None:
+        """Release, adopt, or run a round of probing."""
+        if self.outgoing is None:
+            self.outgoing = Outgoing(lambda _request: self.sender, self.forward, lambda _sender: False)
+        elif not self.is_adopted:
+            self.is_adopted = True
+            self.incoming.open(SESSION)
+        else:
+            list(self.incoming.probe([ME, DEAD], lambda one, number: one is ME and self.probes.append(number)))
+
+    def fault(self) -> None:
+        path = self.random.choice([self.to_donor, self.to_recipient, self.probes, self.forwarded])
+        if self.random.random() < 0.15 and self.is_adopted:
+            self.incoming = self.new_leader()
+            self.incoming.open(0)
+        elif path and self.random.random() < 0.8:
+            path.popleft()
+        elif self.forwarded:  # repeated, and out of order
+            self.forwarded.appendleft(self.random.choice(self.forwarded))
+
+    def settle(self) -> None:
+        while self.probes or self.to_donor or self.to_recipient or self.forwarded:
+            for step in (self.answer, self.donor_reads, self.recipient_reads, self.recipient_reads_forwarded):
+                step()
+
+    def run(self) -> None:
+        steps: list[Callable[[], None]] = [self.request, self.answer, self.donor_reads, self.recipient_reads]
+        steps += [self.recipient_reads_forwarded, self.advance, *[self.fault] * self.has_faults]
+        speeds = [self.random.choice([1, 4, 16]) for _ in steps]
+        for step in self.random.choices(steps, speeds, k=100):
+            step()
+        for _ in range(12):
+            self.advance()
+            self.request()
+            self.settle()
+
+
+def check_runs_with_faults() -> None:
+    refused = 0
+    for seed in range(1500):
+        move = Move(seed, has_faults=True)
+        move.run()
+        assert move.stored == sorted(set(move.stored)), f"stored twice or out of order with seed {seed}"
+        assert not set(move.stored) & set(move.refused), f"refused but stored with seed {seed}"
+        assert not move.incoming.is_fenced(ME) or move.sent == REQUESTS
+        refused += len(move.refused)
+    assert refused
+
+
+def test_at_most_once_and_in_order_whatever_is_lost_or_late(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cut, "PATIENCE_ROUNDS", 1)
+    check_runs_with_faults()
+
+
+def test_exactly_once_without_faults(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The dead client holds nothing up."""
+    monkeypatch.setattr(cut, "PATIENCE_ROUNDS", math.inf)
+    for seed in range(500):
+        move = Move(seed)
+        move.run()
+        assert move.stored == list(range(1, REQUESTS + 1)), seed
+        assert not move.incoming.is_fenced(ME)
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "defect"),
+    [
+        (Cut, "use_forwarded", lambda one, _request: one.uses_forwarded),
+        (Incoming, "_probed", lambda incoming, connection, _number: incoming._cuts.get(connection)),
+    ],
+    ids=["any marker will do", "markers of earlier leaders count"],
+)
+def test_a_planted_defect_is_found(monkeypatch: pytest.MonkeyPatch, owner: type, name: str, defect: object) -> None:
+    monkeypatch.setattr(cut, "PATIENCE_ROUNDS", 1)
+    monkeypatch.setattr(owner, name, defect)
+    with pytest.raises(AssertionError, match="stored"):
+        check_runs_with_faults()
+
+
+def test_a_blocked_client_is_served_through_the_donor() -> None:
+    move = Move()
+    for _ in range(100):
+        move.advance()
+    move.request()
+    move.donor_reads()
+    move.recipient_reads_forwarded()
+    assert (move.stored, len(move.probes)) == ([1], 7)
+
+
+def test_publishes_are_served_although_the_close_has_overtaken_them() -> None:
+    move, publish = Move(), ChannelRequest(PUBLISH, b"", b"1")
+    assert move.incoming.take(publish)
+    move.sender = Sender(ME.conn_id)
+    move.incoming.forwarded(SESSION, 1, ME.connection, publish)
+    move.incoming.forwarded(SESSION + 1, 2, ME.connection, publish)  # from a donor whose release was not committed
+    move.advance()
+    move.advance()
+    assert move.stored == [1]
+
+
+def test_a_client_that_registers_after_the_adoption_is_served_directly() -> None:
+    move, publish = Move(), ChannelRequest(PUBLISH, b"", b"1")
+    move.sender = Sender(NEW.conn_id)
+    assert move.incoming.take(publish)
+    move.incoming.forwarded(SESSION, 1, "", publish)
+    move.sender = NEW
+    move.advance()
+    move.advance()
+    assert (move.stored, move.incoming.take(publish)) == ([1], False)
+
+
+def test_what_the_donor_does_not_forward() -> None:
+    """It leaves the connections that it is done with to the broker, which ignores them on the fast path."""
+    forwarded, senders = [], {one.conn_id: one for one in (ME, DEAD, NEW)}
+    outgoing = Outgoing(
+        lambda request: senders[request.payload], lambda request, _connection: forwarded.append(request.payload),
+        lambda sender: sender is DEAD,
+    )  # fmt: skip
+    requests = [*(ChannelRequest(PUBLISH, b"", one) for one in senders), ChannelRequest(ACK, b"", b"ack")]
+    assert list(map(outgoing.take, requests)) == [True] * 4
+    outgoing.marked.add(ME.connection)
+    outgoing.settled_number = FENCE
+    assert list(map(outgoing.take, requests)) == [False, True, False, True]
+    assert forwarded == [b"me", b"new", b"ack"]
