@@ -33,14 +33,16 @@ def _move(moves: "Moves", request: MoveChannel, done: Respond[MoveStatus]) -> No
         raise RequestError(text, field="channel", value=name)
     if (recorded := record_of(state, name, moves.group).move) is not None:
         moves.side(recorded)  # a new leader may not have resumed it yet
-    donors = moves.sides(Donor, name, state.epoch_of(name) + 1 if recorded is None else recorded.epoch)
-    donors = [one for one in donors if one.is_starting or one.stage is not Stage.NO_OFFER]
+    donor = next((one for one in moves.donors(name) if one.is_starting or one.stage is not Stage.NO_OFFER), None)
     if to == moves.group:
-        _cancel(donors[0] if donors else None, done)
+        if donor is None:
+            done(MoveStatus(state="here"))
+        else:
+            donor.post(Event.CANCEL, pb.Envelope(error="the move was cancelled"), partial(_report_cancel, donor, done))
         return
     if (name, to) in moves.failures:
         raise RequestError(moves.failures.pop((name, to)), field="channel", value=name)
-    donor, channel = donors[0] if donors else _begin(moves, name, to), state.channels[name]
+    donor, channel = donor or _begin(moves, name, to), state.channels[name]
     progress = donor.progress or pb.Envelope()
     status = {"state": "moving", "first": channel.first_seq, "last": channel.last_seq}
     known = {"copied": progress.sequence - 1} if progress.sequence else {}
@@ -63,14 +65,6 @@ def _begin(moves: "Moves", name: str, to: str) -> Donor:
     return donor
 
 
-def _cancel(donor: Donor | None, done: Respond[MoveStatus]) -> None:
-    def reply() -> None:
-        if donor is None or donor.is_withdrawn:
-            done(MoveStatus(state="here"))
-        else:
-            done(Refusal(donor.trouble or "too late to cancel: the move is committed"))
-
-    if donor is None:
-        reply()
-    else:
-        donor.post(Event.CANCEL, pb.Envelope(error="the move was cancelled"), reply)
+def _report_cancel(donor: Donor, done: Respond[MoveStatus]) -> None:
+    too_late = Refusal(donor.trouble or "too late to cancel: the move is committed")
+    done(MoveStatus(state="here") if donor.is_withdrawn else too_late)

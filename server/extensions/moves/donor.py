@@ -4,7 +4,6 @@ import logging
 import secrets
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import count
 from typing import Final
 from zlib import crc32
@@ -184,18 +183,18 @@ class Donor(Side):
         self._outgoing = Outgoing(transfer.sender_of, self._forward, is_fenced)
         self._session = 1 + secrets.randbits(63)
         transfer.divert(name, self._outgoing)
-        self.check(await self.port.shell.wait(partial(transfer.release, self.channel, self.peer, self.move.epoch)))
+        await self.until_done(transfer.release, self.channel, self.peer, self.move.epoch)
         self.post(Event.RELEASE, request)
 
     async def log_deletion(self, message: pb.Envelope) -> None:
         await self.note_progress(message)
         self._content = None
         logger.info('Channel "%s" has moved to group "%s"', self.move.channel, self.peer)
-        self.check(await self.port.shell.wait(partial(self.transfer.discard, self.channel)))
+        await self.until_done(self.transfer.discard, self.channel)
 
-    def marker(self, connection: str, number: int) -> None:
+    def marker(self, epoch: int, connection: str, number: int) -> None:
         """Forward a client's answer to the recipient's probe."""
-        if self._outgoing is not None and self.diverts_to(self._outgoing):
+        if epoch == self.move.epoch and self._outgoing is not None and self.diverts_to(self._outgoing):
             self._outgoing.marked.add(connection)
             self._forward(ChannelRequest(MARKER, b"", b"%d" % number), connection)
 
@@ -204,5 +203,5 @@ class Donor(Side):
         if request.kind == PUBLISH and self.port.shell.is_suspended:
             return  # the shell holds markers but not publishes, so this one may have overtaken its marker
         subject = moves_subject(self.port.options.cluster_id, self.peer)
-        tags = f"{self.move.epoch}.{self._session}.{next(self._numbers)}.{request.kind}.c{connection}"
+        tags = f"{self._session}.{next(self._numbers)}.{request.kind}.c{connection}"
         self.port.send(f"{subject}.{tags}.{self.move.channel}", request.payload, request.reply)

@@ -67,59 +67,37 @@ class Event(IntEnum):
     TIMER = 102
 
 
-class Action(Enum):
-    """What a side does. Each value names a method of `Donor` or `Recipient`. Those with `log_` write to the log."""
-
-    LOG_OFFER = "log_offer"
-    LOG_WITHDRAWAL = "log_withdrawal"
-    LOG_RELEASE = "log_release"
-    LOG_DELETION = "log_deletion"
-    SEND_OFFER = "send_offer"
-    SEND_MESSAGES = "send_messages"
-    SEND_REST = "send_rest"
-    SEND_GONE = "send_gone"
-    NOTE_PROGRESS = "note_progress"
-    LOG_COPY = "log_copy"
-    LOG_MESSAGES = "log_messages"
-    LOG_ADOPTION = "log_adoption"
-    LOG_DISCARD = "log_discard"
-    SEND_REQUEST = "send_request"
-    SEND_PROGRESS = "send_progress"
-    SEND_OCCUPIED = "send_occupied"
-    SEND_ADOPTED = "send_adopted"
-    CUT_CLIENTS = "cut_clients"
-
-
-TABLE: Final[dict[tuple[Stage, Event], Action]] = {
+TABLE: Final[dict[tuple[Stage, Event], str]] = {
     # The donor
-    (Stage.NO_OFFER, Event.START): Action.LOG_OFFER,  # to OFFERED
-    (Stage.NO_OFFER, Event.FETCH): Action.SEND_GONE,
-    (Stage.NO_OFFER, Event.RELEASE): Action.SEND_GONE,
-    (Stage.NO_OFFER, Event.ADOPTED): Action.NOTE_PROGRESS,
-    (Stage.OFFERED, Event.TIMER): Action.SEND_OFFER,
-    (Stage.OFFERED, Event.PROGRESS): Action.NOTE_PROGRESS,
-    (Stage.OFFERED, Event.FETCH): Action.SEND_MESSAGES,
-    (Stage.OFFERED, Event.RELEASE): Action.LOG_RELEASE,  # to RELEASED: the commit point
-    (Stage.OFFERED, Event.CANCEL): Action.LOG_WITHDRAWAL,  # to NO_OFFER
-    (Stage.OFFERED, Event.REFUSED): Action.LOG_WITHDRAWAL,
-    (Stage.OFFERED, Event.ADOPTED): Action.LOG_WITHDRAWAL,  # this donor was restored from a backup
-    (Stage.RELEASED, Event.TIMER): Action.SEND_OFFER,
-    (Stage.RELEASED, Event.PROGRESS): Action.NOTE_PROGRESS,
-    (Stage.RELEASED, Event.REFUSED): Action.NOTE_PROGRESS,
-    (Stage.RELEASED, Event.FETCH): Action.SEND_MESSAGES,
-    (Stage.RELEASED, Event.RELEASE): Action.SEND_REST,  # MESSAGES, or HANDOVER if the copy has them all
-    (Stage.RELEASED, Event.ADOPTED): Action.LOG_DELETION,  # to NO_OFFER
+    (Stage.NO_OFFER, Event.START): "log_offer",  # to OFFERED
+    (Stage.NO_OFFER, Event.FETCH): "send_gone",
+    (Stage.NO_OFFER, Event.RELEASE): "send_gone",
+    (Stage.NO_OFFER, Event.ADOPTED): "note_progress",
+    (Stage.OFFERED, Event.TIMER): "send_offer",
+    (Stage.OFFERED, Event.PROGRESS): "note_progress",
+    (Stage.OFFERED, Event.FETCH): "send_messages",
+    (Stage.OFFERED, Event.RELEASE): "log_release",  # to RELEASED: the commit point
+    (Stage.OFFERED, Event.CANCEL): "log_withdrawal",  # to NO_OFFER
+    (Stage.OFFERED, Event.REFUSED): "log_withdrawal",
+    (Stage.OFFERED, Event.ADOPTED): "log_withdrawal",  # this donor was restored from a backup
+    (Stage.RELEASED, Event.TIMER): "send_offer",
+    (Stage.RELEASED, Event.PROGRESS): "note_progress",
+    (Stage.RELEASED, Event.REFUSED): "note_progress",
+    (Stage.RELEASED, Event.FETCH): "send_messages",
+    (Stage.RELEASED, Event.RELEASE): "send_rest",  # MESSAGES, or HANDOVER if the copy has them all
+    (Stage.RELEASED, Event.ADOPTED): "log_deletion",  # to NO_OFFER
     # The recipient
-    (Stage.NO_COPY, Event.OFFER): Action.LOG_COPY,  # to COPYING, or it sends REFUSED
-    (Stage.OCCUPIED, Event.OFFER): Action.SEND_OCCUPIED,  # REFUSED, or PROGRESS if that channel is about to go
-    (Stage.COPYING, Event.OFFER): Action.SEND_PROGRESS,
-    (Stage.COPYING, Event.TIMER): Action.SEND_REQUEST,  # FETCH, or RELEASE once the copy has caught up
-    (Stage.COPYING, Event.MESSAGES): Action.LOG_MESSAGES,
-    (Stage.COPYING, Event.HANDOVER): Action.LOG_ADOPTION,  # to ADOPTED
-    (Stage.COPYING, Event.GONE): Action.LOG_DISCARD,  # to NO_COPY
-    (Stage.ADOPTED, Event.OFFER): Action.SEND_ADOPTED,
-    (Stage.ADOPTED, Event.TIMER): Action.CUT_CLIENTS,
+    (Stage.NO_COPY, Event.OFFER): "log_copy",  # to COPYING, or it sends REFUSED
+    (Stage.OCCUPIED, Event.OFFER): "send_occupied",  # REFUSED, or PROGRESS if that channel is about to go
+    (Stage.COPYING, Event.OFFER): "send_progress",
+    (Stage.COPYING, Event.TIMER): "send_request",  # FETCH, or RELEASE once the copy has caught up
+    (Stage.COPYING, Event.MESSAGES): "log_messages",
+    (Stage.COPYING, Event.HANDOVER): "log_adoption",  # to ADOPTED
+    (Stage.COPYING, Event.GONE): "log_discard",  # to NO_COPY
+    (Stage.ADOPTED, Event.OFFER): "send_adopted",
+    (Stage.ADOPTED, Event.TIMER): "cut_clients",
 }
+"""Each action names a method of `Donor` or `Recipient`. Those that begin with `log_` write to the Raft log."""
 
 
 class Record(NamedTuple):

@@ -5,7 +5,6 @@ import math
 import secrets
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Final
 from zlib import crc32
 
@@ -50,8 +49,8 @@ class Recipient(Side):
     """The durables outside queue groups, by the ack inbox that they had on arrival."""
 
     def is_over(self) -> bool:
-        stage, is_diverting = self.stage, self.diverts_to(self.incoming)
-        if stage is Stage.COPYING or (is_diverting and self.port.serves(self.move.channel)):
+        is_diverting = self.diverts_to(self.incoming)
+        if self.stage is Stage.COPYING or (is_diverting and self.port.serves(self.move.channel)):
             return False
         if is_diverting:
             self.transfer.stop_listening(self.move.channel)
@@ -97,7 +96,7 @@ class Recipient(Side):
         if self.diverts_to(self.incoming):
             self.transfer.stop_listening(self.move.channel)
         self.incoming = None
-        self.check(await self.port.shell.wait(partial(self.transfer.discard, self.channel)))
+        await self.until_done(self.transfer.discard, self.channel)
 
     # ---- the data
 
@@ -130,12 +129,12 @@ class Recipient(Side):
             # The move can pause while the donor still serves the channel. After the release neither cluster group
             # serves it, so the rest is copied even while publishes are refused (O605).
             raise self.error(self.transfer.refusal)
-        self.trouble, messages = "", list(content.messages)
+        self.trouble, messages, barrier = "", list(content.messages), Expire(self.channel.channel_id, 0)
         time_ns = timestamp_ns(messages[0]) if messages else self.channel.last_timestamp_ns
         # Placeholders for missing messages keep the sequences equal. A block cannot mix them with real messages.
         while (missing := content.start - self._next_seq) > 0:
             self.transfer.append(self.move.channel, [lost(time_ns)] * min(missing, LOST_MAX))
-            await self._until_applied()
+            await self.commit(barrier)
         if content.first > content.wanted:
             await self._remove_before(content.first)
         if messages:
@@ -143,10 +142,7 @@ class Recipient(Side):
         if content.is_caught_up and self.incoming is None:
             self.divert()
         await self.send_request()
-        await self._until_applied()
-
-    async def _until_applied(self) -> None:
-        await self.commit(Expire(self.channel.channel_id, 0))  # removes nothing
+        await self.commit(barrier)
 
     async def _remove_before(self, first: int) -> None:
         for end in first_seq_steps(self.channel, first):
@@ -157,17 +153,16 @@ class Recipient(Side):
     async def log_adoption(self, message: pb.Envelope) -> None:
         if (content := await self._assemble(message.part)) is None:
             return
-        name, shell, transfer, channel = self.move.channel, self.port.shell, self.transfer, self.channel
+        name, transfer, channel = self.move.channel, self.transfer, self.channel
         incoming = self.incoming or self.divert()
         if content.first > channel.first_seq:
             await self._remove_before(content.first)
         transfer.listen_for_acks(name, content.subscriptions)
         for operation in channel_moves.restoring_operations(channel, content.subscriptions):
             await self.commit(operation)
-        self.check(await shell.wait(partial(transfer.merge_clients, content.clients)))
-        adopt = partial(transfer.adopt, channel, self.move.epoch, content.subscription_ids, content.subscriptions)
-        self.check(await shell.wait(adopt))
-        await shell.run_in_slices(transfer.unfreeze(channel))
+        await self.until_done(transfer.merge_clients, content.clients)
+        await self.until_done(transfer.adopt, channel, self.move.epoch, content.subscription_ids, content.subscriptions)
+        await self.port.shell.run_in_slices(transfer.unfreeze(channel))
         known = filter(None, map(self.state.subscriptions.get, channel.subscription_ids))
         self._durables = {one.ack_inbox.encode(): one for one in known if one.durable_name and not one.queue_group}
         logger.info('Channel "%s" has arrived from group "%s" and is now served here', name, self.peer)

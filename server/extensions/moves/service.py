@@ -3,20 +3,19 @@
 import json
 from collections.abc import Iterator
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from server.broker.requests.partition import ChannelRequest
 from server.broker.requests.transfer import ChannelTransfer
 from server.cluster.subjects import marker_subject, move_subject, moves_subject
 from server.extensions.moves import moves_pb2 as pb
+from server.extensions.moves.cut import Incoming
 from server.extensions.moves.donor import MARKER, Donor
 from server.extensions.moves.protocol import VERSION, Event, MoveId, Stage, record_of
 from server.extensions.moves.recipient import Recipient
 from server.extensions.port import BrokerPort, Extension, Handlers
 from server.nats.message import Message
 from store.machine.channel_moves import FENCE_KEY
-
-S = TypeVar("S", Donor, Recipient)
 
 FAILURE_TTL_S: Final = 1.0
 """Time for which the error of a failed move is kept for the operator's next poll, in seconds."""
@@ -52,9 +51,8 @@ class Moves(Extension):
             sides[move].start(partial(self._forget, move))
         return sides[move]
 
-    def sides(self, kind: type[S], name: str, epoch: int) -> list[S]:
-        """Return the running donors or recipients of the moves that give the channel `name` this epoch."""
-        return [one for one in self._sides.get(name, {}).values() if isinstance(one, kind) and one.move.epoch == epoch]
+    def donors(self, name: str) -> list[Donor]:
+        return [one for one in self._sides.get(name, {}).values() if isinstance(one, Donor)]
 
     def _note_failure(self, move: MoveId, error: str) -> None:
         self.failures[move.channel, move.recipient] = error
@@ -103,25 +101,23 @@ class Moves(Extension):
 
     def _handle_forwarded(self, message: Message) -> None:
         tags = message.subject.decode().removeprefix(f"{self._subject}.")
-        epoch, session, number, kind, connection, name = tags.split(".", 5)
+        session, number, kind, connection, name = tags.split(".", 4)
         request = int(message.payload) if kind == MARKER else ChannelRequest(kind, message.reply, message.payload)
-        for one in self.sides(Recipient, name, int(epoch)):
-            if one.incoming is not None and one.diverts_to(one.incoming):
-                one.incoming.forwarded(int(session), int(number), connection.removeprefix("c"), request)
+        if isinstance(incoming := self.transfer.diversions.get(name), Incoming):
+            incoming.forwarded(int(session), int(number), connection.removeprefix("c"), request)
 
     def _handle_marker(self, message: Message) -> None:
         if message.headers.startswith(b"NATS/1.0 503"):  # nobody has received the probe
             return
         try:
             epoch, number, connection, name = message.subject.decode().removeprefix(f"{self._markers}.").split(".", 3)
-            move, marker = (name, int(epoch)), (connection, int(number))
+            marker = (int(epoch), connection, int(number))
         except ValueError:  # any client can publish on this subject
             return
-        for donor in self.sides(Donor, *move):
+        for donor in self.donors(name):
             donor.marker(*marker)
-        for one in self.sides(Recipient, *move):
-            if one.incoming is not None and one.diverts_to(one.incoming):
-                one.incoming.marker(*marker)
+        if isinstance(incoming := self.transfer.diversions.get(name), Incoming):
+            incoming.marker(*marker[1:])
 
     def _refuse_earlier_release(self, message: Message) -> None:
         """Refuse a request of a release before 0.4.0. Its copy is discarded unless the move is committed."""

@@ -16,7 +16,7 @@ from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.protocol import TABLE, VERSION, Event, MoveId, Stage, record_of, stage_of
 from server.extensions.port import BrokerPort
 from store.entries.operations import Operation
-from store.machine.state import Channel, Refusal, Result, State
+from store.machine.state import Channel, Refusal, State
 
 logger = logging.getLogger(__name__)
 
@@ -90,7 +90,7 @@ class Side:
             event, message, then = self._events.popleft()
             try:
                 if (action := TABLE.get((self.stage, event))) is not None:
-                    await getattr(self, action.value)(message)
+                    await getattr(self, action)(message)
             except RequestError as error:
                 if self.trouble != error.wire_text:
                     self.trouble = error.wire_text
@@ -118,9 +118,10 @@ class Side:
     def error(self, text: str) -> RequestError:
         return RequestError(text, field="channel", value=self.move.channel)
 
-    def check(self, result: Result) -> None:
-        if isinstance(result, Refusal):
+    async def until_done(self, begin: Callable[..., None], *arguments: object) -> None:
+        """Call `begin` with `arguments` and a callback, and raise RequestError if the callback receives a refusal."""
+        if isinstance(result := await self.port.shell.wait(partial(begin, *arguments)), Refusal):
             raise self.error(result.text)
 
     async def commit(self, operation: Operation) -> None:
-        self.check(await self.port.commit(operation))
+        await self.until_done(self.port.propose, operation)

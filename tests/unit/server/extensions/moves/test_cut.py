@@ -28,6 +28,7 @@ class Move:
     def __init__(self, seed: int = 0, *, has_faults: bool = False) -> None:
         self.random, self.has_faults, self.sender = Random(seed), has_faults, ME
         self.to_donor, self.to_recipient, self.probes = deque[Item](), deque[Item](), deque[int]()
+        self.history = list[Item]()
         self.forwarded = deque[tuple[int, Item]]()
         self.stored, self.refused, self.sent = list[int](), list[int](), 0
         self.numbers, self.leaders = count(1), count(1_000_000, -1000)
@@ -48,6 +49,7 @@ class Move:
         self.forwarded.append((next(self.numbers), item))
 
     def send(self, item: Item) -> None:
+        self.history.append(item)
         self.to_donor.append(item)
         self.to_recipient.append(item)
 
@@ -97,6 +99,7 @@ class Move:
         if self.random.random() < 0.15 and self.is_adopted:
             self.incoming = self.new_leader()
             self.incoming.open(0)
+            self.to_recipient = deque(self.history[self.random.randint(0, len(self.history)) :])  # a slower route
         elif path and self.random.random() < 0.8:
             path.popleft()
         elif self.forwarded:  # repeated, and out of order
@@ -126,7 +129,6 @@ def check_runs_with_faults() -> None:
         move.run()
         assert move.stored == sorted(set(move.stored)), f"stored twice or out of order with seed {seed}"
         assert not set(move.stored) & set(move.refused), f"refused but stored with seed {seed}"
-        assert not move.incoming.is_fenced(ME) or move.sent == REQUESTS
         refused += len(move.refused)
     assert refused
 

@@ -1,8 +1,8 @@
 """Explores every run of the real table for one channel and two cluster groups (O476).
 
 The network keeps each message for ever, and may deliver it at any time and any number of times, or never. An action
-is one log entry, so a leader that crashes has either committed it or not. It also forgets whether its copy has caught up,
-which only decides between FETCH and RELEASE. The model therefore always sends both, and includes every crash.
+is one log entry, so a leader that crashes has either committed it or not. It also forgets whether its copy has
+caught up, which only decides between FETCH and RELEASE. The model always sends both, so it includes every crash.
 """
 
 from collections import deque
@@ -13,14 +13,14 @@ from typing import NamedTuple
 import pytest
 
 from server.extensions.moves.donor import Donor
-from server.extensions.moves.protocol import TABLE, Action, Event, MoveId, Record, Stage, stage_of
+from server.extensions.moves.protocol import TABLE, Event, MoveId, Record, Stage, stage_of
 from server.extensions.moves.recipient import Recipient
 
 GROUPS = ("us", "eu")
 ATTEMPTS_MAX = 3
 """Enough to cancel a move, offer it again and move back, or to move there, back and there again."""
 
-Table = dict[tuple[Stage, Event], Action]
+Table = dict[tuple[Stage, Event], str]
 StageOf = Callable[[MoveId, str, Record], Stage]
 
 
@@ -67,31 +67,31 @@ class World(NamedTuple):
         return self._replace(groups=tuple(group if one.name == group.name else one for one in self.groups))
 
 
-def act(action: Action, group: Group, got: Message) -> tuple[Group, Event | None]:
+def act(action: str, group: Group, got: Message) -> tuple[Group, Event | None]:
     """Return the cluster group after an action, and the message that it sends."""
     move, continues = got.move, got.position == len(group.data)
     match action:
-        case Action.LOG_OFFER:
+        case "log_offer":
             return group.logged(move=move), None
-        case Action.LOG_WITHDRAWAL:
+        case "log_withdrawal":
             return group.logged(move=None), None
-        case Action.LOG_RELEASE:
+        case "log_release":
             return group.logged(home=move.recipient, epoch=move.epoch), None
-        case Action.LOG_DELETION | Action.LOG_DISCARD:
+        case "log_deletion" | "log_discard":
             return group.emptied(), None
-        case Action.LOG_COPY:
+        case "log_copy":
             return group.emptied().logged(is_stored=True, move=move), None
-        case Action.LOG_MESSAGES if continues:
+        case "log_messages" if continues:
             return group._replace(data=group.data + got.data), None
-        case Action.LOG_ADOPTION if continues:
+        case "log_adoption" if continues:
             return group.logged(home=group.name, epoch=move.epoch, move=None), None
     return group, {
-        Action.SEND_OFFER: Event.OFFER,
-        Action.SEND_MESSAGES: Event.MESSAGES,
-        Action.SEND_REST: Event.HANDOVER if continues else Event.MESSAGES,
-        Action.SEND_GONE: Event.GONE,
-        Action.SEND_REQUEST: Event.FETCH,
-        Action.SEND_ADOPTED: Event.ADOPTED,
+        "send_offer": Event.OFFER,
+        "send_messages": Event.MESSAGES,
+        "send_rest": Event.HANDOVER if continues else Event.MESSAGES,
+        "send_gone": Event.GONE,
+        "send_request": Event.FETCH,
+        "send_adopted": Event.ADOPTED,
     }.get(action)
 
 
@@ -186,31 +186,31 @@ def test_never_two_owners_and_never_none_once_the_faults_end() -> None:
     explorer = Explorer(TABLE, stage_of)
     assert explorer.explore() > 10_000
     assert {action for key, action in TABLE.items() if key not in explorer.used} <= {
-        Action.NOTE_PROGRESS,  # these change nothing that is replicated
-        Action.CUT_CLIENTS,
-        Action.LOG_WITHDRAWAL,  # after ADOPTED, which takes a restore
+        "note_progress",  # these change nothing that is replicated
+        "cut_clients",
+        "log_withdrawal",  # after ADOPTED, which takes a restore
     }
 
 
 def test_each_action_is_a_method_of_its_side() -> None:
     for (stage, _), action in TABLE.items():
-        assert hasattr(Donor if stage in (Stage.NO_OFFER, Stage.OFFERED, Stage.RELEASED) else Recipient, action.value)
+        assert hasattr(Donor if stage in (Stage.NO_OFFER, Stage.OFFERED, Stage.RELEASED) else Recipient, action)
 
 
 @pytest.mark.parametrize(
     ("stage", "event", "action", "violation"),
     [
-        (Stage.OFFERED, Event.RELEASE, Action.SEND_REST, "two owners"),
-        (Stage.RELEASED, Event.CANCEL, Action.LOG_WITHDRAWAL, "no recovery"),
-        (Stage.RELEASED, Event.REFUSED, Action.LOG_DELETION, "no recovery"),
-        (Stage.RELEASED, Event.TIMER, Action.NOTE_PROGRESS, "no recovery"),
-        (Stage.NO_OFFER, Event.RELEASE, Action.LOG_RELEASE, "no recovery"),
-        (Stage.COPYING, Event.OFFER, Action.SEND_ADOPTED, "no recovery"),
-        (Stage.COPYING, Event.GONE, Action.NOTE_PROGRESS, "no recovery"),
-        (Stage.ADOPTED, Event.OFFER, Action.LOG_COPY, "no recovery|wrong messages"),
+        (Stage.OFFERED, Event.RELEASE, "send_rest", "two owners"),
+        (Stage.RELEASED, Event.CANCEL, "log_withdrawal", "no recovery"),
+        (Stage.RELEASED, Event.REFUSED, "log_deletion", "no recovery"),
+        (Stage.RELEASED, Event.TIMER, "note_progress", "no recovery"),
+        (Stage.NO_OFFER, Event.RELEASE, "log_release", "no recovery"),
+        (Stage.COPYING, Event.OFFER, "send_adopted", "no recovery"),
+        (Stage.COPYING, Event.GONE, "note_progress", "no recovery"),
+        (Stage.ADOPTED, Event.OFFER, "log_copy", "no recovery|wrong messages"),
     ],
 )
-def test_a_wrong_transition_is_found(stage: Stage, event: Event, action: Action, violation: str) -> None:
+def test_a_wrong_transition_is_found(stage: Stage, event: Event, action: str, violation: str) -> None:
     with pytest.raises(AssertionError, match=violation):
         Explorer(TABLE | {(stage, event): action}, stage_of).explore()
 
