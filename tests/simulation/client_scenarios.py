@@ -56,6 +56,22 @@ def move_with_publishers(world: Scenario) -> None:
 
 
 @scenario(node_counts=(1, 1))
+def move_with_unresponsive_clients(world: Scenario) -> None:
+    """A dead client holds up neither the others nor the next move, and a blocked one loses nothing (O770)."""
+    near, blocked, dead = _two_groups(world, "near", "blocked", "dead")
+    blocked.is_blocked = dead.is_blocked = True
+    _move_under_load(world, near, lambda: near.publish("a"))
+    blocked.publish("a")  # it precedes the answer to the heartbeat
+    blocked.unblock()
+    _expect_all_acked(world)
+    world.do(near.command("change.channels.move", channel="a", to="eu"))
+    world.do(_publish(blocked, 40, 0.025))
+    if world.groups[0].leader().store.state.homes != {"a": "eu"}:
+        raise ViolationError("O770", "the channel did not move back")
+    _expect_all_acked(world)
+
+
+@scenario(node_counts=(1, 1))
 def move_with_a_subscriber(world: Scenario) -> None:
     """A channel moves while a durable receives and acks its messages."""
     (near,) = _two_groups(world, "near")

@@ -5,7 +5,7 @@ The broker does not know where the channel goes, or when each operation is safe.
 handler.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
@@ -130,9 +130,9 @@ class ChannelTransfer:
             unapplied.client_of_connection(conn_id) if conn_id else unapplied.client(message.clientID), conn_id
         )
 
-    def senders(self) -> Iterator[Sender]:
-        """Return the registered clients, including those whose close is not applied yet."""
-        return map(_sender, tuple(self._state.clients.values()))
+    def senders(self, numbers: Container[int]) -> Iterator[Sender]:
+        """Return the registered clients with these registration numbers, even if their close is being applied."""
+        return map(_sender, [one for one in self._state.clients.values() if one.number in numbers])
 
     def refuse(self, publish: ChannelRequest) -> None:
         """Tell a publisher that its message was not stored, so that it can send it again."""

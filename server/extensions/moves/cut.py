@@ -190,8 +190,8 @@ class Incoming:
         if (cut := self._probed(connection, number)) is not None:
             self._serve_all(cut.direct_marker(number))
 
-    def probe(self, senders: Iterable[Sender], send: Callable[[Sender, int], None]) -> Iterator[bool]:
-        """Run a round of probing. Yield, for each of the registered `senders`, whether it is still fenced.
+    def probe(self, senders: Iterable[Sender], send: Callable[[Sender, int], None]) -> Iterator[int]:
+        """Run a round of probing. Yield the number of each of `senders` that is still fenced, and 0 for the others.
 
         An idle client is probed at doubling intervals, because it may be dead.
         """
@@ -204,7 +204,7 @@ class Incoming:
                 if not cut.marker and (cut.is_active or self.rounds.bit_count() == 1):
                     cut.probe, cut.is_active = cut.probe + 1, False
                     send(sender, cut.probe)
-            yield cut is not None and not cut.marker
+            yield 0 if cut is None or cut.marker else sender.number
 
     def _cut_of(self, sender: Sender) -> Cut | None:
         if not sender.connection:

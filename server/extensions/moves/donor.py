@@ -74,7 +74,7 @@ class Donor(Side):
     # ---- the offer
 
     async def log_offer(self, message: pb.Envelope) -> None:
-        if (channel := self.state.channels.get(self.move.channel)) is None:
+        if (channel := self.port.store.state.channels.get(self.move.channel)) is None:
             return
         self._is_new = True
         self.port.propose(SetExtensionState(channel.channel_id, MOVE_KEY, self.move.message().SerializeToString()))
@@ -111,7 +111,7 @@ class Donor(Side):
     async def note_progress(self, message: pb.Envelope) -> None:
         self.progress, self._is_new, self._heard_ns = message, False, self.port.shell.monotonic_ns()
         if message.is_settled and self._outgoing is not None:
-            self._outgoing.settled_number = min(self._outgoing.settled_number, self.state.next_client_number)
+            self._outgoing.settled_number = min(self._outgoing.settled_number, self.port.store.state.next_client_number)
 
     async def send_gone(self, _message: pb.Envelope) -> None:
         self.send(Event.GONE)
@@ -132,20 +132,19 @@ class Donor(Side):
         else:
             content, clients = self._read(request.sequence), list[bytes]()
             content.subscription_ids, content.subscriptions = self.transfer.encode(self.channel)
-            await self.port.shell.run_in_slices(map(clients.append, client_view.encode(self.state)))
+            await self.port.shell.run_in_slices(map(clients.append, client_view.encode(self.port.store.state)))
             content.clients, content.session = b"".join(clients), self._session
             self._send_content(Event.HANDOVER, content)
 
-    @property
     def _part_bytes(self) -> int:
         return min(PART_MAX_BYTES, self.port.max_payload // 2)
 
     def _read(self, wanted: int) -> pb.Content:
-        channel, messages = self.channel, list[bytes]()
+        channel, messages, max_bytes = self.channel, list[bytes](), self._part_bytes() * 3 // 4
         start, end = max(wanted, channel.first_seq), channel.deliverable_seq + 1
         if start < end:
             try:
-                start, messages = self.port.store.read_messages(channel, start, MESSAGES_MAX, self._part_bytes * 3 // 4)
+                start, messages = self.port.store.read_messages(channel, start, MESSAGES_MAX, max_bytes)
             except CorruptionError as error:
                 raise self.error(str(error)) from error
             messages = messages[: max(end - start, 0)]
@@ -169,7 +168,7 @@ class Donor(Side):
         (event, whole, data), offset = self._content, request.part.offset
         if (request.part.checksum, request.part.size) != (whole.checksum, whole.size):
             return False
-        data = data[offset : offset + self._part_bytes]
+        data = data[offset : offset + self._part_bytes()]
         self.send(event, part=pb.Part(checksum=whole.checksum, size=whole.size, offset=offset, data=data))
         return True
 

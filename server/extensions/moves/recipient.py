@@ -3,6 +3,7 @@
 import logging
 import math
 import secrets
+from collections.abc import Container
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -45,6 +46,8 @@ class Recipient(Side):
     """The next part of the answer that is being received. `_received` holds the earlier ones."""
     _received: list[bytes] = field(default_factory=list)
     _fence: int = 0
+    _fenced: Container[int] = range(2**64)
+    """The registration numbers of the clients that may still be fenced."""
     _durables: dict[bytes, Subscription] = field(default_factory=dict)
     """The durables outside queue groups, by the ack inbox that they had on arrival."""
 
@@ -85,7 +88,7 @@ class Recipient(Side):
 
     async def send_occupied(self, _offer: pb.Envelope) -> None:
         name = self.move.channel
-        is_leaving = self.transfer.is_frozen(name) and name not in self.state.stale
+        is_leaving = self.transfer.is_frozen(name) and name not in self.port.store.state.stale
         error = f'group "{self.move.recipient}" has an old channel "{name}"'
         self.send(Event.PROGRESS if is_leaving else Event.REFUSED, error=error)
 
@@ -163,7 +166,7 @@ class Recipient(Side):
         await self.until_done(transfer.merge_clients, content.clients)
         await self.until_done(transfer.adopt, channel, self.move.epoch, content.subscription_ids, content.subscriptions)
         await self.port.shell.run_in_slices(transfer.unfreeze(channel))
-        known = filter(None, map(self.state.subscriptions.get, channel.subscription_ids))
+        known = filter(None, map(self.port.store.state.subscriptions.get, channel.subscription_ids))
         self._durables = {one.ack_inbox.encode(): one for one in known if one.durable_name and not one.queue_group}
         logger.info('Channel "%s" has arrived from group "%s" and is now served here', name, self.peer)
         incoming.open(content.session)
@@ -187,19 +190,21 @@ class Recipient(Side):
 
     def _read_fence(self) -> float:
         name = self.move.channel
-        if not self._fence and name in self.state.channels and name not in self.state.arriving:
+        if not self._fence and name in self.port.store.state.channels and name not in self.port.store.state.arriving:
             self._fence = int(self.channel.extension_state.get(FENCE_KEY, 0))
         return self._fence or math.inf
 
     async def cut_clients(self, _message: pb.Envelope) -> None:
         """Probe the fenced clients, and lift the fence once each is cut or closed."""
-        name, incoming, fenced = self.move.channel, self.incoming, set[bool]()
+        name, incoming, fenced = self.move.channel, self.incoming, set[int]()
         if incoming is None or not self.diverts_to(incoming):
             return
-        await self.port.shell.run_in_slices(map(fenced.add, incoming.probe(self.transfer.senders(), self._probe)))
+        senders = self.transfer.senders(self._fenced)
+        await self.port.shell.run_in_slices(map(fenced.add, incoming.probe(senders, self._probe)))
+        self._fenced = fenced
         # The first round is never the last, because requests of clients that have closed may still be on their way.
         if not any(fenced) and incoming.rounds > 1 and self.diverts_to(incoming):
-            if name in self.state.channels:
+            if name in self.port.store.state.channels:
                 await self.port.commit(SetExtensionState(self.channel.channel_id, FENCE_KEY, b""))
             if self.diverts_to(incoming):
                 self.transfer.divert(name, None)

@@ -36,9 +36,10 @@ class Moves(Extension):
         self._markers = marker_subject(port.options.cluster_id)
 
     def data_handlers(self) -> Handlers:
-        from server.extensions.moves.commands import handlers  # noqa: PLC0415  its models would slow every start
+        from server.extensions.moves.commands import Commands  # noqa: PLC0415  its models would slow every start
+        from server.protocol.data_requests import MoveChannel  # noqa: PLC0415
 
-        return handlers(self)
+        return {MoveChannel: Commands(self.port, self.group, self.side, self.donors, self.failures).move}
 
     def side(self, move: MoveId) -> Donor | Recipient:
         """Return this cluster group's side of `move`, and start it if it is not running."""

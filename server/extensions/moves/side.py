@@ -16,7 +16,7 @@ from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.protocol import TABLE, VERSION, Event, MoveId, Stage, record_of, stage_of
 from server.extensions.port import BrokerPort
 from store.entries.operations import Operation
-from store.machine.state import Channel, Refusal, State
+from store.machine.state import Channel, Refusal
 
 logger = logging.getLogger(__name__)
 
@@ -44,17 +44,13 @@ class Side:
     _timer: Cancellable | None = None
 
     @property
-    def state(self) -> State:
-        return self.port.store.state
-
-    @property
     def channel(self) -> Channel:
-        return self.state.channels[self.move.channel]
+        return self.port.store.state.channels[self.move.channel]
 
     @property
     def stage(self) -> Stage:
         group = self.port.options.cluster_group
-        return stage_of(self.move, group, record_of(self.state, self.move.channel, group))
+        return stage_of(self.move, group, record_of(self.port.store.state, self.move.channel, group))
 
     @property
     def peer(self) -> str:

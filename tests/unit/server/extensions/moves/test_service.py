@@ -11,7 +11,6 @@ from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.extensions.moves import moves_pb2 as pb
-from server.extensions.moves.commands import handlers
 from server.extensions.moves.protocol import Event
 from server.extensions.moves.service import Moves
 from server.extensions.moves.side import RETRY_S
@@ -35,7 +34,7 @@ class Groups:
         (moves,) = (one for one in self.us.leadership.components.extensions if isinstance(one, Moves))
         replies: list[object] = []
         request = MoveChannel(channel="foo", to=to)
-        self.us.loop.call_soon(handlers(moves)[MoveChannel], request, replies.append)
+        self.us.loop.call_soon(moves.data_handlers()[MoveChannel], request, replies.append)
         self.us.loop.run()
         return replies[0]
 
