@@ -2,9 +2,8 @@
 
 import logging
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from itertools import count
 from typing import Final
 from zlib import crc32
 
@@ -54,7 +53,7 @@ class Donor(Side):
     """The last answer to the recipient, from which its further parts are cut."""
     _outgoing: Outgoing | None = None
     _session: int = 0
-    _numbers: Iterator[int] = field(default_factory=lambda: count(1))
+    _forwarded: int = 0
 
     def __post_init__(self) -> None:
         self._heard_ns = self.port.shell.monotonic_ns()
@@ -73,17 +72,16 @@ class Donor(Side):
 
     # ---- the offer
 
-    async def log_offer(self, message: pb.Envelope) -> None:
+    async def log_offer(self, _message: pb.Envelope) -> None:
         if (channel := self.port.store.state.channels.get(self.move.channel)) is None:
             return
         self._is_new = True
         self.port.propose(SetExtensionState(channel.channel_id, MOVE_KEY, self.move.message().SerializeToString()))
         await self.commit(OfferChannel(channel.channel_id, self.peer, self.move.epoch))
-        self.post(Event.TIMER, message)
+        self.post(Event.TIMER)
 
     async def log_withdrawal(self, message: pb.Envelope) -> None:
-        is_outdated = message.event == Event.ADOPTED
-        self.on_failure(f'group "{self.peer}" knows of a later move' if is_outdated else message.error)
+        self.on_failure(message.error or f'group "{self.peer}" knows of a later move')
         self.port.propose(SetExtensionState(self.channel.channel_id, MOVE_KEY, b""))
         await self.commit(OfferChannel(self.channel.channel_id, ""))
         self.is_withdrawn = True
@@ -201,6 +199,6 @@ class Donor(Side):
         """Forward a request. Only its subject changes, because its payload may be as large as NATS allows."""
         if request.kind == PUBLISH and self.port.shell.is_suspended:
             return  # the shell holds markers but not publishes, so this one may have overtaken its marker
-        subject = moves_subject(self.port.options.cluster_id, self.peer)
-        tags = f"{self._session}.{next(self._numbers)}.{request.kind}.c{connection}"
+        subject, self._forwarded = moves_subject(self.port.options.cluster_id, self.peer), self._forwarded + 1
+        tags = f"{self._session}.{self._forwarded}.{request.kind}.c{connection}"
         self.port.send(f"{subject}.{tags}.{self.move.channel}", request.payload, request.reply)

@@ -138,7 +138,7 @@ class Recipient(Side):
         while (missing := content.start - self._next_seq) > 0:
             self.transfer.append(self.move.channel, [lost(time_ns)] * min(missing, LOST_MAX))
             await self.commit(barrier)
-        if content.first > content.wanted:
+        if content.first > content.wanted:  # removes the placeholders, and costs entries only after a gap
             await self._remove_before(content.first)
         if messages:
             self.transfer.append(self.move.channel, messages)
@@ -148,7 +148,7 @@ class Recipient(Side):
         await self.commit(barrier)
 
     async def _remove_before(self, first: int) -> None:
-        for end in first_seq_steps(self.channel, first):
+        for end in first_seq_steps(self.channel, first) if first > self.channel.first_seq else ():
             await self.commit(Expire(self.channel.channel_id, end))
 
     # ---- the adoption
@@ -158,8 +158,7 @@ class Recipient(Side):
             return
         name, transfer, channel = self.move.channel, self.transfer, self.channel
         incoming = self.incoming or self.divert()
-        if content.first > channel.first_seq:
-            await self._remove_before(content.first)
+        await self._remove_before(content.first)
         transfer.listen_for_acks(name, content.subscriptions)
         for operation in channel_moves.restoring_operations(channel, content.subscriptions):
             await self.commit(operation)

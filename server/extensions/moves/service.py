@@ -20,8 +20,6 @@ from store.machine.channel_moves import FENCE_KEY
 FAILURE_TTL_S: Final = 1.0
 """Time for which the error of a failed move is kept for the operator's next poll, in seconds."""
 
-_REMOTE_EVENTS: Final = frozenset(one for one in Event if one < Event.START)
-
 
 class Moves(Extension):
     """Runs this cluster group's side of each channel move while this node is the leader."""
@@ -94,7 +92,7 @@ class Moves(Extension):
     def _handle(self, message: Message) -> None:
         envelope = pb.Envelope.FromString(message.payload)
         move = MoveId.of(envelope.move)
-        if envelope.version == VERSION and envelope.event in _REMOTE_EVENTS:
+        if envelope.version == VERSION and Event.OFFER <= envelope.event <= Event.ADOPTED:
             self.side(move).post(Event(envelope.event), envelope)
         elif envelope.event == Event.OFFER:
             error = f'group "{self.group}" moves channels with protocol version {VERSION}, not {envelope.version}'
