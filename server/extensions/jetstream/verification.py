@@ -89,7 +89,9 @@ class Verification:
             return [Range("shifted", first, min(last, mirror.start - 1))]
         found: list[Range] = []
         if first <= stream.last:
-            found, last = await self._read(channel, name, request, min(last, stream.last))
+            # The consumer may be placed on a replica that still has messages that the stream's leader removed.
+            begin = max(first, stream.first)
+            found, last = await self._read(channel, name, request.offset, begin, min(last, stream.last))
             stream = await self._state(name, request.offset)
         self._check_unchanged(request, mirror)
         is_limited = self._is_limited(channel, stream)
@@ -116,16 +118,22 @@ class Verification:
                 f"stream {format_value(stream)} has the retention policy {format_value(retention)}, which removes "
                 'consumed messages: only a stream with the policy "limits" can be compared'
             )
-        return StreamState.parse(info, offset)
+        state = StreamState.parse(info, offset)
+        if state.messages < state.last + 1 - state.first:
+            for replica in info.get("cluster", {}).get("replicas", ()):
+                if not (replica["current"] or replica.get("offline")):
+                    raise JetStreamError(
+                        f"messages were deleted from stream {format_value(stream)}, but its replica "
+                        f"{format_value(replica['name'])} is behind and may still have them: try again later"
+                    )
+        return state
 
-    async def _read(
-        self, channel: Channel, stream: str, request: CompareMessages, last: int
-    ) -> tuple[list[Range], int]:
-        """Compare the stream's messages up to `last`. Return their ranges, and the last sequence that was covered."""
-        shell, offset = self.port.shell, request.offset
+    async def _read(self, channel: Channel, stream: str, offset: int, first: int, last: int) -> tuple[list[Range], int]:
+        """Compare the messages `first` to `last`. Return their ranges, and the last sequence that was covered."""
+        shell = self.port.shell
         end_ns = shell.monotonic_ns() + STEP_NS
         found: list[Range] = []
-        async with aclosing(read_batches(self.jetstream, stream, request.first + offset)) as batches:
+        async with aclosing(read_batches(self.jetstream, stream, first + offset)) as batches:
             async for messages in batches:
                 copies = [(seq - offset, headers, payload) for seq, _, _, headers, payload in messages]
                 await shell.run_in_slices(self._compare(channel, [one for one in copies if one[0] <= last], found))

@@ -30,7 +30,9 @@ class Bridge:
     def __init__(self) -> None:
         self.copied = 10
         self.is_stuck = False
-        self.cluster = {"leader": "a"}
+        self.cluster: dict[str, object] = {"leader": "a"}
+        self.state: dict[str, int] = {}
+        """What the stream's leader reports differently from the replica that is read."""
 
     def copy_status(self) -> CopyStatus:
         return CopyStatus("foo", "foo", "to", self.copied, 10 - self.copied, "")
@@ -46,7 +48,7 @@ class Bridge:
     async def request(self, _verb: str) -> object:
         state = {"first_seq": 1, "last_seq": self.copied, "messages": self.copied, "bytes": 0}
         config = {"retention": "limits", "max_bytes": -1, "max_age": 0}
-        return {"state": state, "config": config, "cluster": self.cluster}
+        return {"state": state | self.state, "config": config, "cluster": self.cluster}
 
     async def read_batches(self, _stream: str, first: int) -> AsyncIterator[list[StreamMessage]]:
         for seq in range(first, self.copied + 1):
@@ -116,3 +118,17 @@ def test_a_stream_without_a_leader_is_not_compared(bridge: Bridge) -> None:
     """Any replica describes such a stream, even one that is behind."""
     bridge.cluster = {}
     assert "the stream has no leader" in refusal(bridge.leader, VERB, **EVERYTHING)
+
+
+def test_a_replica_that_has_not_applied_a_purge_does_not_hide_it(bridge: Bridge) -> None:
+    """O751: JetStream may place the consumer on any replica."""
+    bridge.state = {"first_seq": 4, "messages": 7}
+    assert ask(bridge.leader, VERB, **EVERYTHING) == [["purged", 1, 3], ["equal", 4, 10]]
+
+
+def test_a_replica_that_has_not_applied_a_deletion_does_not_hide_it(bridge: Bridge) -> None:
+    """O751."""
+    bridge.cluster["replicas"] = [{"name": "b", "current": False, "offline": True}, {"name": "c", "current": False}]
+    assert ask(bridge.leader, VERB, **EVERYTHING) == [["equal", 1, 10]]
+    bridge.state = {"messages": 9}
+    assert 'replica "c" is behind' in refusal(bridge.leader, VERB, **EVERYTHING)
