@@ -20,7 +20,8 @@ PATIENCE_S: Final = 120.0
 
 POLL_S: Final = 0.1
 
-REQUEST_TIMEOUT_S: Final = 10.0
+REQUEST_TIMEOUT_S: Final = 3.0
+"""Time after which a request to JetStream is repeated, in seconds. A cluster drops requests during an election."""
 
 PUBLISH_TIMEOUT_S: Final = 2.0
 """Time after which the outcome of a publish counts as unknown, in seconds. No verdict depends on it."""

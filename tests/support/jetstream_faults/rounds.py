@@ -102,7 +102,7 @@ class _Round:
 
     async def run(self, episodes: Iterable[Episode]) -> None:
         self._configure()
-        self._topology.start()
+        self._topology.form()
         self._server.start()
         client = await RawClient.connect(self._server.url, "faults", timeout_s=PATIENCE_S)
         self._channels = Channels(client)

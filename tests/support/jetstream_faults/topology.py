@@ -6,7 +6,7 @@ import urllib.request
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
@@ -18,7 +18,7 @@ TOPOLOGIES: Final = ("leaf", "cluster")
 MAX_PAYLOAD: Final = 128 * 1024
 """The `max_payload` of every NATS server. It is low so that messages near it are cheap."""
 
-HTTP_TIMEOUT_S: Final = 60.0
+TIMEOUT_S: Final = 120.0
 
 
 class Topology:
@@ -67,6 +67,21 @@ class Topology:
         self._stack.callback(process.kill)
         return process
 
+    def form(self) -> None:
+        """Start all servers for the first time, and wait until JetStream has a leader that knows every node."""
+        self.start()
+        if self.is_cluster:
+            wait_until(self._is_formed, "the NATS cluster has formed", *self.nodes, timeout_s=TIMEOUT_S)
+
+    def _is_formed(self) -> bool:
+        views = [_jetstream_page(port).get("meta_cluster", {}) for port in self._monitoring_ports]
+        if any(view.get("cluster_size") == len(self.nodes) - 1 for view in views):
+            self.kill_nodes()  # the first election of NATS 2.10 can leave a node out for good
+            shutil.rmtree(self._live)
+            self.start()
+            return False
+        return sum(one["current"] for view in views for one in view.get("replicas", ())) == len(self.nodes) - 1
+
     def start(self) -> None:
         """Start the NATS servers that are not running."""
         for process in (*self.nodes, self.front):
@@ -114,9 +129,13 @@ def _is_stopped(pid: int) -> bool:
     return False
 
 
+def _jetstream_page(port: int) -> dict[str, Any]:
+    with urllib.request.urlopen(f"http://{HOST}:{port}/jsz?streams=true", timeout=TIMEOUT_S) as answer:
+        return dict(json.load(answer))
+
+
 def _stream_states(port: int) -> dict[str, tuple[int, int]]:
     """Return the number of messages and the last sequence of each stream replica on one node."""
-    with urllib.request.urlopen(f"http://{HOST}:{port}/jsz?streams=true", timeout=HTTP_TIMEOUT_S) as answer:
-        accounts = json.load(answer).get("account_details", ())
+    accounts = _jetstream_page(port).get("account_details", ())
     streams = (stream for account in accounts for stream in account.get("stream_detail", ()))
     return {stream["name"]: (stream["state"]["messages"], stream["state"]["last_seq"]) for stream in streams}
