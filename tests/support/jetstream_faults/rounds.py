@@ -31,6 +31,8 @@ from tests.support.jetstream_faults.topology import Topology
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 
+FORMATIONS_MAX: Final = 5
+
 FIRST_BURST: Final = 10
 
 PAUSE_MAX_S: Final = 0.4
@@ -102,7 +104,9 @@ class _Round:
 
     async def run(self, episodes: Iterable[Episode]) -> None:
         self._configure()
-        self._topology.form()
+        if not any(self._topology.form() for _ in range(FORMATIONS_MAX)):
+            self.result.violations.append(Violation(JETSTREAM, "round", "the NATS cluster did not form"))
+            return
         self._server.start()
         client = await RawClient.connect(self._server.url, "faults", timeout_s=PATIENCE_S)
         self._channels = Channels(client)

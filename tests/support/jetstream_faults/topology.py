@@ -8,6 +8,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
 
+from tests.support.log_reader import WaitError
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.processes import wait_until
@@ -17,6 +18,9 @@ TOPOLOGIES: Final = ("leaf", "cluster")
 
 MAX_PAYLOAD: Final = 128 * 1024
 """The `max_payload` of every NATS server. It is low so that messages near it are cheap."""
+
+FORMATION_S: Final = 15.0
+"""Time after which a new cluster without a leader is abandoned, in seconds."""
 
 TIMEOUT_S: Final = 120.0
 
@@ -53,7 +57,7 @@ class Topology:
         routes = _urls(self.routes)  # including its own, because NATS takes their number as the size of the cluster
         # Neither the other nodes nor the streaming server may learn an address that bypasses the lines.
         addresses = f'listen: "{HOST}:{port}", advertise: "{HOST}:{self.routes[index].entrance}", no_advertise: true'
-        return self._node(f"node-{index}", f"cluster {{ name: test, {addresses}, routes: {routes}, pool_size: -1 }}")
+        return self._node(f"node-{index}", f"cluster {{ name: test, {addresses}, routes: {routes} }}")
 
     def _node(self, name: str, configuration: str, domain: str = "") -> NatsProcess:
         self._monitoring_ports.append(port := free_port())
@@ -67,20 +71,27 @@ class Topology:
         self._stack.callback(process.kill)
         return process
 
-    def form(self) -> None:
-        """Start all servers for the first time, and wait until JetStream has a leader that knows every node."""
+    def form(self) -> bool:
+        """Start all servers without data. Return whether JetStream soon has a leader that knows every node.
+
+        The first election of a NATS 2.10 cluster sometimes never ends, or leaves a node out for good.
+        """
+        self.kill_nodes()
+        shutil.rmtree(self._live, ignore_errors=True)
         self.start()
-        if self.is_cluster:
-            wait_until(self._is_formed, "the NATS cluster has formed", *self.nodes, timeout_s=TIMEOUT_S)
+        with suppress(WaitError):
+            wait_until(self._is_formed, "the NATS cluster has formed", timeout_s=FORMATION_S)
+            return True
+        return False
 
     def _is_formed(self) -> bool:
-        views = [_jetstream_page(port).get("meta_cluster", {}) for port in self._monitoring_ports]
-        if any(view.get("cluster_size") == len(self.nodes) - 1 for view in views):
-            self.kill_nodes()  # the first election of NATS 2.10 can leave a node out for good
-            shutil.rmtree(self._live)
-            self.start()
-            return False
-        return sum(one["current"] for view in views for one in view.get("replicas", ())) == len(self.nodes) - 1
+        if not self.is_cluster:
+            return True
+        for node, port in zip(self.nodes, self._monitoring_ports, strict=True):
+            view = _jetstream_page(port).get("meta_cluster", {})
+            if view.get("leader") == node.name:
+                return sum(one["current"] for one in view.get("replicas", ())) == len(self.nodes) - 1
+        return False
 
     def start(self) -> None:
         """Start the NATS servers that are not running."""
