@@ -6,8 +6,9 @@ import urllib.request
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+from tests.support.log_reader import WaitError
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.processes import wait_until
@@ -18,7 +19,10 @@ TOPOLOGIES: Final = ("leaf", "cluster")
 MAX_PAYLOAD: Final = 128 * 1024
 """The `max_payload` of every NATS server. It is low so that messages near it are cheap."""
 
-HTTP_TIMEOUT_S: Final = 60.0
+FORMATION_S: Final = 15.0
+"""Time after which a new cluster without a leader is abandoned, in seconds."""
+
+TIMEOUT_S: Final = 120.0
 
 
 class Topology:
@@ -53,7 +57,7 @@ class Topology:
         routes = _urls(self.routes)  # including its own, because NATS takes their number as the size of the cluster
         # Neither the other nodes nor the streaming server may learn an address that bypasses the lines.
         addresses = f'listen: "{HOST}:{port}", advertise: "{HOST}:{self.routes[index].entrance}", no_advertise: true'
-        return self._node(f"node-{index}", f"cluster {{ name: test, {addresses}, routes: {routes}, pool_size: -1 }}")
+        return self._node(f"node-{index}", f"cluster {{ name: test, {addresses}, routes: {routes} }}")
 
     def _node(self, name: str, configuration: str, domain: str = "") -> NatsProcess:
         self._monitoring_ports.append(port := free_port())
@@ -66,6 +70,28 @@ class Topology:
         process.name = name
         self._stack.callback(process.kill)
         return process
+
+    def form(self) -> bool:
+        """Start all servers without data. Return whether JetStream soon has a leader that knows every node.
+
+        The first election of a NATS 2.10 cluster sometimes never ends, or leaves a node out for good.
+        """
+        self.kill_nodes()
+        shutil.rmtree(self._live, ignore_errors=True)
+        self.start()
+        with suppress(WaitError):
+            wait_until(self._is_formed, "the NATS cluster has formed", timeout_s=FORMATION_S)
+            return True
+        return False
+
+    def _is_formed(self) -> bool:
+        if not self.is_cluster:
+            return True
+        for node, port in zip(self.nodes, self._monitoring_ports, strict=True):
+            view = _jetstream_page(port).get("meta_cluster", {})
+            if view.get("leader") == node.name:
+                return sum(one["current"] for one in view.get("replicas", ())) == len(self.nodes) - 1
+        return False
 
     def start(self) -> None:
         """Start the NATS servers that are not running."""
@@ -114,9 +140,13 @@ def _is_stopped(pid: int) -> bool:
     return False
 
 
+def _jetstream_page(port: int) -> dict[str, Any]:
+    with urllib.request.urlopen(f"http://{HOST}:{port}/jsz?streams=true", timeout=TIMEOUT_S) as answer:
+        return dict(json.load(answer))
+
+
 def _stream_states(port: int) -> dict[str, tuple[int, int]]:
     """Return the number of messages and the last sequence of each stream replica on one node."""
-    with urllib.request.urlopen(f"http://{HOST}:{port}/jsz?streams=true", timeout=HTTP_TIMEOUT_S) as answer:
-        accounts = json.load(answer).get("account_details", ())
+    accounts = _jetstream_page(port).get("account_details", ())
     streams = (stream for account in accounts for stream in account.get("stream_detail", ()))
     return {stream["name"]: (stream["state"]["messages"], stream["state"]["last_seq"]) for stream in streams}
