@@ -92,14 +92,19 @@ def replay(
 def _check_replayable(address: ClusterAddress, channel: str, first: int, last: int) -> None:
     """Exit with an error if dead letters `first` to `last` cannot all be republished to their original channels.
 
-    A corrupted message, or a message that is not a dead letter, would stop the replay part way.
+    A corrupted message, a message that is not a dead letter, or an unreachable channel would stop the replay part way.
     """
-    from server.admin.stored_messages import Gap, fetch  # noqa: PLC0415  only when it runs
+    from server.admin.republishing import require_reachable  # noqa: PLC0415  only when it runs
+    from server.admin.stored_messages import Gap, fetch  # noqa: PLC0415
     from server.protocol.dead_letter import DeadLetter  # noqa: PLC0415
 
+    targets: dict[str, int] = {}
     for found in fetch(address, channel, count=last + 1 - first, first=first) if first <= last else ():
         if isinstance(found, Gap):
             if found.damage:
                 fail(f"the replay would stop early, at a message that cannot be read: {found}")
-        elif found.sequence <= last and DeadLetter.decode(found.reply) is None:
-            fail(f"the replay would stop at message {found.sequence}, which is not a dead letter")
+        elif found.sequence <= last:
+            if (letter := DeadLetter.decode(found.reply)) is None:
+                fail(f"the replay would stop at message {found.sequence}, which is not a dead letter")
+            targets.setdefault(letter.channel, found.sequence)
+    require_reachable(address, channel, targets)

@@ -5,8 +5,9 @@ Ctrl-C stops the command between two requests.
 
 import signal
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Final
 
 from server.admin.confirmation import check_sequence
 from server.admin.connection_options import ClusterAddress
@@ -16,7 +17,11 @@ from server.admin.retries import UnknownOutcomeError
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol import responses
-from server.protocol.data_requests import CopyMessages, ReadMessages, ReplayDeadLetters, Republished
+from server.protocol.data_api import UnknownRequestError
+from server.protocol.data_requests import CopyMessages, ProbeTarget, ReadMessages, ReplayDeadLetters, Republished
+
+PROBES_MAX: Final = 3
+"""Number of probes after which a channel counts as unreachable. An election or a channel move may explain fewer."""
 
 
 def stored_range(address: ClusterAddress, channel: str, first: int | None, last: int | None) -> tuple[int, int]:
@@ -29,6 +34,23 @@ def stored_range(address: ClusterAddress, channel: str, first: int | None, last:
         fail(f"--from cannot be {first}, allowed: 1 to {last}, the value of --to")
     begin = oldest if first is None else max(first, oldest)
     return begin, newest if last is None else max(last, begin - 1)
+
+
+def require_reachable(address: ClusterAddress, channel: str, targets: Mapping[str, int]) -> None:
+    """Exit with an error unless a replay of `channel` can reach `targets`, which map to their first dead letters."""
+
+    async def check(data: DataLink) -> None:
+        with suppress(UnknownRequestError):  # a leader of an earlier release
+            for target, sequence in targets.items():
+                for _ in range(PROBES_MAX):
+                    if not (trouble := await data.request(ProbeTarget(channel=channel, target=target))):
+                        break
+                else:
+                    text = f"the replay would stop at message {sequence}, for channel {quote(target)}: {trouble}"
+                    raise ServerError(text)
+
+    if targets:
+        run_requests(address, check)
 
 
 def republish(

@@ -322,6 +322,14 @@ class ReplayDeadLetters(Request[Republished]):
     last: Number | None = None
 
 
+class ProbeTarget(Request[str]):
+    """Requests the reason why the owner of `channel` cannot republish messages to `target` now, or "" if it can."""
+
+    verb = "read.dead_letters.target"
+    channel: Text
+    target: Text
+
+
 class DeadLetterSettings(Reply):
     """The `max_deliveries` and the dead-letter channel that a server's configuration gives a channel."""
 

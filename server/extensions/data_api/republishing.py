@@ -8,6 +8,7 @@ A message for a channel of another cluster group is appended to an outbox, from 
 """
 
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -20,6 +21,7 @@ from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.data_requests import (
     CopyMessages,
     DeadLetterSettings,
+    ProbeTarget,
     ReadDeadLetterSettings,
     ReplayDeadLetters,
     Republished,
@@ -89,7 +91,20 @@ def handlers(port: BrokerPort) -> Handlers:
             one.advance()
 
     port.shell.at_end(end)
-    return {CopyMessages: copy, ReplayDeadLetters: replay, ReadDeadLetterSettings: settings}
+    return {
+        CopyMessages: copy,
+        ReplayDeadLetters: replay,
+        ProbeTarget: partial(_probe, port),
+        ReadDeadLetterSettings: settings,
+    }
+
+
+def _probe(port: BrokerPort, request: ProbeTarget, done: Respond[str]) -> None:
+    async def run() -> None:
+        done(await port.destinations.trouble(request.target))
+
+    _check_name(port, request.target)
+    port.shell.start(run, f"Probing channel {format_value(request.target)}", retry_s=None)
 
 
 @dataclass(slots=True, eq=False)

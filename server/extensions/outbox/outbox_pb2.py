@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%server/extensions/outbox/outbox.proto\x12\nnss.outbox\"F\n\x08Position\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12\x14\n\x0ctimestamp_ns\x18\x02 \x01(\x03\x12\x12\n\nchannel_id\x18\x03 \x01(\x04\"O\n\x05\x42\x61tch\x12\x0f\n\x07version\x18\x01 \x01(\r\x12#\n\x05\x61\x66ter\x18\x02 \x01(\x0b\x32\x14.nss.outbox.Position\x12\x10\n\x08messages\x18\x03 \x03(\x0c\"@\n\x07Receipt\x12&\n\x08position\x18\x01 \x01(\x0b\x32\x14.nss.outbox.Position\x12\r\n\x05\x65rror\x18\x02 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%server/extensions/outbox/outbox.proto\x12\nnss.outbox\"T\n\x08Position\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12\x14\n\x0ctimestamp_ns\x18\x02 \x01(\x03\x12\x12\n\nchannel_id\x18\x03 \x01(\x04\x12\x0c\n\x04mark\x18\x04 \x01(\x0c\"o\n\x05\x42\x61tch\x12\x0f\n\x07version\x18\x01 \x01(\r\x12#\n\x05\x61\x66ter\x18\x02 \x01(\x0b\x32\x14.nss.outbox.Position\x12\x10\n\x08messages\x18\x03 \x03(\x0c\x12\x0c\n\x04mark\x18\x04 \x01(\x0c\x12\x10\n\x08is_probe\x18\x05 \x01(\x08\"@\n\x07Receipt\x12&\n\x08position\x18\x01 \x01(\x0b\x32\x14.nss.outbox.Position\x12\r\n\x05\x65rror\x18\x02 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,9 +32,9 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'server.extensions.outbox.ou
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_POSITION']._serialized_start=53
-  _globals['_POSITION']._serialized_end=123
-  _globals['_BATCH']._serialized_start=125
-  _globals['_BATCH']._serialized_end=204
-  _globals['_RECEIPT']._serialized_start=206
-  _globals['_RECEIPT']._serialized_end=270
+  _globals['_POSITION']._serialized_end=137
+  _globals['_BATCH']._serialized_start=139
+  _globals['_BATCH']._serialized_end=250
+  _globals['_RECEIPT']._serialized_start=252
+  _globals['_RECEIPT']._serialized_end=316
 # @@protoc_insertion_point(module_scope)

@@ -53,6 +53,9 @@ class Receiver:
     def _store(self, sender: str, name: str, batch: Batch, reply: bytes) -> None:
         """Store `batch` if it follows the current position, and reply with the position. Raises RequestError."""
         port, key = self.port, KEY_PREFIX + sender
+        if batch.is_probe:
+            port.send(reply, Receipt(position=Position()).SerializeToString())
+            return
         position = self._position(sender, name, batch.version)
         messages = [MsgProto.FromString(one) for one in batch.messages] if batch.after == position else []
         channel_id, last_seq, count = 0, 0, 0
@@ -67,7 +70,8 @@ class Receiver:
         if not count:
             port.send(reply, Receipt(position=position).SerializeToString())
             return
-        position = Position(sequence=messages[count - 1].sequence, timestamp_ns=messages[count - 1].timestamp)
+        last = messages[count - 1]
+        position = Position(sequence=last.sequence, timestamp_ns=last.timestamp, mark=batch.mark)
 
         def applied(result: Result) -> None:
             waiting = self._waiting.pop(name)

@@ -8,7 +8,7 @@ from typing import Final
 
 from server.errors import RequestError
 from server.extensions.outbox.outbox_pb2 import Batch, Position, Receipt
-from server.extensions.outbox.wire import VERSION, subject_prefix
+from server.extensions.outbox.wire import MARK_KEY, VERSION, subject_prefix
 from server.extensions.port import BrokerPort
 from server.protocol.subjects import OUTBOX_PREFIX
 from store.entries.message import timestamp_ns
@@ -59,6 +59,10 @@ class Sender:
         return self._port.store.state.channels.get(self.name)
 
     @property
+    def _mark(self) -> bytes:
+        return b"" if (outbox := self._outbox) is None else outbox.extension_state.get(MARK_KEY, b"")
+
+    @property
     def is_ready(self) -> bool:
         """Whether the target accepted the latest request, and the outbox has room."""
         outbox = self._outbox
@@ -100,6 +104,7 @@ class Sender:
                     async with asyncio.timeout(IDLE_S):
                         await self._wakeup.wait()
                 return
+            batch.mark = self._mark
         if (size := batch.ByteSize()) > port.max_payload:
             text = f"the next message needs {size} bytes, but max_payload is {port.max_payload}"
             raise RequestError(text, field="data", value=size)
@@ -120,13 +125,16 @@ class Sender:
         """Remove the messages up to `position` from the outbox, and return the next batch.
 
         A position that identifies none of the outbox's messages is that of a message which was removed earlier, or that
-        of another outbox with this name. Nothing that is in this one has been stored then.
+        of another outbox with this name. Nothing that is in this one has been stored then. The exception is
+        a later position under the outbox's own mark: the outbox is from a backup, and all of it has been forwarded.
         """
         port, outbox = self._port, self._outbox
         if outbox is None or not outbox.count:
             return []
         first = outbox.first_seq
-        if first <= position.sequence <= outbox.last_seq:
+        if position.sequence > outbox.last_seq and position.mark and position.mark == self._mark:
+            first = outbox.last_seq + 1
+        elif first <= position.sequence <= outbox.last_seq:
             found_at, found = port.store.read_messages(outbox, position.sequence, 1, 1)
             if found and found_at == position.sequence and timestamp_ns(found[0]) == position.timestamp_ns:
                 first = position.sequence + 1

@@ -1,12 +1,14 @@
 """Decides which of the server's own messages go through an outbox, and runs the senders and the receiver."""
 
+import secrets
 from collections.abc import Iterator
 from typing import Final
 
 from server.errors import RequestError
+from server.extensions.outbox.outbox_pb2 import Batch
 from server.extensions.outbox.receiver import Receiver
-from server.extensions.outbox.sender import Sender
-from server.extensions.outbox.wire import ENVELOPE_BYTES, subject_prefix
+from server.extensions.outbox.sender import NO_OWNER, Sender
+from server.extensions.outbox.wire import ENVELOPE_BYTES, MARK_BYTES, MARK_KEY, VERSION, subject_prefix
 from server.extensions.port import BrokerPort, Extension
 from server.protocol import names, responses
 from server.protocol.subjects import OUTBOX_PREFIX
@@ -15,9 +17,8 @@ from store.entries.operations import SetExtensionState
 RESTART_S: Final = 5.0
 """Delay in seconds before a sender is restarted after an unexpected exception."""
 
-MARK_KEY: Final = "outbox"
-"""The key of a value that every outbox has. It puts the feature level into the log, so that a release which would apply
-limits to the outbox, and never forward it, refuses the data."""
+PROBE_TIMEOUT_S: Final = 2.0
+"""Time in which the owner of a channel must answer a probe, in seconds."""
 
 
 class Outboxes(Extension):
@@ -27,9 +28,9 @@ class Outboxes(Extension):
         self._port = port
         self._senders: dict[str, Sender] = {}
         """The running senders, by the name of their outbox."""
-        self._marked: set[int] = set()
-        """The IDs of the outboxes whose mark is proposed but not applied."""
-        port.destinations.route = self._route
+        self._marked: dict[str, int] = {}
+        """The channel ID of each outbox that this leader has marked, by name."""
+        port.destinations.route, port.destinations.probe = self._route, self._probe
 
     def listen(self) -> None:
         self._port.listen(f"{subject_prefix(self._port.options.cluster_id)}>", Receiver(self._port).handle)
@@ -54,6 +55,7 @@ class Outboxes(Extension):
             async def run() -> None:
                 await sender.run()
                 del self._senders[name]
+                self._marked.pop(name, None)
 
             self._port.shell.start(run, f'Forwarding messages to channel "{sender.target}"', retry_s=RESTART_S)
         return self._senders[name]
@@ -80,7 +82,15 @@ class Outboxes(Extension):
         return name
 
     def _mark(self, name: str, channel_id: int) -> None:
-        channel = self._port.store.state.channels.get(name)
-        if channel_id not in self._marked and (channel is None or MARK_KEY not in channel.extension_state):
-            self._marked.add(channel_id)
-            self._port.propose(SetExtensionState(channel_id, MARK_KEY, b"1"), lambda _: self._marked.remove(channel_id))
+        if self._marked.get(name) != channel_id:
+            self._marked[name] = channel_id
+            self._port.propose(SetExtensionState(channel_id, MARK_KEY, secrets.token_bytes(MARK_BYTES)))
+
+    async def _probe(self, target: str) -> str:
+        """Implement `Destinations.probe`."""
+        port = self._port
+        if port.serves(target):
+            return ""
+        subject = f"{subject_prefix(port.options.cluster_id)}{port.options.cluster_group}.{target}"
+        probe = Batch(version=VERSION, is_probe=True).SerializeToString()
+        return "" if await port.request(subject, probe, PROBE_TIMEOUT_S) else NO_OWNER
