@@ -1,8 +1,10 @@
 """Chooses the extensions that a leader runs, according to the options."""
 
 from collections.abc import Collection
+from functools import partial
 
 from server.extensions.jetstream.mirrors import JetStreamConnection, Mirrors
+from server.extensions.moves.protocol import record_of
 from server.extensions.moves.service import Moves
 from server.extensions.outbox.service import Outboxes
 from server.extensions.owners.service import Owners
@@ -21,7 +23,8 @@ def build_extensions(
     if jetstream is not None:
         extensions.append(Mirrors(port, jetstream))
     if port.transfer is not None and port.options.cluster_group:
-        extensions += Moves(port, port.transfer), Outboxes(port), Owners(port, port.transfer, heard_groups)
+        owners = Owners(port, port.transfer, heard_groups, partial(_epoch_of_move, port))
+        extensions += Moves(port, port.transfer), Outboxes(port), owners
     if port.options.allow_data_requests:
         from server.extensions.data_api.service import DataApi  # noqa: PLC0415  its models would slow every start
         from server.extensions.owners.commands import OwnerCommands  # noqa: PLC0415
@@ -29,3 +32,8 @@ def build_extensions(
         extensions += [OwnerCommands(one) for one in extensions if isinstance(one, Owners)]
         extensions.append(DataApi(port, extensions, heard_groups, meter))
     return extensions
+
+
+def _epoch_of_move(port: BrokerPort, name: str) -> int:
+    move = record_of(port.store.state, name, port.options.cluster_group).move
+    return 0 if move is None else move.epoch

@@ -112,16 +112,18 @@ class AdoptChannel(_message.Message):
     def __init__(self, channel_id: _Optional[int] = ..., home: _Optional[str] = ..., first_subscription_id: _Optional[int] = ..., subscriptions: _Optional[bytes] = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class RecordOwner(_message.Message):
-    __slots__ = ("name", "home", "epoch", "group")
+    __slots__ = ("name", "home", "epoch", "group", "ends_move")
     NAME_FIELD_NUMBER: _ClassVar[int]
     HOME_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
+    ENDS_MOVE_FIELD_NUMBER: _ClassVar[int]
     name: str
     home: str
     epoch: int
     group: str
-    def __init__(self, name: _Optional[str] = ..., home: _Optional[str] = ..., epoch: _Optional[int] = ..., group: _Optional[str] = ...) -> None: ...
+    ends_move: bool
+    def __init__(self, name: _Optional[str] = ..., home: _Optional[str] = ..., epoch: _Optional[int] = ..., group: _Optional[str] = ..., ends_move: _Optional[bool] = ...) -> None: ...
 
 class ConfirmRestore(_message.Message):
     __slots__ = ()

@@ -159,11 +159,16 @@ class RecordOwner:
     """The ownership epoch. It equals the recorded one only to settle a tie between two owners."""
     group: str
     """The cluster group that applies this operation."""
+    ends_move: bool = False
+    """Whether an assignment outranks the unfinished move of the channel to this cluster group."""
 
 
 @dataclass(frozen=True, slots=True)
 class ConfirmRestore:
-    """Record that a restored cluster group has asked the other ones which channels have moved since its backup."""
+    """Record that a restored cluster group has asked the other ones which channels have moved since its backup.
+
+    This also withdraws the offers in the backup.
+    """
 
     level: ClassVar[int] = 4
 

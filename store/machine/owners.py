@@ -46,11 +46,11 @@ def assigned_epoch(highest: int) -> int:
 
 @applies(RecordOwner)
 def record(state: State, operation: RecordOwner) -> Result:
-    """Record a channel's owner, unless a higher epoch is recorded or the channel is being moved here."""
+    """Record a channel's owner, unless a higher epoch is recorded or a move here may still finish."""
     name, known = operation.name, state.epoch_of(operation.name)
     if operation.epoch < max(known, 1):
         return Refusal(f'channel "{name}" has ownership epoch {known}, which outranks {operation.epoch}')
-    if name in state.arriving:
+    if name in state.arriving and not operation.ends_move:
         return Refusal(f'channel "{name}" is being moved here from group "{state.arriving[name]}"')
     if operation.home == operation.group:
         state.stale.pop(name, None)
@@ -60,12 +60,14 @@ def record(state: State, operation: RecordOwner) -> Result:
         is_written = is_served and channel.last_timestamp_ns > state.restored_ns
         state.stale[name] = state.stale.get(name, False) or not is_moved or is_written
     state.offered.pop(name, None)
+    state.arriving.pop(name, None)
     state.set_owner(name, operation.home, operation.epoch)
     return None
 
 
 @applies(ConfirmRestore)
 def confirm_restore(state: State, _operation: ConfirmRestore) -> Result:
+    state.offered.clear()  # a recipient's copy may have other messages under the sequences that are assigned next
     state.is_restored = False
     state.changes.is_cluster_changed = True
     return None

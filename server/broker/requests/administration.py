@@ -149,6 +149,27 @@ class Administration:
         """Disconnect a client as if it had missed its heartbeats (B341)."""
         self._disconnects.begin(client.client_id, done)
 
+    def close_subscribers(self, name: str, done: Done) -> None:
+        """Disconnect the clients that subscribe to a frozen channel. `done` is called once all closes have ended."""
+        live, open_closes = self._channels.by_name.get(name), 1
+
+        def closed(_result: Result) -> None:
+            nonlocal open_closes
+            open_closes -= 1
+            if not open_closes:
+                done(None)
+
+        def steps() -> Iterator[None]:
+            nonlocal open_closes
+            for one in () if live is None else self._unapplied.known_in(live.channel_id):
+                if (client := self._unapplied.client(one.client_id)) is not None:
+                    open_closes += 1
+                    self.close_client(client, closed)
+                yield
+            closed(None)
+
+        self._shell.schedule_in_slices(steps())
+
     # ---- durables
 
     def offline_durable(self, channel_name: str, key: int) -> Durable | None:

@@ -29,6 +29,7 @@ from server.broker.requests.partition import (
     Partition,
 )
 from server.broker.requests.subscriptions import Subscriptions
+from server.errors import RequestError
 from server.nats.message import Message
 from server.protocol import responses
 from server.protocol.stan_pb2 import PubMsg, SubscriptionRequest, UnsubscribeRequest
@@ -219,7 +220,12 @@ class ChannelTransfer:
         return self._channels.receive(name, first_seq, origin, epoch)
 
     def append(self, name: str, messages: list[bytes]) -> None:
-        """Append encoded messages to a frozen channel, unchanged. They must have the channel's next sequences."""
+        """Append encoded messages to an arriving copy, unchanged. They must have the channel's next sequences.
+
+        Raises RequestError if an assignment has ended the move.
+        """
+        if name not in self._state.arriving:
+            raise RequestError("the channel has been assigned", field="channel", value=name)
         self._batches.append(self._channels.by_name[name], messages)
 
     def merge_clients(self, view: bytes, done: Done) -> None:

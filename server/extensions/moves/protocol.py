@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from server.extensions.moves import moves_pb2 as pb
 from store.machine.channel_moves import MOVE_KEY
+from store.machine.owners import assigned_epoch
 from store.machine.state import State
 
 VERSION: Final = 1
@@ -44,7 +45,7 @@ class Stage(Enum):
     """The move is committed. The donor keeps its copy unchanged until the recipient has adopted the channel."""
     NO_COPY = auto()
     OCCUPIED = auto()
-    """The recipient stores a channel of that name that does not belong to this move."""
+    """The recipient stores a channel of that name that does not belong to this move, or an assignment outranks it."""
     COPYING = auto()
     ADOPTED = auto()
     """The recipient has adopted the channel, or knows of a later owner."""
@@ -119,6 +120,8 @@ def stage_of(move: MoveId, group: str, record: Record) -> Stage:
         return Stage.RELEASED if record.home == move.recipient else Stage.OFFERED
     if record.move == move:
         return Stage.COPYING
+    if record.epoch >= assigned_epoch(move.epoch):  # the new owner may lack messages that only the donor has
+        return Stage.OCCUPIED
     if record.epoch > move.epoch or (record.home and record.epoch == move.epoch):
         return Stage.ADOPTED
     return Stage.OCCUPIED if record.is_stored else Stage.NO_COPY

@@ -90,6 +90,8 @@ class Recipient(Side):
         name = self.move.channel
         is_leaving = self.transfer.is_frozen(name) and name not in self.port.store.state.stale
         error = f'group "{self.move.recipient}" has an old channel "{name}"'
+        if self.port.store.state.epoch_of(name) > self.move.epoch:
+            is_leaving, error = False, f'group "{self.move.recipient}" knows that "{name}" has been assigned since'
         self.send(Event.PROGRESS if is_leaving else Event.REFUSED, error=error)
 
     async def send_progress(self, _offer: pb.Envelope) -> None:

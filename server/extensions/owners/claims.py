@@ -1,6 +1,6 @@
 """Decides what a cluster group claims about a channel, and what follows from the claims of others (O780-O783). Pure."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from server.config.units import quote
@@ -17,6 +17,8 @@ class View:
 
     state: State
     group: str
+    epoch_of_move: Callable[[str], int] = lambda _name: 1
+    """Returns the epoch that the unfinished move of a channel to this group would give it."""
 
     def claim(self, name: str, *, is_owned: bool) -> Claim:
         """Return this group's claim about a channel. `is_owned` tells whether its list or a move assigns it here."""
@@ -35,9 +37,12 @@ class View:
         """Return the operation by which this group accepts another's claim, or None if the claim changes nothing."""
         state, name = self.state, claim.channel
         epoch, is_named = state.epoch_of(name), claim.home == self.group
-        is_concerned = is_owned or is_named or name in state.homes
-        if not is_concerned or not claim.epoch or not claim.home or claim.epoch < epoch or name in state.arriving:
+        is_concerned = is_owned or is_named or name in state.homes or name in state.arriving
+        if not is_concerned or not claim.epoch or not claim.home or claim.epoch < epoch:
             return None
+        if name in state.arriving:
+            is_outranked = not is_named and claim.epoch >= assigned_epoch(self.epoch_of_move(name))
+            return RecordOwner(name, claim.home, claim.epoch, self.group, ends_move=True) if is_outranked else None
         if claim.epoch == epoch:
             # Earlier releases give all moves epoch 1, so only an owner's claim about itself can contradict a record.
             loses_tie = is_owned and (state.is_restored or claim.home < self.group)
@@ -71,6 +76,8 @@ class View:
                     raise refusal(f"is being moved from group {quote(group)} to group {quote(claim.home)}")
                 if group != self.group:
                     raise refusal(f"is still complete in group {quote(group)}: assign it to that group")
-        if name in self.state.arriving:
-            raise refusal(f"is being moved here from group {quote(self.state.arriving[name])}: choose another group")
-        return RecordOwner(name, self.group, assigned_epoch(highest), self.group)
+        if (donor := self.state.arriving.get(name)) is not None:
+            if donor in claims:
+                raise refusal(f"is being moved here from group {quote(donor)}: try again when that move has ended")
+            highest = max(highest, self.epoch_of_move(name))
+        return RecordOwner(name, self.group, assigned_epoch(highest), self.group, ends_move=donor is not None)

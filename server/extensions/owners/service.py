@@ -6,7 +6,7 @@ queries all cluster groups before it listens to clients.
 
 import asyncio
 import logging
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -74,15 +74,23 @@ class _Refusing:
 class Owners(Extension):
     """Runs the exchange while this node leads. `heard_groups` includes the cluster groups of earlier releases."""
 
-    def __init__(self, port: BrokerPort, transfer: ChannelTransfer, heard_groups: Collection[str]) -> None:
+    def __init__(
+        self,
+        port: BrokerPort,
+        transfer: ChannelTransfer,
+        heard_groups: Collection[str],
+        epoch_of_move: Callable[[str], int],
+    ) -> None:
         self.port, self.transfer, self.census = port, transfer, Census(port)
         self.state, self.group = port.store.state, port.options.cluster_group
-        self.view = View(self.state, self.group)
+        self.view = View(self.state, self.group, epoch_of_move)
         self._heard_groups = heard_groups
         self._leadership = new_token()
         self._is_listening = False
         """Whether the broker has subscribed to publishes. Until then, it subscribes to diverted channels itself."""
         self._is_reporting = False
+        self._is_checking_restore = False
+        self._started = asyncio.Event()
         self._busy: set[str] = set()
         """The channels for which an operation is proposed but not applied. Claims about them are skipped."""
         self._unrecorded: set[str] = set()
@@ -96,6 +104,7 @@ class Owners(Extension):
         port.listen(owners_subject(port.options.cluster_id, EVERYONE), self._receive)
         if not self.state.is_restored:
             return
+        self._is_checking_restore = True
         reports: list[Report] = []
         groups = await self.census.take(reports.append)
         for report in reports:
@@ -103,6 +112,7 @@ class Owners(Extension):
         if older := {CLUSTER_GROUP + name for name in self._heard_groups if name not in groups}:
             await self._accept_all(await self._claims_of(older))
         await port.commit(ConfirmRestore())
+        self._is_checking_restore = False
         logger.info("Checked the restored channels with the other cluster groups: count=%d", len(groups) + len(older))
 
     async def _claims_of(self, older: Collection[str]) -> list[Claim]:
@@ -135,6 +145,10 @@ class Owners(Extension):
         self._is_listening = True
         self._send(Report(group=self.group, wants_reports=True))
         self._tick()
+
+    def start(self) -> Iterator[None]:
+        self._started.set()
+        return iter(())
 
     # ---- reporting
 
@@ -207,13 +221,29 @@ class Owners(Extension):
                 self.transfer.disown(name)
             self._busy.add(name)
             recorded = partial(self._recorded, claim, was_owned=is_owned)
-            if refusal := self.port.store.owners_refusal(name):
-                recorded(Refusal(refusal))
+            if is_owned and not self._is_checking_restore:  # the subscriptions in a backup have moved with the channel
+                work = partial(self._close_subscribers_and_record, operation, recorded)
+                self.port.shell.start(work, f"Giving up channel {quote(name)}", retry_s=REPORT_INTERVAL_S)
             else:
-                self.port.propose(operation, recorded)
+                self._record(operation, recorded)
         elif self.view.may_discard(claim):
             logger.info("Discarding the stale copy of channel %s, which group %s has", quote(name), quote(claim.home))
             self.discard(name, lambda _result: None)
+
+    async def _close_subscribers_and_record(self, operation: RecordOwner, done: Done) -> None:
+        """Close the clients whose subscriptions the owner may not know, so that their pings fail (O782).
+
+        The owner is recorded last, so that the next leader repeats this if the leadership ends.
+        """
+        await self._started.wait()
+        await self.port.shell.wait(partial(self.port.admin.close_subscribers, operation.name))
+        self._record(operation, done)
+
+    def _record(self, operation: RecordOwner, done: Done) -> None:
+        if refusal := self.port.store.owners_refusal(operation.name):
+            done(Refusal(refusal))
+        else:
+            self.port.propose(operation, done)
 
     def _recorded(self, claim: Claim, result: Result, *, was_owned: bool) -> None:
         name = claim.channel

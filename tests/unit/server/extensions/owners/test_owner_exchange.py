@@ -13,6 +13,10 @@ from server.cluster.partitioning import lists
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
+from server.extensions.outbox.outbox_pb2 import Position
+from server.extensions.outbox.sender import NO_OWNER
+from server.extensions.outbox.service import PROBE_TIMEOUT_S
+from server.extensions.outbox.wire import MARK_KEY
 from server.extensions.owners.service import PAGE_MAX_CLAIMS, REPORT_INTERVAL_S
 from server.node.extensions import build_extensions
 from server.protocol import responses
@@ -137,8 +141,10 @@ def test_owner_that_is_down_during_the_restore(groups: Groups, *, is_written: bo
     assert starting.done()
     if is_written:
         assert groups.publish("a") == ""
+    restored.client("reader").subscribe("orders", "inbox")
     groups.down.clear()
     groups.run(REPORT_INTERVAL_S + 0.2)
+    assert [*restored.store.state.clients] == ["me"]  # the reader's next ping fails
     assert groups.publish("a") is None
     assert restored.store.state.stale == ({"orders": True} if is_written else {})
     if is_written:
@@ -160,6 +166,42 @@ def test_backup_of_a_donor_during_a_move(groups: Groups, step: type[OfferChannel
     groups.run(2)
     state = restored.store.state
     assert (state.homes, state.offered, state.channels) == ({"orders": owner}, {}, {})
+
+
+def test_restored_donor_withdraws_its_offer(groups: Groups) -> None:
+    """O781: the recipient's copy may be ahead of the backup, and would replace the messages that are published next."""
+    restored = groups.leaders["a"]
+    restored.leadership.components.batches.add(OfferChannel(restored.channel("orders").channel_id, "b", 1))
+    restored.loop.run()
+    offers = []
+    groups.restore("a").add_done_callback(lambda _task: offers.append({**restored.store.state.offered}))
+    groups.run(1)
+    assert (offers, groups.publish("a")) == ([{}], "")
+
+
+@pytest.mark.parametrize("heir", ["b", "c"])
+def test_donor_goes_down_before_the_copy_is_complete(groups: Groups, heir: str) -> None:
+    """O782, O784: the copy is served or becomes stale, and the returning donor keeps what only it has."""
+    donor, recipient = groups.leaders["a"], groups.leaders["b"]
+    recipient.leadership.components.channels.receive("orders", 1, "a", 1)
+    recipient.loop.run()
+    recipient.leadership.components.batches.append(
+        recipient.leadership.components.channels.by_name["orders"],
+        donor.store.read_messages(donor.channel("orders"), 1, 1, 1000)[1],
+    )
+    recipient.loop.run()
+    assert groups.publish("a") == ""
+    donor.leadership.components.batches.add(ReleaseChannel(donor.channel("orders").channel_id, "b", 1))
+    donor.loop.run()
+    donor.crash()
+    donor.restart()
+    groups.down.add("a")
+    kept = groups.ask("change.channels.assign", heir)["result"]["kept"]
+    assert (kept, groups.publish(heir)) == ({"first": 1, "last": 1} if heir == "b" else None, "")
+    assert (recipient.store.state.arriving, "orders" in recipient.store.state.stale) == ({}, heir == "c")
+    groups.down.clear()
+    groups.run(REPORT_INTERVAL_S + 0.2)
+    assert (donor.store.state.stale, donor.channel("orders").last_seq) == ({"orders": True}, 2)
 
 
 def test_backup_of_a_recipient_during_a_move(groups: Groups) -> None:
@@ -196,7 +238,7 @@ def test_restored_before_a_move_there_and_back(groups: Groups) -> None:
     assert (plan["kept"], plan["other_copies"], plan["last_owner"]) == (None, ["a"], "a")
     assert groups.ask("change.channels.assign", "a")["result"]["kept"] == {"first": 1, "last": 1}
     assert groups.publish("a") == ""
-    groups.clients["a"].subscribe("orders", "inbox")
+    groups.leaders["a"].client("reader").subscribe("orders", "inbox")
     assert groups.leaders["a"].seqs("inbox") == [1, 2]
     assert groups.leaders["b"].store.state.epoch_of("orders") == 1000
     assert 'is served by group "a"' in groups.ask("change.channels.assign", "b")["error"]
@@ -228,6 +270,50 @@ def test_restored_group_asks_an_earlier_release(groups: Groups, monkeypatch: pyt
     groups.run(1)
     assert leader.store.state.homes == {"bills": "old", "orders": "old"}
     assert [*leader.store.state.channels] == ["rest"]
+
+
+def test_probe_of_a_replay_target(groups: Groups) -> None:
+    """O797: the probe of `replay --dry-run` reaches the target's owner, and creates nothing."""
+    groups.record("b", "b", 1, "dead.orders")
+
+    def probe() -> str:
+        data_requests.send(groups.leaders["b"], "read.dead_letters.target", channel="dead.orders", target="new")
+        groups.run(PROBE_TIMEOUT_S + 0.2)
+        return str(data_requests.answers(groups.leaders["b"])[0]["result"])
+
+    assert probe() == ""
+    assert [[*groups.leaders[name].store.state.channels] for name in "ab"] == [["orders"], []]
+    groups.down.add("a")
+    assert probe() == NO_OWNER
+
+
+@pytest.mark.parametrize("is_same_history", [True, False])
+def test_backup_of_an_outbox(groups: Groups, *, is_same_history: bool) -> None:
+    """O796: a later position settles the restored messages only if it was reached by forwarding them."""
+    sender, name = groups.leaders["b"], "_STAN.outbox.b.orders"
+    target = groups.leaders["a"].channel("orders")
+    groups.record("b", "b", 1, "source")
+    sender.leadership.components.channels.find_or_create("source")
+    sender.crash()
+    sender.restart()
+    assert groups.publish("b", "source") == ""
+    data_requests.send(sender, "change.messages.copy", channel="source", target="orders")
+    groups.run(0.5)
+    position = Position.FromString(target.extension_state["outbox.b"])
+    assert (target.last_seq, position.mark) == (2, sender.channel(name).extension_state[MARK_KEY])
+    groups.down.add("a")
+    data_requests.send(sender, "change.messages.copy", channel="source", target="orders")
+    groups.run(0.2)
+    assert sender.channel(name).count == 1
+    position.sequence, position.mark = 5, position.mark if is_same_history else b"another"
+    target.extension_state["outbox.b"] = position.SerializeToString()
+    groups.down.clear()
+    groups.restore("b")
+    groups.run(1)
+    assert (sender.channel(name).count, target.last_seq) == (0, 2 if is_same_history else 3)
+    data_requests.send(sender, "change.messages.copy", channel="source", target="orders")
+    groups.run(0.5)
+    assert target.last_seq == (3 if is_same_history else 4)  # although its sequence in the outbox is below 5
 
 
 def test_standalone_server_serves_a_stale_copy() -> None:
