@@ -33,6 +33,9 @@ class ClientMerge:
     _state: State
     _shell: Shell
     _clients: Clients
+    records_rivals: bool = True
+    """Whether their connection is recorded as closed if ours keeps the client ID. Only a channel move needs that, and
+    it uses feature level 4, which prevents a rollback."""
 
     def merge(self, view: bytes, done: Done) -> None:
         """Merge a view from `client_view.encode`. `done` receives the first Refusal. A merge may be repeated."""
@@ -105,10 +108,12 @@ class ClientMerge:
             if is_decided or (client is theirs and answer is None):
                 return
             is_decided = True
-            if client is ours and answer is not None and self._clients.unapplied.client(ours.client_id) is ours:
+            if client is theirs or answer is None or self._clients.unapplied.client(ours.client_id) is not ours:
+                self.settle(theirs, done, ours)
+            elif self.records_rivals:
                 self._clients.batches.add(RecordClosedConnections(theirs.digest), done)
             else:
-                self.settle(theirs, done, ours)
+                done(None)
 
         for client in (theirs, ours):
             self._clients.requests.send(client.heartbeat_inbox, b"", CONTEST_S, partial(replied, client))

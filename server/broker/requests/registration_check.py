@@ -30,7 +30,7 @@ A NATS server waits at least this long before it restores a route, which is an o
 """
 
 SILENCE_S: Final = 0.5
-"""Time after which a client that has not answered is assumed to be busy, in seconds. See `confirm`."""
+"""Time after which a client that has not answered is assumed to be busy, in seconds. See `is_current`."""
 
 LOOKUP_DELAY_S: Final = 0.2
 """Time that a request waits before other cluster groups are asked, in seconds. Most connects are applied sooner."""
@@ -57,7 +57,7 @@ class RegistrationCheck:
     """The numbers of the clients whose heartbeat reply is awaited."""
     _wanted: set[Key] = field(default_factory=set)
 
-    def confirm(self, client: Client) -> bool:
+    def is_current(self, client: Client) -> bool:
         """Return whether a connection is known to be current. If not, send it a heartbeat.
 
         The requests that wait for the client ID are retried when it replies. Silence, as opposed to "no responders",

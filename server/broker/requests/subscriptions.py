@@ -56,8 +56,8 @@ class Subscriptions:
     replace_durable: bool
     partition: Partition | None = None
     """The request filter for partitioning, or None if this server serves all channels (B140)."""
-    confirm: Callable[[Client], bool] = lambda _client: True
-    """With partitioning, `RegistrationCheck.confirm`."""
+    is_current: Callable[[Client], bool] = lambda _client: True
+    """With partitioning, `RegistrationCheck.is_current`."""
     ack_inbox_prefix: str = ""
     """The prefix of the subjects to which subscribers send acks, `_INBOX.<token>` (B17). The token is a part of the
     replicated state, so the prefix is the same under every leader."""
@@ -89,7 +89,7 @@ class Subscriptions:
         is_contested = self.partition is not None and request.clientID in self.unapplied.contested
         client = self.unapplied.client(request.clientID)
         is_identified = self.partition is not None and self.partition.was_registered
-        if is_contested or client is None or not (is_identified or self.confirm(client)):
+        if is_contested or client is None or not (is_identified or self.is_current(client)):
             if self.partition is not None:
                 later = message if is_contested or client is None else self._with_fixed_start(message, request)
                 self.partition.early.hold(

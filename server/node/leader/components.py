@@ -189,11 +189,12 @@ class Components:
         self.registrations: RegistrationCheck | None = None
         if self.partition is not None:
             self.partition.connect_if_missed = self.clients.connect_if_missed
+            merge = ClientMerge(state, shell, self.clients, records_rivals=False)
             self.registrations = RegistrationCheck(
-                self.clients, self.partition.early, probes, ClientMerge(state, shell, self.clients),
+                self.clients, self.partition.early, probes, merge,
                 f"{PREFIX}.{options.cluster_id}.clients.", options.cluster_group,
             )  # fmt: skip
-            self.subscriptions.confirm = self.registrations.confirm
+            self.subscriptions.is_current = self.registrations.is_current
             self.partition.early.on_unknown = self.registrations.look_up_soon
         self.applied = AppliedEntries(store, self.engine, self.sweeper, shell)
         self.watchdog = Watchdog(self.engine, shell, is_behind=lambda: self.applied.is_busy)

@@ -6,15 +6,15 @@ import pytest
 
 from server.broker.requests.client_merge import CONTEST_S, ClientMerge
 from server.broker.requests.clients import LATE_CONNECT_S
-from server.broker.requests.registration_check import SILENCE_S
+from server.broker.requests.registration_check import LOOKUP_DELAY_S, SILENCE_S
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import CloseClient, ConnectClient
-from store.machine import client_view
+from store.machine import client_view, subscribers
 from store.machine.state import Result
-from tests.support.leader_harness import Client, Leader, leading
+from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
 from tests.unit.store.builders import Machine
 
 
@@ -132,3 +132,15 @@ def test_silence_after_a_leader_change(leader: Leader) -> None:
     leader.feed(me.subscribe_bytes("foo", "inbox"))
     leader.loop.move(2)
     assert leader.answer("r.sub.inbox", pb.SubscriptionResponse).error
+
+
+def test_lookup_that_finds_a_rival(leader: Leader) -> None:
+    """O794: the registered connection stays if it answers first, and the cluster group can still be rolled back."""
+    ours, theirs = leader.client(), Client(leader, "me", "theirs")
+    leader.feed(theirs.ping_bytes())
+    leader.loop.move(LOOKUP_DELAY_S)
+    (lookup,) = leader.take(f"_STAN.raft.{CLUSTER_ID}.clients.us")
+    found = Machine(ConnectClient("me", theirs.conn_id, theirs.heartbeat_inbox, 1, 0, 0)).state.clients["me"]
+    leader.answer_request(lookup, subscribers.encode_client(found))
+    leader.answer_request(*leader.take(ours.heartbeat_inbox))
+    assert (inboxes(leader), leader.store.state.used_level) == ([ours.heartbeat_inbox], 0)
