@@ -7,6 +7,7 @@ that consist of several pytest runs. If CI is set, a skip that is not in EXPECTE
 import gc
 import os
 import signal
+import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import TypeVar
@@ -43,7 +44,9 @@ def pytest_collection() -> Iterator[None]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
-    """Record the warnings that this test may provoke in a cluster that it shares with others."""
+    """Record the warnings that this test may provoke in a shared cluster, and reset a process-wide rate limit."""
+    if lines := sys.modules.get("server.nats.lines"):
+        lines._log_limit._admitted.clear()
     log_allowances.begin(item.name, [text for marker in item.iter_markers("may_log") for text in marker.args])
 
 

@@ -262,7 +262,7 @@ class Client:
     def end_bytes(self, verb: str, channel: str, inbox: str) -> bytes:
         """Encode a request that ends a subscription. `verb` is unsub or subclose."""
         request = pb.UnsubscribeRequest(clientID=self.client_id, subject=channel, inbox=inbox)
-        return self.leader.message(f"_STAN.{verb}.{CLUSTER_ID}", request, f"r.{verb}.{inbox}")
+        return self.leader.message(f"_STAN.{verb}.{CLUSTER_ID}", request, f"r.{verb}.{inbox[:100]}")
 
     def close_bytes(self) -> bytes:
         return self.leader.message(
