@@ -61,6 +61,8 @@ def _loss(plan: "Assignment") -> str:
         )
     if plan.last_owner and not plan.is_last_owner_running:
         text += f'. Its last owner, group "{plan.last_owner}", has no leader, and will not serve it again if it returns'
+    if not plan.is_last_owner_running:
+        text += ". All clients of all groups are disconnected, so that its subscribers subscribe again"
     if plan.other_copies:
         text += f". These groups have a stale copy: {', '.join(plan.other_copies)}"
     return text

@@ -149,8 +149,16 @@ class Administration:
         """Disconnect a client as if it had missed its heartbeats (B341)."""
         self._disconnects.begin(client.client_id, done)
 
-    def close_subscribers(self, name: str, done: Done) -> None:
-        """Disconnect the clients that subscribe to a frozen channel. `done` is called once all closes have ended."""
+    def close_if_connected(self, client: Client) -> None:
+        """Disconnect a client, unless it is closing or a later connection has its client ID."""
+        if self._unapplied.client(client.client_id) is client:
+            self.close_client(client, lambda _result: None)
+
+    def close_subscribers(self, name: str, digests: list[bytes], done: Done) -> None:
+        """Disconnect the clients that subscribe to a frozen channel, and add their connections to `digests`.
+
+        `done` is called once all closes have ended.
+        """
         live, open_closes = self._channels.by_name.get(name), 1
 
         def closed(_result: Result) -> None:
@@ -164,6 +172,7 @@ class Administration:
             for one in () if live is None else self._unapplied.known_in(live.channel_id):
                 if (client := self._unapplied.client(one.client_id)) is not None:
                     open_closes += 1
+                    digests.append(client.digest)
                     self.close_client(client, closed)
                 yield
             closed(None)

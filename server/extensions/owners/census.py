@@ -60,11 +60,13 @@ class Census:
         self._waiting: dict[bytes, Callable[[bytes], None]] = {}
         self._missing_statuses = 0
 
-    async def take(self, on_report: Callable[[Report], None], *, channel: str = "", attempts: int = 0) -> set[str]:
+    async def take(
+        self, on_report: Callable[[Report], None], *, channel: str = "", attempts: int = 0, loss: str = ""
+    ) -> set[str]:
         """Pass on all reports of all other cluster groups that have a leader, and return the names of these groups.
 
         If a leader is connected to NATS but does not reply, this waits for it. With `attempts`, it raises TimeoutError
-        after that many unanswered queries instead.
+        after that many unanswered queries instead. With the token `loss`, each of them also closes its clients.
         """
         own = self._port.options.cluster_group
         groups: set[str] = set()
@@ -74,7 +76,9 @@ class Census:
         failures = 0
         while pending := sorted((branches({own, *groups}) | cursors.keys()) - empty):
             offsets = {prefix: cursors.get(prefix, ("", 0))[1] for prefix in pending}
-            replies = await self._query({one: Query(offset=offsets[one], channel=channel) for one in pending})
+            replies = await self._query(
+                {one: Query(offset=offsets[one], channel=channel, loss=loss) for one in pending}
+            )
             for prefix, payload in replies.items():
                 if not payload:
                     empty.add(prefix)

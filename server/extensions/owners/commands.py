@@ -77,7 +77,7 @@ async def _assign(owners: Owners, name: str, *, is_planned: bool) -> Assignment 
             group for group, one in claims.items() if one.holding != Claim.NOTHING and group != owners.group
         ),
     )
-    result = None if is_planned else await owners.assign(operation)
+    result = None if is_planned else await owners.assign(operation, is_owner_lost=not plan.is_last_owner_running)
     return result if isinstance(result, Refusal) else plan
 
 

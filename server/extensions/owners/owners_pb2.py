@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%server/extensions/owners/owners.proto\x12\nnss.owners\"\xac\x01\n\x05\x43laim\x12\x0f\n\x07\x63hannel\x18\x01 \x01(\t\x12\x0c\n\x04home\x18\x02 \x01(\t\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12*\n\x07holding\x18\x04 \x01(\x0e\x32\x19.nss.owners.Claim.Holding\"I\n\x07Holding\x12\x0b\n\x07NOTHING\x10\x00\x12\n\n\x06SERVED\x10\x01\x12\x0c\n\x08RESTORED\x10\x02\x12\x0c\n\x08RELEASED\x10\x03\x12\t\n\x05STALE\x10\x04\"(\n\x05Query\x12\x0e\n\x06offset\x18\x01 \x01(\x04\x12\x0f\n\x07\x63hannel\x18\x02 \x01(\t\"w\n\x06Report\x12\r\n\x05group\x18\x01 \x01(\t\x12!\n\x06\x63laims\x18\x02 \x03(\x0b\x32\x11.nss.owners.Claim\x12\x10\n\x08has_more\x18\x03 \x01(\x08\x12\x15\n\rwants_reports\x18\x04 \x01(\x08\x12\x12\n\nleadership\x18\x05 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%server/extensions/owners/owners.proto\x12\nnss.owners\"\xac\x01\n\x05\x43laim\x12\x0f\n\x07\x63hannel\x18\x01 \x01(\t\x12\x0c\n\x04home\x18\x02 \x01(\t\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12*\n\x07holding\x18\x04 \x01(\x0e\x32\x19.nss.owners.Claim.Holding\"I\n\x07Holding\x12\x0b\n\x07NOTHING\x10\x00\x12\n\n\x06SERVED\x10\x01\x12\x0c\n\x08RESTORED\x10\x02\x12\x0c\n\x08RELEASED\x10\x03\x12\t\n\x05STALE\x10\x04\"6\n\x05Query\x12\x0e\n\x06offset\x18\x01 \x01(\x04\x12\x0f\n\x07\x63hannel\x18\x02 \x01(\t\x12\x0c\n\x04loss\x18\x03 \x01(\t\"\x87\x01\n\x06Report\x12\r\n\x05group\x18\x01 \x01(\t\x12!\n\x06\x63laims\x18\x02 \x03(\x0b\x32\x11.nss.owners.Claim\x12\x10\n\x08has_more\x18\x03 \x01(\x08\x12\x15\n\rwants_reports\x18\x04 \x01(\x08\x12\x12\n\nleadership\x18\x05 \x01(\t\x12\x0e\n\x06\x63losed\x18\x06 \x01(\x0c\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,7 +36,7 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CLAIM_HOLDING']._serialized_start=153
   _globals['_CLAIM_HOLDING']._serialized_end=226
   _globals['_QUERY']._serialized_start=228
-  _globals['_QUERY']._serialized_end=268
-  _globals['_REPORT']._serialized_start=270
-  _globals['_REPORT']._serialized_end=389
+  _globals['_QUERY']._serialized_end=282
+  _globals['_REPORT']._serialized_start=285
+  _globals['_REPORT']._serialized_end=420
 # @@protoc_insertion_point(module_scope)

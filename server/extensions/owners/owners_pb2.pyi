@@ -33,23 +33,27 @@ class Claim(_message.Message):
     def __init__(self, channel: _Optional[str] = ..., home: _Optional[str] = ..., epoch: _Optional[int] = ..., holding: _Optional[_Union[Claim.Holding, str]] = ...) -> None: ...
 
 class Query(_message.Message):
-    __slots__ = ("offset", "channel")
+    __slots__ = ("offset", "channel", "loss")
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     CHANNEL_FIELD_NUMBER: _ClassVar[int]
+    LOSS_FIELD_NUMBER: _ClassVar[int]
     offset: int
     channel: str
-    def __init__(self, offset: _Optional[int] = ..., channel: _Optional[str] = ...) -> None: ...
+    loss: str
+    def __init__(self, offset: _Optional[int] = ..., channel: _Optional[str] = ..., loss: _Optional[str] = ...) -> None: ...
 
 class Report(_message.Message):
-    __slots__ = ("group", "claims", "has_more", "wants_reports", "leadership")
+    __slots__ = ("group", "claims", "has_more", "wants_reports", "leadership", "closed")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     CLAIMS_FIELD_NUMBER: _ClassVar[int]
     HAS_MORE_FIELD_NUMBER: _ClassVar[int]
     WANTS_REPORTS_FIELD_NUMBER: _ClassVar[int]
     LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
+    CLOSED_FIELD_NUMBER: _ClassVar[int]
     group: str
     claims: _containers.RepeatedCompositeFieldContainer[Claim]
     has_more: bool
     wants_reports: bool
     leadership: str
-    def __init__(self, group: _Optional[str] = ..., claims: _Optional[_Iterable[_Union[Claim, _Mapping]]] = ..., has_more: _Optional[bool] = ..., wants_reports: _Optional[bool] = ..., leadership: _Optional[str] = ...) -> None: ...
+    closed: bytes
+    def __init__(self, group: _Optional[str] = ..., claims: _Optional[_Iterable[_Union[Claim, _Mapping]]] = ..., has_more: _Optional[bool] = ..., wants_reports: _Optional[bool] = ..., leadership: _Optional[str] = ..., closed: _Optional[bytes] = ...) -> None: ...

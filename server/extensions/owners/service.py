@@ -22,8 +22,9 @@ from server.cluster.partitioning.exchange import CLUSTER_GROUP
 from server.cluster.subjects import owners_subject
 from server.config.units import quote
 from server.errors import NatsUnavailableError
-from server.extensions.owners.census import Census, prefixes_of
+from server.extensions.owners.census import STATUS_ATTEMPTS, Census, prefixes_of
 from server.extensions.owners.claims import View
+from server.extensions.owners.lost_subscriptions import LostSubscriptions
 from server.extensions.owners.owners_pb2 import Claim, Query, Report
 from server.extensions.port import BrokerPort, Extension
 from server.nats.message import Message
@@ -33,6 +34,7 @@ from server.protocol.stan_pb2 import PubAck, PubMsg, SubscriptionResponse
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from server.protocol.tokens import new_token
 from store.entries.operations import ConfirmRestore, RecordOwner
+from store.machine import closed_connections
 from store.machine.state import Refusal, Result
 
 logger = logging.getLogger(__name__)
@@ -86,6 +88,7 @@ class Owners(Extension):
         self.view = View(self.state, self.group, epoch_of_move)
         self._heard_groups = heard_groups
         self._leadership = new_token()
+        self._lost = LostSubscriptions(port, self._send)
         self._is_listening = False
         """Whether the broker has subscribed to publishes. Until then, it subscribes to diverted channels itself."""
         self._is_reporting = False
@@ -106,7 +109,8 @@ class Owners(Extension):
             return
         self._is_checking_restore = True
         reports: list[Report] = []
-        groups = await self.census.take(reports.append)
+        self._lost.close_all(loss := new_token())
+        groups = await self.census.take(reports.append, loss=loss)
         for report in reports:
             await self._accept_all(report.claims)
         if older := {CLUSTER_GROUP + name for name in self._heard_groups if name not in groups}:
@@ -148,7 +152,7 @@ class Owners(Extension):
 
     def start(self) -> Iterator[None]:
         self._started.set()
-        return iter(())
+        return self._lost.start()
 
     # ---- reporting
 
@@ -192,6 +196,8 @@ class Owners(Extension):
     def _answer(self, message: Message) -> None:
         with suppress(DecodeError):
             query = Query.FromString(message.payload)
+            if query.loss:
+                self._lost.close_all(query.loss)
             if query.channel:
                 report = Report(group=self.group, claims=[self.claim(query.channel)])
             else:
@@ -207,7 +213,9 @@ class Owners(Extension):
             if report.group != self.group:
                 for claim in report.claims:
                     self._accept(claim)
+                self._lost.close_here(closed_connections.split(report.closed))
                 if report.wants_reports:
+                    self._lost.repeat()
                     self.report()
 
     def _accept(self, claim: Claim) -> None:
@@ -236,7 +244,9 @@ class Owners(Extension):
         The owner is recorded last, so that the next leader repeats this if the leadership ends.
         """
         await self._started.wait()
-        await self.port.shell.wait(partial(self.port.admin.close_subscribers, operation.name))
+        digests: list[bytes] = []
+        await self.port.shell.wait(partial(self.port.admin.close_subscribers, operation.name, digests))
+        self._lost.close_everywhere(digests)
         self._record(operation, done)
 
     def _record(self, operation: RecordOwner, done: Done) -> None:
@@ -277,10 +287,21 @@ class Owners(Extension):
     def is_busy(self, name: str) -> bool:
         return name in self._busy
 
-    async def assign(self, operation: RecordOwner) -> Result:
-        """Become the owner of a channel, serve whatever copy of it is stored here, and notify the other groups."""
+    async def assign(self, operation: RecordOwner, *, is_owner_lost: bool) -> Result:
+        """Become the owner of a channel, serve whatever copy of it is stored here, and notify the other groups.
+
+        With `is_owner_lost`, nobody knows the channel's subscribers, so all clients are closed first. That raises
+        TimeoutError if another cluster group does not respond.
+        """
         name = operation.name
         self._busy.add(name)
+        if is_owner_lost:
+            self._lost.close_all(loss := new_token())
+            try:
+                await self.census.take(lambda _report: None, channel=name, attempts=STATUS_ATTEMPTS, loss=loss)
+            except TimeoutError:
+                self._busy.discard(name)
+                raise
         result = await self.port.commit(operation)
         if not isinstance(result, Refusal):
             self.transfer.stop_listening(name)

@@ -5,6 +5,7 @@ import json
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from functools import partial
+from itertools import count
 from typing import Any
 
 import pytest
@@ -24,7 +25,7 @@ from server.protocol import stan_pb2 as pb
 from store.entries.operations import OfferChannel, RecordOwner, ReleaseChannel
 from store.machine.owners import mark_restored
 from tests.support import data_requests, leader_harness
-from tests.support.leader_harness import Leader, leading
+from tests.support.leader_harness import Client, Leader, leading
 from tests.support.probe_answers import Frame
 
 
@@ -39,9 +40,11 @@ class Groups:
             leader = leading(limits=limits, partitioning=True, allow_data_requests=True, **options)
             self.leaders[name] = stack.enter_context(leader)
         self.clients = {name: leader.client() for name, leader in self.leaders.items()}
+        self._numbers = count()
         self.down: set[str] = set()
         self.slow: set[str] = set()
         """The groups that are subscribed, but whose messages do not arrive."""
+        self.ping_errors: list[str] = []
         self.has_statuses = True
         self.older: set[str] | None = None
         """The channels of a cluster group of an earlier release."""
@@ -58,6 +61,7 @@ class Groups:
         sender = self.leaders[name]
         frames = sender.take()
         sender.frames_read += [one for one in frames if one.subject == data_requests.REPLY]
+        self.ping_errors += [pb.PingResponse.FromString(one.payload).error for one in frames if ".ping." in one.subject]
         for frame in frames if name not in self.down else ():
             if frame.subject.startswith(lists.PREFIX):
                 self._answer_list(sender, frame)
@@ -94,8 +98,23 @@ class Groups:
     def publish(self, group: str, channel: str = "orders") -> str | None:
         """Return the error of a group's PubAck, or None if it sends none."""
         leader = self.leaders[group]
+        if "me" not in leader.store.state.clients:
+            self.clients[group] = Client(leader, "me", f"me.{next(self._numbers)}")
+            self.clients[group].connect()
         self.clients[group].publish(channel)
         return next((pb.PubAck.FromString(one.payload).error for one in leader.take("acks")), None)
+
+    def connect(self, client_id: str, groups: str) -> None:
+        for group in groups:
+            self.leaders[group].client(client_id)
+
+    def ping(self, client_id: str) -> set[str]:
+        """Return the errors in the replies of the running groups. Any of them may be the first to reach the client."""
+        self.ping_errors.clear()
+        for group in self.leaders.keys() - self.down:
+            self.leaders[group].feed(Client(self.leaders[group], client_id).ping_bytes())
+        self.run(1.5)
+        return set(self.ping_errors)
 
     def ask(self, verb: str, group: str) -> Any:
         data_requests.send(self.leaders[group], verb, channel="orders", server=group)
@@ -141,16 +160,47 @@ def test_owner_that_is_down_during_the_restore(groups: Groups, *, is_written: bo
     assert starting.done()
     if is_written:
         assert groups.publish("a") == ""
+    groups.connect("reader", "bc")
+    groups.connect("bystander", "abc")
     restored.client("reader").subscribe("orders", "inbox")
     groups.down.clear()
     groups.run(REPORT_INTERVAL_S + 0.2)
-    assert [*restored.store.state.clients] == ["me"]  # the reader's next ping fails
+    assert (groups.ping("reader"), groups.ping("bystander")) == ({responses.CLIENT_REPLACED}, {""})
     assert groups.publish("a") is None
     assert restored.store.state.stale == ({"orders": True} if is_written else {})
     if is_written:
         assert groups.ask("change.channels.discard", "a") == {"result": {"first": 1, "last": 2}}
     assert restored.store.state.channels == {}
     assert groups.ask("change.channels.discard", "a") == {"error": 'group "a" has no stale copy of channel "orders"'}
+
+
+def test_restore_fails_the_pings_of_earlier_connections(groups: Groups) -> None:
+    """O785: in every group, including one that returns later, whether or not the backup has the connection."""
+    groups.connect("saved", "bc")
+    groups.leaders["a"].client("saved").subscribe("orders", "inbox", durable="d")
+    groups.connect("unsaved", "bc")
+    groups.down.add("c")
+    groups.restore("a")
+    groups.run(1)
+    groups.connect("later", "abc")
+    assert [groups.ping(one) for one in ("saved", "unsaved")] == [{responses.CLIENT_REPLACED}] * 2
+    groups.down.clear()
+    groups.leaders["c"].crash()
+    groups.leaders["c"].restart()
+    groups.run(REPORT_INTERVAL_S + 0.2)
+    assert [groups.ping(one) for one in ("saved", "unsaved")] == [{responses.CLIENT_REPLACED}] * 2
+    assert groups.ping("later") == {""}
+
+
+def test_assignment_fails_the_pings_of_earlier_connections(groups: Groups) -> None:
+    """O785: only the lost owner knew who subscribes. A dry run closes nothing."""
+    groups.connect("reader", "abc")
+    groups.down.add("a")
+    groups.ask("read.channels.assignment", "b")
+    assert groups.ping("reader") == {""}
+    groups.ask("change.channels.assign", "b")
+    groups.connect("later", "bc")
+    assert (groups.ping("reader"), groups.ping("later")) == ({responses.CLIENT_REPLACED}, {""})
 
 
 @pytest.mark.parametrize("step", [OfferChannel, ReleaseChannel])

@@ -1,0 +1,75 @@
+"""Closes, in all cluster groups, the connections whose subscriptions one of them may have lost (O785).
+
+A client learns of the loss only from a failed ping. Every cluster group answers pings, and some client libraries use
+only the first reply, so all of them must close the connection. Connections are named by their digests, so a late or
+repeated report cannot affect a later connection.
+"""
+
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+
+from server.broker.requests.client_merge import DIGESTS_PER_ENTRY
+from server.extensions.owners.owners_pb2 import Report
+from server.extensions.port import BrokerPort
+from store.entries.operations import RecordClosedConnections
+from store.machine.closed_connections import DIGEST_BYTES
+
+logger = logging.getLogger(__name__)
+
+
+class LostSubscriptions:
+    """The connections that this leader must close. `send` publishes a report to the other cluster groups."""
+
+    def __init__(self, port: BrokerPort, send: Callable[[Report], None]) -> None:
+        self._port, self._state, self._send = port, port.store.state, send
+        self._losses: set[str] = set()
+        self._digests: set[bytes] = set()
+        self._is_started = False
+
+    def close_all(self, loss: str) -> None:
+        """Close all registered connections everywhere, unless that has been done for the token `loss`."""
+        if loss not in self._losses:
+            self._losses.add(loss)
+            digests = [client.digest for client in self._state.clients.values()]
+            logger.warning(
+                "Closing all clients, because a cluster group has lost subscriptions: count=%d", len(digests)
+            )
+            self.close_everywhere(digests)
+
+    def close_everywhere(self, digests: list[bytes]) -> None:
+        self._announce(digests)
+        self.close_here(digests)
+
+    def close_here(self, digests: Iterable[bytes]) -> None:
+        """Record the connections as closed, so that no lookup or late connect registers them, and close them."""
+        if new := set(digests) - self._digests:
+            self._digests |= new
+            for page in self._pages(one for one in new if one not in self._state.closed):
+                self._port.propose(RecordClosedConnections(page))
+            if self._is_started:
+                self._port.shell.schedule_in_slices(self._close_registered())
+
+    def repeat(self) -> None:
+        """Name the connections again, for a new leader that may have missed them."""
+        self._announce(self._digests)
+
+    def start(self) -> Iterator[None]:
+        """Close the connections that were recorded before the broker had recovered its clients."""
+        self._is_started = True
+        return self._close_registered()
+
+    def _close_registered(self) -> Iterator[None]:
+        for client in tuple(self._state.clients.values()):
+            if (digest := client.digest) in self._digests or digest in self._state.closed:
+                self._port.admin.close_if_connected(client)
+            yield
+
+    def _announce(self, digests: Iterable[bytes]) -> None:
+        for page in self._pages(digests):
+            self._send(Report(group=self._port.options.cluster_group, closed=page))
+
+    def _pages(self, digests: Iterable[bytes]) -> Iterator[bytes]:
+        remaining, size = iter(digests), max(1, min(DIGESTS_PER_ENTRY, self._port.max_payload // 2 // DIGEST_BYTES))
+        while page := b"".join(islice(remaining, size)):
+            yield page
