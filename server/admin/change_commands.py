@@ -108,9 +108,8 @@ def move_channels(
 
     The command waits until each move is complete. Ctrl-C stops waiting, but does not cancel a move in progress.
     """
-    from server.admin.channel_moves import move, plan  # noqa: PLC0415
+    from server.admin.channel_moves import move_all, plan  # noqa: PLC0415
     from server.admin.data_requests import run_requests  # noqa: PLC0415
-    from server.admin.move_progress import move_progress  # noqa: PLC0415
     from server.admin.move_warnings import warn_of_plan  # noqa: PLC0415
 
     if dry_run:
@@ -120,17 +119,12 @@ def move_channels(
         run_requests(address, lambda data: warn_of_plan(data, names, to))
         finish_dry_run(effect, planned, as_json=as_json)
 
-    async def move_all(data: "DataLink") -> None:
-        for name in names:
-            with move_progress(name, to) as report:
-                await move(data, name, to, report)
-
-    run_requests(address, move_all)
-    show_result(
-        [{"name": name, "group": to} for name in names],
-        f'{_count(len(names), "channel")} now in cluster group "{to}"',
-        as_json=as_json,
-    )
+    stayed = run_requests(address, lambda data: move_all(data, names, to))
+    text = f'{_count(len(names), "channel")} now in cluster group "{to}"'
+    if stayed:
+        which = "nothing moved" if len(stayed) == len(names) else f"{len(stayed):,} did not move"
+        text += f" ({which}: already there, and any move in progress is cancelled)"
+    show_result([{"name": name, "group": to} for name in names], text, as_json=as_json)
 
 
 @clients_app.command("close")

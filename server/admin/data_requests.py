@@ -77,11 +77,17 @@ class DataLink:
 
         Servers of earlier releases refuse the request whichever server it names, so their replies are ignored.
         """
+        try:
+            return _result_of(request, await self._exchange_named(request, timeout_s))
+        except TimeoutError:
+            raise ServerError(f"the leader did not reply within {timeout_s:.0f} s, or is older than 0.4.0") from None
+
+    async def _exchange_named(self, request: Request[Any], timeout_s: float) -> dict[str, Any]:
         replies = await self._request_all(request, timeout_s, lambda found: not _is_unknown(json.loads(found[-1])))
-        for reply in map(json.loads, replies):
-            if not _is_unknown(reply):
-                return _result_of(request, reply)
-        raise ServerError(f"the leader did not reply within {timeout_s:.0f} s")
+        known: list[dict[str, Any]] = [one for one in map(json.loads, replies) if not _is_unknown(one)]
+        if not known:
+            raise TimeoutError
+        return known[0]
 
     async def _request_all(
         self, request: Request[Any], timeout_s: float, is_complete: Callable[[list[bytes]], bool]
@@ -104,6 +110,8 @@ class DataLink:
         return found.get("result")
 
     async def _exchange(self, request: Request[Any], timeout_s: float = REQUEST_TIMEOUT_S) -> dict[str, Any]:
+        if isinstance(request, CopyRequest):
+            return await self._exchange_named(request, timeout_s)
         found: dict[str, Any] = json.loads(
             await request_once(self._link, subject(self._cluster_id, request.verb), self._encode(request), timeout_s)
         )

@@ -149,7 +149,8 @@ async def _request_machines(link: Link, cluster_id: str, groups: Sequence[GroupS
 
 
 def problems(groups: Sequence[GroupStatus]) -> Iterator[str]:
-    """Yield a line for each cluster group that does not respond, or about which something is unknown."""
+    """Yield a line for each cluster group that does not respond, has a channel in trouble, or is partly unknown."""
+    responding = {one.name for one in groups if not one.error}
     for one in groups:
         name = f"cluster group {quote(one.name)}"
         if one.error:
@@ -160,12 +161,31 @@ def problems(groups: Sequence[GroupStatus]) -> Iterator[str]:
                 f"warning: the load and channels of {name} are unknown: its leader is older than release 0.4.0, or"
                 " runs without -allow_data_requests"
             )
+        else:
+            yield from _channel_problems(one.name, one.info, responding)
         unknown = [node for node, state in one.states.items() if state != "unreachable" and node not in one.machines]
         if unknown:
             yield (
                 f"warning: the machine of {', '.join(map(quote, unknown))} in {name} is unknown:"
                 " name the machines of all nodes with --machine"
             )
+
+
+def _channel_problems(group: str, info: GroupInfo, responding: Collection[str]) -> Iterator[str]:
+    for move in info.moves:
+        if move.donor not in responding:
+            yield (
+                f"warning: channel {quote(move.channel)} is not served: it is moving to {quote(group)} from"
+                f" {quote(move.donor)}, which does not respond. If that cluster group is permanently down, see"
+                " `stan-admin channels assign`"
+            )
+    for name in info.unowned:
+        yield f"warning: channel {quote(name)} has no owner: see `stan-admin channels assign`"
+    for name in info.stale:
+        yield (
+            f"warning: cluster group {quote(group)} keeps a stale copy of channel {quote(name)}:"
+            " see `stan-admin channels discard`"
+        )
 
 
 def groups_text(groups: Sequence[GroupStatus]) -> Lines:

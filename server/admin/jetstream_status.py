@@ -11,12 +11,13 @@ from server.admin.columns import Column, Columns
 from server.admin.confirmation import counted
 from server.admin.data_requests import DataLink
 from server.admin.numbers import short
-from server.admin.servers import find_servers
+from server.admin.retries import REQUEST_TIMEOUT_S
+from server.admin.servers import ROUND_S, find_servers
 from server.cluster.partitioning.sublist import Sublist
 from server.config.units import quote
 from server.errors import ServerError
 from server.protocol.data_api import UnknownRequestError
-from server.protocol.data_requests import CopyInfo, ReadCopies, ReadJetStream, ServerInfo
+from server.protocol.data_requests import CopyInfo, ReadCopies, ReadJetStream, ReadServer, ServerInfo
 
 ALARMING: Final = Style(color="red")
 
@@ -24,6 +25,8 @@ OLD_SERVER: Final = (
     "a server is older than release 0.4.0, so this status was not checked against JetStream and covers only one"
     " cluster group: upgrade the servers"
 )
+
+OLD_GROUP: Final = "a server is older than release 0.4.0, so its mirrors and sources are not shown: upgrade it"
 
 
 @dataclass(slots=True)
@@ -43,38 +46,42 @@ class Report:
 
 async def collect(data: DataLink, groups: Collection[str]) -> Report:
     """Request the status from every server. `groups` are the cluster groups that the user expects, if any."""
+    has_old = False
     try:
         servers, silent = await find_servers(data, groups)
     except UnknownRequestError:
-        return Report(await data.request(ReadJetStream()), [OLD_SERVER])
-    report = Report()
+        if not await data.gather(ReadServer(), ROUND_S, skips_old=True):
+            return Report(await data.request(ReadJetStream()), [OLD_SERVER])
+        has_old, (servers, silent) = True, await find_servers(data, groups, skips_old=True)
+    report = Report(errors=[OLD_GROUP] if has_old else [])
+    old = " is older than release 0.4.0," if has_old else ""
     report.errors += (
-        f"cluster group {quote(group)} does not respond: it has no leader, or runs without -allow_data_requests."
+        f"cluster group {quote(group)} does not respond: it has no leader,{old} or runs without -allow_data_requests."
         " If it no longer exists, name the others with --groups"
         for group in silent
     )
     configured = [one for one in servers if one.has_jetstream]
-    if not configured and not silent:
+    if not configured and not silent and not has_old:
         await data.request(ReadJetStream())  # raises the server's own error
     report.warnings += (
         f"{_describe(one)} has no `jetstream` section, so its channels are not mirrored"
         for one in servers
         if not one.has_jetstream
     )
-    unmatched = await asyncio.gather(*(_read(data, one, report) for one in configured))
+    unmatched = await asyncio.gather(*(_read(data, one, report, has_old=has_old) for one in configured))
     report.rows.sort(key=lambda row: row.channel)
     report.warnings += _unmatched([entry for entries in unmatched for entry in entries], report.rows)
     report.warnings += (describe_losses(row) for row in report.rows if row.lost)
     return report
 
 
-async def _read(data: DataLink, server: ServerInfo, report: Report) -> list[str]:
+async def _read(data: DataLink, server: ServerInfo, report: Report, *, has_old: bool) -> list[str]:
     """Add the rows of one server to `report`, and return its `mirror` entries that match none of its channels."""
     unmatched: list[str] = []
     request = ReadCopies(server=server.name)
     while True:
         try:
-            page = await data.request(request)
+            page = await (data.request_named(request, REQUEST_TIMEOUT_S) if has_old else data.request(request))
         except ServerError as error:
             if not server.is_partitioned:
                 raise

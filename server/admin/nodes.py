@@ -247,7 +247,8 @@ def _level_warning(awaited: Sequence[Sample], peers: Sequence[Sample]) -> str:
 
 def _stale_warning(serverz: Entry) -> str:
     stale = serverz.get("stale_channels")
-    return f"it keeps a stale copy of {_channels(stale)}: docs/operate/backup.md" if stale else ""
+    advice = "see `stan-admin channels discard` and docs/operate/backup.md"
+    return f"it keeps a stale copy of {_channels(stale)}: {advice}" if stale else ""
 
 
 def _channels(names: Sequence[str]) -> str:

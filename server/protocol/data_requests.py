@@ -80,6 +80,10 @@ class GroupInfo(Reply):
     moves: list[MoveInfo]
     """The first of the `moves_count` moves from or to this cluster group."""
     moves_count: int
+    unowned: list[str]
+    """The first of the channels that this cluster group knows to have no owner."""
+    stale: list[str]
+    """The first of the channels of which it keeps a stale copy."""
 
 
 class ReadGroup(Request[GroupInfo]):
@@ -331,10 +335,19 @@ class ProbeTarget(Request[str]):
 
 
 class DeadLetterSettings(Reply):
-    """The `max_deliveries` and the dead-letter channel that a server's configuration gives a channel."""
+    """The `max_deliveries` and the dead-letter channel that a server's configuration gives a channel.
+
+    It also has the channel's other limits, of which 0 means unlimited, and the server's cluster group.
+    """
 
     max_deliveries: int
     dead_letters: str
+    max_msgs: int = 0
+    max_bytes: int = 0
+    max_subs: int = 0
+    max_age_ns: int = 0
+    max_inactivity_ns: int = 0
+    group: str = ""
 
 
 class ReadDeadLetterSettings(Request[DeadLetterSettings]):

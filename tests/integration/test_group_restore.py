@@ -60,7 +60,7 @@ def test_restore_of_the_donor_and_of_the_recipient(tmp_path: Path) -> None:
         client.subscribe("moved", "orders", "first")
         assert data_of(client.wait_messages("moved", 2)) == ["one", "two"]
         assert in_process(*status).status == 0
-        assert 'is served by group "recipient"' in in_process(*assign, "--yes").err
+        assert 'already belongs to group "recipient"' in in_process(*assign, "--yes").err
 
         restore(recipient)
         client = connect("third")

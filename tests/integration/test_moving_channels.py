@@ -271,10 +271,9 @@ async def test_limits_are_faster(tmp_path: Path) -> None:
             await asyncio.gather(*(publisher.publish_nowait("full", b"") for _ in range(1000)))
             worker = Worker("many", tuple(limits), 16, history)
             task = asyncio.create_task(worker.run(publisher))
-            for group in ("two", "one"):
-                await asyncio.sleep(0.2)
-                moved = await asyncio.to_thread(command, url, *limits, to=group, run=stan_admin)
-                assert (moved.status, moved.err) == (0, ""), moved
+            await asyncio.sleep(0.2)
+            moved = await asyncio.to_thread(command, url, *limits, to="two", run=stan_admin)
+            assert (moved.status, moved.err) == (0, ""), moved
             worker.stop()
             await task
             async with asyncio.timeout(30):
@@ -285,5 +284,8 @@ async def test_limits_are_faster(tmp_path: Path) -> None:
                 found = await publisher.subscribe(channel, start=pb.First)
                 sequences = [message.sequence for message in await found.take(count)]
                 assert sequences == list(range(sequences[0], sequences[0] + count))
+            assert (await publisher.publish("full", b"")).error == ""
+            back = await asyncio.to_thread(command, url, "full", to="one")
+            assert 'group "one" would remove messages of "full": its max_msgs is 1000' in back.err
         assert "Reached limits" in one.log
         assert "Reached limits" not in two.log

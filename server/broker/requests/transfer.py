@@ -105,6 +105,11 @@ class ChannelTransfer:
         """The error with which publishes are refused because storage is nearly full, or ""."""
         return self._partition.gate.refusal
 
+    @property
+    def message_overhead(self) -> int:
+        """The number of bytes that `max_bytes` counts for each message in addition to its encoded size."""
+        return self._channels.message_overhead
+
     # ---- client requests
 
     @property

@@ -52,6 +52,8 @@ def _describe(port: BrokerPort, meter: LoadMeter, done: Respond[GroupInfo]) -> I
         configured_count=len(configured),
         moves=list(islice(moves, LISTED_MAX)),
         moves_count=len(state.offered) + len(state.arriving),
+        unowned=state.unowned()[:LISTED_MAX],
+        stale=sorted(state.stale)[:LISTED_MAX],
     )
     done(info)
 

@@ -84,7 +84,17 @@ def handlers(port: BrokerPort) -> Handlers:
     def settings(request: ReadDeadLetterSettings, done: Respond[DeadLetterSettings]) -> None:
         limits = port.configured_limits(request.name)
         target = limits.dead_letter_channel(request.name)
-        done(DeadLetterSettings(max_deliveries=limits.max_deliveries, dead_letters=target))
+        found = DeadLetterSettings(
+            max_deliveries=limits.max_deliveries,
+            dead_letters=target,
+            max_msgs=limits.max_msgs,
+            max_bytes=limits.max_bytes,
+            max_subs=limits.max_subs,
+            max_age_ns=limits.max_age_ns,
+            max_inactivity_ns=limits.max_inactivity_ns,
+            group=port.options.cluster_group,
+        )
+        done(found)
 
     def end() -> None:
         for one in tuple(running):

@@ -135,12 +135,12 @@ class DataApi(Extension):
         done(self._token if not self._port.options.partitioning or _is_one_channel(request.channel) else None)
 
     def _read_server(self, _request: ReadServer, done: Respond[ServerInfo]) -> None:
-        options = self._port.options
+        options, state = self._port.options, self._port.store.state
         info = ServerInfo(
             name=self._name,
             is_partitioned=options.partitioning,
             group=options.cluster_group,
-            known_groups=sorted({*self._heard_groups, *self._port.store.state.homes.values()} - {""}),
+            known_groups=sorted({*self._heard_groups, *state.homes.values(), *state.arriving.values()} - {""}),
             has_jetstream=options.jetstream.is_used,
         )
         done(info)

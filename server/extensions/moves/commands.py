@@ -46,6 +46,11 @@ class Commands:
             raise RequestError(self.failures.pop((name, to)), field="channel", value=name)
         donor, channel = donor or self._begin(name, to), state.channels[name]
         progress = donor.progress or pb.Envelope()
+        if donor.peer != to:
+            delay = f" ({text})" if (text := donor.trouble or progress.error) else ""
+            text = f'a move to group "{donor.peer}" is in progress{delay}'
+            done(MoveStatus(state="moving", trouble=f'{text}: to cancel it, move the channel to "{self.group}"'))
+            return
         status = {"state": "moving", "first": channel.first_seq, "last": channel.last_seq}
         known = {"copied": progress.sequence - 1} if progress.sequence else {}
         trouble = {"trouble": text} if (text := donor.trouble or progress.error) else {}

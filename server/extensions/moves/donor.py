@@ -3,6 +3,7 @@
 import logging
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 from zlib import crc32
@@ -94,7 +95,10 @@ class Donor(Side):
         if not self.move.attempt and self.stage is Stage.OFFERED:
             self.post(Event.CANCEL, pb.Envelope(error="the move was cancelled by an upgrade"))
             return
-        self.send(Event.OFFER, sequence=self.channel.first_seq, settings=self.port.required_settings(name))
+        stored = self._stored() if self.stage is Stage.OFFERED else None
+        self.send(
+            Event.OFFER, sequence=self.channel.first_seq, settings=self.port.required_settings(name), stored=stored
+        )
         if self._silent_s() < 4 * RETRY_S:
             return
         error = f'group "{self.peer}" does not answer'
@@ -105,6 +109,14 @@ class Donor(Side):
             self.progress = pb.Envelope(error=error, sequence=self.progress.sequence if self.progress else 0)
             return
         self.post(Event.REFUSED, pb.Envelope(error=error))
+
+    def _stored(self) -> pb.Stored:
+        channel, max_age_ns = self.channel, self.port.configured_limits(self.move.channel).max_age_ns
+        stored = pb.Stored(count=channel.count, size=channel.total_bytes, max_age_ns=max_age_ns)
+        if channel.count:
+            with suppress(CorruptionError):  # `_read` reports it
+                stored.oldest_ns = self.port.store.timestamp_of(channel, channel.first_seq)
+        return stored
 
     async def note_progress(self, message: pb.Envelope) -> None:
         self.progress, self._is_new, self._heard_ns = message, False, self.port.shell.monotonic_ns()

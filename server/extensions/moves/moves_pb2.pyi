@@ -22,7 +22,7 @@ class Move(_message.Message):
     def __init__(self, channel: _Optional[str] = ..., epoch: _Optional[int] = ..., donor: _Optional[str] = ..., recipient: _Optional[str] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class Envelope(_message.Message):
-    __slots__ = ("version", "move", "event", "sequence", "settings", "error", "part", "is_settled", "is_done")
+    __slots__ = ("version", "move", "event", "sequence", "settings", "error", "part", "is_settled", "is_done", "stored")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     MOVE_FIELD_NUMBER: _ClassVar[int]
     EVENT_FIELD_NUMBER: _ClassVar[int]
@@ -32,6 +32,7 @@ class Envelope(_message.Message):
     PART_FIELD_NUMBER: _ClassVar[int]
     IS_SETTLED_FIELD_NUMBER: _ClassVar[int]
     IS_DONE_FIELD_NUMBER: _ClassVar[int]
+    STORED_FIELD_NUMBER: _ClassVar[int]
     version: int
     move: Move
     event: int
@@ -41,7 +42,20 @@ class Envelope(_message.Message):
     part: Part
     is_settled: bool
     is_done: bool
-    def __init__(self, version: _Optional[int] = ..., move: _Optional[_Union[Move, _Mapping]] = ..., event: _Optional[int] = ..., sequence: _Optional[int] = ..., settings: _Optional[_Iterable[str]] = ..., error: _Optional[str] = ..., part: _Optional[_Union[Part, _Mapping]] = ..., is_settled: _Optional[bool] = ..., is_done: _Optional[bool] = ...) -> None: ...
+    stored: Stored
+    def __init__(self, version: _Optional[int] = ..., move: _Optional[_Union[Move, _Mapping]] = ..., event: _Optional[int] = ..., sequence: _Optional[int] = ..., settings: _Optional[_Iterable[str]] = ..., error: _Optional[str] = ..., part: _Optional[_Union[Part, _Mapping]] = ..., is_settled: _Optional[bool] = ..., is_done: _Optional[bool] = ..., stored: _Optional[_Union[Stored, _Mapping]] = ...) -> None: ...
+
+class Stored(_message.Message):
+    __slots__ = ("count", "size", "oldest_ns", "max_age_ns")
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_NS_FIELD_NUMBER: _ClassVar[int]
+    MAX_AGE_NS_FIELD_NUMBER: _ClassVar[int]
+    count: int
+    size: int
+    oldest_ns: int
+    max_age_ns: int
+    def __init__(self, count: _Optional[int] = ..., size: _Optional[int] = ..., oldest_ns: _Optional[int] = ..., max_age_ns: _Optional[int] = ...) -> None: ...
 
 class Part(_message.Message):
     __slots__ = ("checksum", "size", "offset", "data")

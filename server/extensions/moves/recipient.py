@@ -18,6 +18,7 @@ from server.cluster.subjects import marker_subject
 from server.errors import RequestError
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.cut import SETTLING_ROUNDS, Incoming
+from server.extensions.moves.limits import exceeded_limit
 from server.extensions.moves.protocol import Event, Stage
 from server.extensions.moves.side import RETRY_S, Side
 from server.protocol.stan_pb2 import Ack
@@ -71,6 +72,7 @@ class Recipient(Side):
             return
         try:
             self.port.require_settings(name, offer.settings)
+            self._check_limits(offer.stored)
             self._claim_level(SetExtensionState.level)
             if refusal := self.port.store.owners_refusal(name):
                 raise self.error(f'group "{self.move.recipient}" cannot receive "{name}": {refusal}')
@@ -82,6 +84,14 @@ class Recipient(Side):
             self.post(Event.OFFER, offer)
             self.post(Event.TIMER)
 
+    def _check_limits(self, stored: pb.Stored) -> None:
+        name, limits = self.move.channel, self.port.configured_limits(self.move.channel)
+        if excess := exceeded_limit(stored, limits, self.transfer.message_overhead, self.port.shell.wall_ns()):
+            raise self.error(
+                f'group "{self.move.recipient}" would remove messages of "{name}": its {excess}.'
+                " Raise that limit, or remove the messages first with `stan-admin channels purge`"
+            )
+
     def _claim_level(self, level: int) -> None:
         if refusal := self.port.claim_level(level):
             raise self.error(f'group "{self.move.recipient}" cannot receive "{self.move.channel}": {refusal}')
@@ -90,6 +100,8 @@ class Recipient(Side):
         name = self.move.channel
         is_leaving = self.transfer.is_frozen(name) and name not in self.port.store.state.stale
         error = f'group "{self.move.recipient}" has an old channel "{name}"'
+        if name in self.port.store.state.stale:
+            error = f'group "{self.move.recipient}" has a stale copy of "{name}": see `stan-admin channels discard`'
         if self.port.store.state.epoch_of(name) > self.move.epoch:
             is_leaving, error = False, f'group "{self.move.recipient}" knows that "{name}" has been assigned since'
         self.send(Event.PROGRESS if is_leaving else Event.REFUSED, error=error)

@@ -70,7 +70,7 @@ class View:
         highest = max(claim.epoch for claim in claims.values())
         for group, claim in claims.items():
             if claim.holding in (Claim.SERVED, Claim.RESTORED):
-                raise refusal(f"is served by group {quote(group)}: use `stan-admin channels move`")
+                raise refusal(f"already belongs to group {quote(group)}: if it exists, use `stan-admin channels move`")
             if claim.holding == Claim.RELEASED and claim.epoch == highest:
                 if claim.home in claims:
                     raise refusal(f"is being moved from group {quote(group)} to group {quote(claim.home)}")

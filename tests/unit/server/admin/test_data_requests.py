@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 
 from server.admin import data_requests
 from server.admin.main import app
+from server.errors import ServerError
 
 DURABLE = {"id": 7, "durable": "d", "client": "me", "group": "", "unacked": 1, "unsent": 2}
 """A durable as release 0.2.0 describes it, apart from `refused`."""
@@ -17,13 +18,17 @@ DURABLE = {"id": 7, "durable": "d", "client": "me", "group": "", "unacked": 1, "
 @pytest.fixture
 def server(monkeypatch):
     """A server that replies with `results[verb]`, does not know other verbs, and records the `requests`."""
-    server = SimpleNamespace(results={}, requests={})
+    server = SimpleNamespace(results={}, requests={}, earlier_replies=[])
 
     async def request_once(_link, subject, payload, _timeout_s):
         verb = subject.split(".", 3)[3]
         server.requests[verb] = {name: value for name, value in json.loads(payload).items() if name != "from"}
         return json.dumps({"result": server.results[verb]} if verb in server.results else {"error": "unknown request "})
 
+    async def request_all(link, subject, payload, timeout_s, _is_complete):
+        return [*server.earlier_replies, await request_once(link, subject, payload, timeout_s)]
+
+    monkeypatch.setattr(data_requests, "request_all", request_all)
     link = SimpleNamespace(connection=SimpleNamespace(client=""))
     monkeypatch.setattr("server.admin.cluster_requests.connected", lambda *_: nullcontext(link))
     monkeypatch.setattr(data_requests, "request_once", request_once)
@@ -97,3 +102,46 @@ def test_verify_stops_after_many_differences(server):
         "Stopped after 100 differences. To compare the rest, pass --from 201.",
         'Channel "a" and stream "A\\x1b" differ.',
     ]
+
+
+def test_an_older_cluster_group_does_not_reply_for_the_others(server, monkeypatch):
+    """O750, O784, O799: it refuses every request that it does not know, whichever server is named."""
+    monkeypatch.setattr("server.admin.owner_commands._require_group", lambda *_: None)
+    server.earlier_replies = ['{"error": "unknown request "}']
+    server.results = {
+        "read.server": SERVER | {"is_partitioned": True, "group": "n"},
+        "read.jetstream.status": {"copies": [MIRROR], "unmatched": [], "is_cut": False, "is_stalled": False},
+        "change.channels.discard": {"first": 1, "last": 2},
+        "change.channels.move": {"state": "here"},
+        "read.dead_letters.settings": {"max_deliveries": 0, "dead_letters": ""},
+    }
+    done = CliRunner().invoke(app, ["jetstream", "status", "--json"])
+    assert (done.exit_code, json.loads(done.stdout)) == (1, [MIRROR | {"group": "n"}])
+    assert "its mirrors and sources are not shown" in done.stderr
+    for words in ("channels discard a --in n --yes", "channels move a --to n"):
+        done = CliRunner().invoke(app, words.split())
+        assert (done.exit_code, done.stderr) == (0, "")
+
+
+def test_a_move_of_several_channels_says_what_has_moved(server, monkeypatch):
+    """O476: all names are checked first."""
+    moved = []
+
+    async def find(_data, names):
+        if names == ["typo"]:
+            raise ServerError("unknown")
+
+    async def move(_data, name, _group, _report):
+        if name == "full":
+            raise ServerError("refused")
+        moved.append(name)
+        return name != "there"
+
+    def run(*names):
+        return CliRunner().invoke(app, ["channels", "move", *names, "--to", "b"]).output
+
+    monkeypatch.setattr("server.admin.channel_moves.find", find)
+    monkeypatch.setattr("server.admin.channel_moves.move", move)
+    assert (run("p", "typo"), moved) == ('stan-admin: nothing was moved, because of channel "typo": unknown\n', [])
+    assert run("p", "full", "q") == 'stan-admin: moved "p" to group "b", but stopped at "full": refused\n'
+    assert "nothing moved" in run("there")

@@ -13,6 +13,7 @@ from server.nats.link import NoRespondersError
 OLD = {"error": 'unknown request "read.server", allowed: read.channels'}
 SERVER = {"name": "eu", "is_partitioned": True, "group": "eu", "known_groups": ["old"], "has_jetstream": False}
 GROUP = {"load": 0.5, "channels": 3, "configured": [], "configured_count": 0, "moves": [], "moves_count": 0}
+GROUP |= {"unowned": [], "stale": []}
 PEERS = {"leader": "a", "term": 1, "members": [{"node_id": "a", "state": "leader", "lag": 0}]}
 
 
@@ -94,3 +95,13 @@ async def test_groups_without_the_data_api():
 async def test_no_group_is_found(replies, error):
     with pytest.raises(ServerError, match=error):
         await survey(replies)
+
+
+@pytest.mark.asyncio
+async def test_channels_in_trouble():
+    """O800: a move whose donor is down, a channel without an owner, and a stale copy."""
+    group = GROUP | {"moves": [{"channel": "z", "donor": "us", "recipient": "eu"}], "unowned": ["u"], "stale": ["s"]}
+    replies = {"leader": [OLD], "server": [{"result": SERVER}], "group": [{"result": group}], "peers": [PEERS]}
+    text = "\n".join(group_survey.problems(await survey(replies)))
+    for part in ('"z" is not served: it is moving to "eu" from "us"', '"u" has no owner', 'stale copy of channel "s"'):
+        assert part in text

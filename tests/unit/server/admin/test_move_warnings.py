@@ -23,3 +23,13 @@ def test_differences(max_deliveries: int, dead_letters: str, expected: list[str]
     before = DeadLetterSettings(max_deliveries=5, dead_letters="dead.a")
     after = DeadLetterSettings(max_deliveries=max_deliveries, dead_letters=dead_letters)
     assert list(differences("a", "us", before, after)) == [f'group "us" has {one}' for one in expected]
+
+
+def test_only_stricter_limits_are_reported() -> None:
+    """O799."""
+    before = DeadLetterSettings(max_deliveries=0, dead_letters="", max_msgs=5, max_bytes=9, max_subs=9)
+    after = DeadLetterSettings(max_deliveries=0, dead_letters="", max_msgs=6, max_subs=2, max_inactivity_ns=10**9)
+    assert [one.partition(":")[0] for one in differences("a", "us", before, after)] == [
+        'group "us" has max_inactivity 1s for channel "a", instead of no limit',
+        'group "us" has max_subs 2 for channel "a", instead of 9',
+    ]

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 import pytest
 
 from server.broker.ingest.live_channel import LiveChannel
-from server.config.channel_limits import ChannelLimits
+from server.broker.requests.channels import Channels
+from server.config.channel_limits import ChannelLimits, EffectiveLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.extensions.moves import moves_pb2 as pb
@@ -205,3 +206,32 @@ def test_a_channel_goes_while_the_next_leader_takes_up_subscriptions(groups: Gro
     next(steps)
     channels.delete(leader.store.state, DeleteChannel(number))
     assert list(steps) == []
+
+
+@pytest.mark.parametrize(
+    ("limits", "error"),
+    [
+        (EffectiveLimits(0, 2, 0, 0, 0), "max_msgs is 2, and the channel has 3 messages"),
+        (EffectiveLimits(0, 0, 10, 0, 0), "max_bytes is 10, and the channel has "),
+        (EffectiveLimits(0, 0, 0, 10**9, 0), "max_age is 1s, and the oldest message is "),
+        (EffectiveLimits(0, 3, 10**6, 10**12, 0), ""),
+    ],
+)
+def test_limits_that_would_remove_messages(
+    groups: Groups, monkeypatch: pytest.MonkeyPatch, limits: EffectiveLimits, error: str
+) -> None:
+    """O476: the recipient refuses the offer."""
+    own, unlimited = groups.eu.leadership.components.channels, EffectiveLimits(0, 0, 0, 0, 0)
+    monkeypatch.setattr(Channels, "configured_limits", lambda self, _name: limits if self is own else unlimited)
+    for leader in (groups.us, groups.eu):
+        leader.loop.move(2)
+    groups.command()
+    groups.run(2)
+    (moves,) = (one for one in groups.us.leadership.components.extensions if isinstance(one, Moves))
+    assert error in moves.failures.get(("foo", "eu"), "")
+    assert groups.stored() == (bool(error), not error)
+
+
+def test_a_second_move_names_the_one_in_progress(groups: Groups) -> None:
+    groups.command()
+    assert 'a move to group "eu" is in progress: to cancel it, move the channel to "us"' in str(groups.command("asia"))

@@ -86,7 +86,7 @@ def test_stale_copy(case: str) -> None:
         ({"m": claim("", 0)}, 1000),
         ({"m": claim("m", 3), "a": claim("m", 3, STALE)}, 1000),
         ({"m": claim("gone", 1001, RELEASED)}, 2000),
-        ({"m": claim("m", 3), "a": claim("a", 0, SERVED)}, 'is served by group "a"'),
+        ({"m": claim("m", 3), "a": claim("a", 0, SERVED)}, 'already belongs to group "a"'),
         ({"m": claim("", 0), "a": claim("gone", 1, RELEASED)}, 'is still complete in group "a"'),
         ({"m": claim("a", 1, RELEASED), "a": claim("", 0)}, 'is being moved from group "m" to group "a"'),
     ],

@@ -291,7 +291,7 @@ def test_restored_before_a_move_there_and_back(groups: Groups) -> None:
     groups.leaders["a"].client("reader").subscribe("orders", "inbox")
     assert groups.leaders["a"].seqs("inbox") == [1, 2]
     assert groups.leaders["b"].store.state.epoch_of("orders") == 1000
-    assert 'is served by group "a"' in groups.ask("change.channels.assign", "b")["error"]
+    assert 'already belongs to group "a"' in groups.ask("change.channels.assign", "b")["error"]
 
 
 def test_assignment_outranks_a_dissolved_group_that_returns(groups: Groups) -> None:
