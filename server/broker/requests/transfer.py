@@ -83,6 +83,8 @@ class ChannelTransfer:
     _clients: Clients
     _listener: SubjectListener
     _note_messages: Callable[[int], None]
+    _note_first_seq: Callable[[Channel], None]
+    """Records that a channel's earlier messages were not removed by this server's limits, so that none is blamed."""
     _diverted_acks: dict[str, list[bytes]] = field(default_factory=dict)
     """The ack inboxes that `release` has diverted, by channel name."""
     _ack_sids: dict[str, dict[str, int]] = field(default_factory=dict)
@@ -240,6 +242,7 @@ class ChannelTransfer:
     def adopt(self, channel: Channel, epoch: int, ids: int, subscriptions: bytes, done: Done) -> None:
         """Log that a frozen channel belongs here, with serialized `subscriptions` that need `ids` subscription IDs."""
         first_id = self._subscriptions.unapplied.new_subscription_id(ids)
+        self._note_first_seq(channel)
 
         def adopted(result: Result) -> None:
             if not isinstance(result, Refusal):

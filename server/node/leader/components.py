@@ -217,7 +217,7 @@ class Components:
         )  # fmt: skip
         transfer = None if self.partition is None else ChannelTransfer(
             state, core, self.batches, self.channels, self.partition, self.engine, self.subscriptions, self.clients,
-            listener, self.applied.note_messages,
+            listener, self.applied.note_messages, ports.limit_warnings.note_first_seq,
         )  # fmt: skip
         port = BrokerPort(
             options, store, shell, admin, transfer, core, self.batches, self.channels, self.gate, self.partition,
