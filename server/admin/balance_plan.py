@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from server.config.units import quote
-from server.protocol.data_requests import Traffic
+from server.protocol.group_requests import Traffic
 
 BUSY_MIN: Final = 0.3
 """The load below which a cluster group gives no channel away."""

@@ -22,7 +22,8 @@ from server.admin.output import clean
 from server.config.units import quote
 from server.errors import ServerError
 from server.nats.link import Link
-from server.protocol.data_requests import MeasureTraffic, ReadChannels, Traffic
+from server.protocol.data_requests import ReadChannels
+from server.protocol.group_requests import MeasureTraffic, Traffic
 
 Step = Transfer | Move
 

@@ -21,7 +21,7 @@ from server.cluster.subjects import machines_subject
 from server.config.units import quote
 from server.errors import ServerError
 from server.nats.link import Link
-from server.protocol.data_requests import GroupInfo, ReadGroup
+from server.protocol.group_requests import GroupInfo, ReadGroup
 from server.protocol.names import is_inbox
 
 REPLY_TIMEOUT_S: Final = 15.0

@@ -4,7 +4,7 @@ Times are in Unix nanoseconds. With partitioning, only the server that has a req
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Annotated, Final, Literal, get_args
+from typing import Annotated, Literal, get_args
 
 from pydantic import ConfigDict, Field, Strict, StrictInt
 
@@ -54,76 +54,6 @@ class ReadLogTime(Request[list[StrictInt]]):
     channel: Text | None = None
     reading: Number
     """The logged time, in seconds as if it were UTC."""
-
-
-# ---- cluster groups
-
-
-class MoveInfo(Reply):
-    """A channel move that is under way."""
-
-    channel: str
-    donor: str
-    recipient: str
-
-
-class GroupInfo(Reply):
-    """The load and the channels of a cluster group."""
-
-    load: float
-    """The fraction of the last minute in which the leader's event loop was busy."""
-    channels: int
-    """The number of channels that the cluster group serves, without internal ones."""
-    configured: list[str]
-    """The first entries of the configured channel list, which has `configured_count` entries."""
-    configured_count: int
-    moves: list[MoveInfo]
-    """The first of the `moves_count` moves from or to this cluster group."""
-    moves_count: int
-    unowned: list[str]
-    """The first of the channels that this cluster group knows to have no owner."""
-    stale: list[str]
-    """The first of the channels of which it keeps a stale copy."""
-
-
-class ReadGroup(Request[GroupInfo]):
-    """Requests a summary of a cluster group."""
-
-    verb = "read.group"
-    server: Text | None = None
-    """With partitioning, the name of the only server that replies. See `ServerInfo`."""
-
-
-class ChannelTraffic(Reply):
-    """The messages that were published to a channel and delivered for the first time, per second."""
-
-    name: str
-    in_per_s: float
-    out_per_s: float
-    bytes: int
-    """The size of the stored messages, which a move has to copy."""
-    is_movable: bool
-
-
-class Traffic(Reply):
-    """The leader's load and message rates during a measurement, and its busiest channels in descending order."""
-
-    load: float
-    in_per_s: float
-    out_per_s: float
-    channels: list[ChannelTraffic]
-
-
-MEASUREMENT_MAX_MS: Final = 60_000
-
-
-class MeasureTraffic(Request[Traffic]):
-    """Measures the load and the traffic, and replies after `duration_ms`."""
-
-    verb = "read.group.traffic"
-    server: Text | None = None
-    """See ReadGroup."""
-    duration_ms: Annotated[int, Field(ge=1, le=MEASUREMENT_MAX_MS), allowed(f"1 to {MEASUREMENT_MAX_MS}")]
 
 
 # ---- channels

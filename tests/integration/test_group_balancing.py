@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from server.admin import balancing, group_survey, servers
-from server.protocol.data_requests import ChannelTraffic, Traffic
+from server.protocol.group_requests import ChannelTraffic, Traffic
 from tests.integration.test_cluster_groups import CLUSTER_ID, configuration
 from tests.support.admin_process import Done, in_process
 from tests.support.client_builds import c_client

@@ -10,7 +10,7 @@ from itertools import chain, islice
 from typing import Final
 
 from server.extensions.port import BrokerPort, Handlers, Respond
-from server.protocol.data_requests import ChannelTraffic, GroupInfo, MeasureTraffic, MoveInfo, ReadGroup, Traffic
+from server.protocol.group_requests import ChannelTraffic, GroupInfo, MeasureTraffic, MoveInfo, ReadGroup, Traffic
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from server.runtime.loop_load import LoadMeter
 from store.machine.state import Channel, Refusal, State

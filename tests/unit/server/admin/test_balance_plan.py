@@ -17,7 +17,7 @@ from server.admin.balance_plan import (
     plan_moves,
     plan_transfers,
 )
-from server.protocol.data_requests import ChannelTraffic, Traffic
+from server.protocol.group_requests import ChannelTraffic, Traffic
 
 
 def channels_of(group, **loads):

@@ -9,7 +9,7 @@ from server.admin.balance_plan import ChannelLoad, Move, MovePlan
 from server.admin.channel_moves import UnansweredMoveError
 from server.admin.group_survey import GroupStatus
 from server.errors import ServerError
-from server.protocol.data_requests import Traffic
+from server.protocol.group_requests import Traffic
 
 BOTH = {"a": "left", "b": "right"}
 

@@ -1,0 +1,74 @@
+"""The data API's requests that describe a cluster group and measure its traffic, and their results. Pure."""
+
+from typing import Annotated, Final
+
+from pydantic import Field
+
+from server.protocol.data_api import Reply, Request, Text, allowed
+
+
+class MoveInfo(Reply):
+    """A channel move that is under way."""
+
+    channel: str
+    donor: str
+    recipient: str
+
+
+class GroupInfo(Reply):
+    """The load and the channels of a cluster group."""
+
+    load: float
+    """The fraction of the last minute in which the leader's event loop was busy."""
+    channels: int
+    """The number of channels that the cluster group serves, without internal ones."""
+    configured: list[str]
+    """The first entries of the configured channel list, which has `configured_count` entries."""
+    configured_count: int
+    moves: list[MoveInfo]
+    """The first of the `moves_count` moves from or to this cluster group."""
+    moves_count: int
+    unowned: list[str]
+    """The first of the channels that this cluster group knows to have no owner."""
+    stale: list[str]
+    """The first of the channels of which it keeps a stale copy."""
+
+
+class ReadGroup(Request[GroupInfo]):
+    """Requests a summary of a cluster group."""
+
+    verb = "read.group"
+    server: Text | None = None
+    """With partitioning, the name of the only server that replies. See `ServerInfo`."""
+
+
+class ChannelTraffic(Reply):
+    """The messages that were published to a channel and delivered for the first time, per second."""
+
+    name: str
+    in_per_s: float
+    out_per_s: float
+    bytes: int
+    """The size of the stored messages, which a move has to copy."""
+    is_movable: bool
+
+
+class Traffic(Reply):
+    """The leader's load and message rates during a measurement, and its busiest channels in descending order."""
+
+    load: float
+    in_per_s: float
+    out_per_s: float
+    channels: list[ChannelTraffic]
+
+
+MEASUREMENT_MAX_MS: Final = 60_000
+
+
+class MeasureTraffic(Request[Traffic]):
+    """Measures the load and the traffic, and replies after `duration_ms`."""
+
+    verb = "read.group.traffic"
+    server: Text | None = None
+    """See ReadGroup."""
+    duration_ms: Annotated[int, Field(ge=1, le=MEASUREMENT_MAX_MS), allowed(f"1 to {MEASUREMENT_MAX_MS}")]
