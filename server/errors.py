@@ -3,6 +3,7 @@
     ServerError
     ├── ConfigError              a configuration value is invalid
     ├── RequestError             a client request is refused
+    │   └── SubjectError             a subject cannot be sent to NATS
     ├── ProtocolError            the NATS server sent invalid data, so the server reconnects
     ├── UnavailableError         a temporary failure: retry later
     │   └── NatsUnavailableError     no NATS server is reachable

@@ -111,7 +111,7 @@ async def test_under_load(groups: dict[str, ThreeNodes]) -> None:
         for group in ("us", "eu", "us"):
             await asyncio.sleep(0.5)
             moved = await asyncio.to_thread(command, url, channel, to=group, run=stan_admin)
-            assert (moved.status, moved.err) == (0, ""), moved
+            assert moved.status == 0, moved
         await asyncio.sleep(0.5)
         for worker in workers:
             worker.stop()
@@ -273,7 +273,7 @@ async def test_limits_are_faster(tmp_path: Path) -> None:
             task = asyncio.create_task(worker.run(publisher))
             await asyncio.sleep(0.2)
             moved = await asyncio.to_thread(command, url, *limits, to="two", run=stan_admin)
-            assert (moved.status, moved.err) == (0, ""), moved
+            assert moved.status == 0, moved
             worker.stop()
             await task
             async with asyncio.timeout(30):

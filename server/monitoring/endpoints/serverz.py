@@ -12,7 +12,7 @@ from server.version import VERSION
 from store.machine.state import State
 
 from .envelope import cluster
-from .json_text import FIELD_US, Field, close_object, more_fields, open_object, string
+from .json_text import FIELD_US, INDENT, Field, close_object, more_fields, open_object, string
 from .json_times import rfc3339, uptime
 
 RUNTIME: Final = f"python{platform.python_version()}"
@@ -44,7 +44,8 @@ def server_fragments(
     texts = [(key, str(number)) for key, number in fields]
     for key, names in (("unowned_channels", state.unowned()), ("stale_channels", sorted(state.stale))):
         if names:
-            texts.append((key, f"[{', '.join(map(string, names))}]"))
+            items = ",".join(f"\n{INDENT * 2}{string(name)}" for name in names)
+            texts.append((key, f"[{items}\n{INDENT}]"))
     yield Fragment(more_fields(texts, "") + close_object(""), _FIELDS * FIELD_US)
 
 

@@ -41,8 +41,10 @@ def serverz(source: MonitoringSource) -> dict:
         "out_bytes": counters.out_bytes,
         "open_fds": DESCRIPTORS[0],
         "max_fds": DESCRIPTORS[1],
+        "unowned_channels": sorted(name for name, home in state.homes.items() if not home),
+        "stale_channels": sorted(state.stale),
     }
-    return without_empty(document, "role", "node_id")
+    return without_empty(document, "role", "node_id", "unowned_channels", "stale_channels")
 
 
 def storez(source: MonitoringSource) -> dict:
