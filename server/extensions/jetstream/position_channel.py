@@ -37,7 +37,7 @@ async def read(port: BrokerPort, jetstream: JetStream, name: str, stream: str) -
     """Return the position of the channel `name`, whose source is `stream`, or None. Raises JetStreamError.
 
     An earlier release stored no JetStream timestamp. Its sequence is trusted if the stream appears unchanged. Otherwise
-    the time of its last write stands in for the timestamp, which depends on the clocks.
+    the time of its last write is used as the timestamp, which depends on the clocks.
     """
     channel, target = find(port, name), port.store.state.channels.get(name)
     if channel is None:

@@ -16,7 +16,7 @@ from itertools import pairwise
 from typing import Final
 
 PLACEHOLDER: Final = 0
-"""The number of an entry that stands in for a lost message."""
+"""The number of a placeholder for a lost message."""
 
 FOREIGN: Final = -1
 """The number of an entry whose payload was never published."""
