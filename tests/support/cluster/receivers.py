@@ -117,6 +117,8 @@ class Member:
             inbox.is_forsaken = True
             if DUPLICATE_DURABLE_TEXT in answer.error:
                 await self.close_forsaken()
+            else:  # a leader that fails may refuse a request that its successor then commits (B402)
+                self._forsaken.append(inbox.subject)
             await asyncio.sleep(RETRY_PAUSE_S)
 
     async def end(self, *, unsubscribe: bool = False) -> None:
