@@ -21,7 +21,7 @@ from store.store import Store
 from tests.conformance.cluster_steps import all_follow, end_alike, publish_again, read_all
 from tests.integration.test_client_failover import loaded
 from tests.integration.test_cluster_groups import group_of
-from tests.integration.test_moving_channels import move
+from tests.integration.test_moving_channels import command
 from tests.releases.streams import DEADLINE_S, RETRIED, numbered, publish_to_stream, pull, read_stream, request
 from tests.support.admin_process import Done, in_process
 from tests.support.client_builds import PROGRAMS, python_client
@@ -195,7 +195,7 @@ def test_former_nodes_follow_what_operators_change(former: Release, tmp_path: Pa
 
 @pytest.mark.parametrize("former", ["1a748bf"], indirect=True)
 def test_channel_moves_in_mixed_cluster_groups(former: Release, tmp_path: Path) -> None:
-    """O691, O695: a current node leads two of the former release, as the donor and as the recipient."""
+    """O691, O695: a current node leads two of the former release. Moves are refused, and the channels keep working."""
     with NatsProcess() as nats:
         eu, us = group_of(nats, tmp_path, "eu", ("orders", "beside")), group_of(nats, tmp_path, "us", ("stock",))
         nodes = [*eu.nodes.values(), *us.nodes.values()]
@@ -210,9 +210,11 @@ def test_channel_moves_in_mixed_cluster_groups(former: Release, tmp_path: Path) 
             assert "the next feature level is waiting" in in_process("status", "--monitor", ours.monitoring_url).out
             client.subscribe("all", "orders", "first", durable="d")
             publish_all(client, "orders", "eu")
-            for count, group in enumerate(("us", "eu"), 1):
-                client.wait_messages("all", count)
-                move(nats.url, "orders", to=group)
+            publish_all(client, "stock", "us")
+            for channel, group, reason in (("orders", "us", "feature level 4"), ("stock", "eu", 'upgrade group "us"')):
+                refused = command(nats.url, channel, to=group)
+                assert (refused.status, reason in refused.err) == (1, True), refused
+                publish_all(client, "stock", group)
                 publish_all(client, "orders", group)
             assert data_of(client.wait_messages("all", 3)) == ["eu", "us", "eu"]
             assert all(node.is_running for node in nodes)
