@@ -1,11 +1,14 @@
-"""Scripted situations in which one cluster group misses requests of a client that another cluster group answers."""
+"""Scripted situations with two cluster groups: one misses a client's requests, or a channel moves between them."""
 
+import asyncio
+import json
 from collections.abc import Callable, Coroutine
 from typing import Any
 
 from tests.support.history import Kind
 
 from .client import Client, Subscription
+from .profile import CLUSTER_ID
 from .scenarios import Scenario, scenario
 from .violation import ViolationError
 
@@ -119,3 +122,36 @@ def idle_client_subscribes_during_a_move(world: Scenario) -> None:
     world.do(client.command("change.channels.move", channel="a", to="us"))
     world.until(lambda: world.serving().store.state.homes, "the channel was not released")
     _expect_service(world, client)
+
+
+async def _move(operator: Client, channel: str, to: str) -> str:
+    """Request a move until it has ended, as `stan-admin` does. Return its error, or "" if the channel has arrived."""
+    request = json.dumps({"channel": channel, "to": to}).encode()
+    while True:
+        answer = json.loads(await operator.ask(f"_STAN.data.{CLUSTER_ID}.change.channels.move", request) or b"{}")
+        if "error" in answer or answer.get("result", {}).get("state") == "here":
+            return answer.get("error", "")
+        await asyncio.sleep(0.2)
+
+
+@scenario(node_counts=(1, 1), max_msgs=3)
+def channel_outgrows_the_recipients_limit(world: Scenario) -> None:
+    """The channel exceeds `max_msgs` only after the recipient has requested the release. It must not move (O799)."""
+    client = _client(world)
+    limited, unlimited = (group.leader().store.state for group in world.groups)
+    world.do(client.connect())
+    client.publish("limited")
+    world.wait(0.1)
+    world.do(_move(client, "limited", "us"))
+    world.wait(3.0)
+    world.network.slow("eu1", "us1", 0.3)
+    moving = world.loop.run(_move(client, "limited", "eu"))
+    world.until(lambda: "limited" in limited.channels and limited.channels["limited"].count, "there is no copy")
+    for _ in range(4):
+        client.publish("limited")
+    world.until(moving.done, "the move did not end")
+    if "max_msgs is 3, and the channel has 5 messages" not in moving.result():
+        raise ViolationError("O799", f"the move ended with {moving.result()!r}")
+    world.until(lambda: "limited" not in limited.channels, "the copy was not discarded")
+    client.publish("limited")
+    world.until(lambda: unlimited.channels["limited"].count == 6, "the donor does not have all messages")

@@ -12,6 +12,7 @@ from server.broker.requests.partition import PUBLISH, ChannelRequest
 from server.cluster.subjects import move_subject, moves_subject
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.cut import SETTLING_ROUNDS, Incoming, Outgoing
+from server.extensions.moves.limits import limit_error
 from server.extensions.moves.protocol import Event, Stage
 from server.extensions.moves.side import RETRY_S, Side
 from store.entries.operations import OfferChannel, SetExtensionState
@@ -112,11 +113,15 @@ class Donor(Side):
 
     def _stored(self) -> pb.Stored:
         channel, max_age_ns = self.channel, self.port.configured_limits(self.move.channel).max_age_ns
-        stored = pb.Stored(count=channel.count, size=channel.total_bytes, max_age_ns=max_age_ns)
-        if channel.count:
+        oldest_ns = self._timestamp_ns(channel.first_seq)
+        return pb.Stored(count=channel.count, size=channel.total_bytes, oldest_ns=oldest_ns, max_age_ns=max_age_ns)
+
+    def _timestamp_ns(self, sequence: int) -> int:
+        """Return the timestamp of a message, or 0 if it is not stored or is unreadable."""
+        if self.channel.first_seq <= sequence <= self.channel.last_seq:
             with suppress(CorruptionError):  # `_read` reports it
-                stored.oldest_ns = self.port.store.timestamp_of(channel, channel.first_seq)
-        return stored
+                return self.port.store.timestamp_of(self.channel, sequence)
+        return 0
 
     async def note_progress(self, message: pb.Envelope) -> None:
         self.progress, self._is_new, self._heard_ns = message, False, self.port.shell.monotonic_ns()
@@ -187,6 +192,11 @@ class Donor(Side):
     async def log_release(self, request: pb.Envelope) -> None:
         name, transfer, previous = self.move.channel, self.transfer, self.transfer.diversions.get(self.move.channel)
         if transfer.is_frozen(name) or not self.move.attempt:  # it is being deleted, or about to be cancelled
+            return
+        # Unapplied messages are not counted. They have no PubAck yet, so they are like publishes after the move.
+        removed_ns = self._timestamp_ns(request.limits.first - 1)
+        if error := limit_error(self.move, self._stored(), request.limits, removed_ns):
+            self.post(Event.REFUSED, pb.Envelope(error=error))
             return
         is_fenced = previous.is_fenced if isinstance(previous, Incoming) else lambda _sender: False
         self._outgoing = Outgoing(transfer.sender_of, self._forward, is_fenced)

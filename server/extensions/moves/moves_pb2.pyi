@@ -22,7 +22,7 @@ class Move(_message.Message):
     def __init__(self, channel: _Optional[str] = ..., epoch: _Optional[int] = ..., donor: _Optional[str] = ..., recipient: _Optional[str] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class Envelope(_message.Message):
-    __slots__ = ("version", "move", "event", "sequence", "settings", "error", "part", "is_settled", "is_done", "stored")
+    __slots__ = ("version", "move", "event", "sequence", "settings", "error", "part", "is_settled", "is_done", "stored", "limits")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     MOVE_FIELD_NUMBER: _ClassVar[int]
     EVENT_FIELD_NUMBER: _ClassVar[int]
@@ -33,6 +33,7 @@ class Envelope(_message.Message):
     IS_SETTLED_FIELD_NUMBER: _ClassVar[int]
     IS_DONE_FIELD_NUMBER: _ClassVar[int]
     STORED_FIELD_NUMBER: _ClassVar[int]
+    LIMITS_FIELD_NUMBER: _ClassVar[int]
     version: int
     move: Move
     event: int
@@ -43,7 +44,24 @@ class Envelope(_message.Message):
     is_settled: bool
     is_done: bool
     stored: Stored
-    def __init__(self, version: _Optional[int] = ..., move: _Optional[_Union[Move, _Mapping]] = ..., event: _Optional[int] = ..., sequence: _Optional[int] = ..., settings: _Optional[_Iterable[str]] = ..., error: _Optional[str] = ..., part: _Optional[_Union[Part, _Mapping]] = ..., is_settled: _Optional[bool] = ..., is_done: _Optional[bool] = ..., stored: _Optional[_Union[Stored, _Mapping]] = ...) -> None: ...
+    limits: Limits
+    def __init__(self, version: _Optional[int] = ..., move: _Optional[_Union[Move, _Mapping]] = ..., event: _Optional[int] = ..., sequence: _Optional[int] = ..., settings: _Optional[_Iterable[str]] = ..., error: _Optional[str] = ..., part: _Optional[_Union[Part, _Mapping]] = ..., is_settled: _Optional[bool] = ..., is_done: _Optional[bool] = ..., stored: _Optional[_Union[Stored, _Mapping]] = ..., limits: _Optional[_Union[Limits, _Mapping]] = ...) -> None: ...
+
+class Limits(_message.Message):
+    __slots__ = ("max_msgs", "max_bytes", "message_overhead", "max_age_ns", "now_ns", "first")
+    MAX_MSGS_FIELD_NUMBER: _ClassVar[int]
+    MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_OVERHEAD_FIELD_NUMBER: _ClassVar[int]
+    MAX_AGE_NS_FIELD_NUMBER: _ClassVar[int]
+    NOW_NS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    max_msgs: int
+    max_bytes: int
+    message_overhead: int
+    max_age_ns: int
+    now_ns: int
+    first: int
+    def __init__(self, max_msgs: _Optional[int] = ..., max_bytes: _Optional[int] = ..., message_overhead: _Optional[int] = ..., max_age_ns: _Optional[int] = ..., now_ns: _Optional[int] = ..., first: _Optional[int] = ...) -> None: ...
 
 class Stored(_message.Message):
     __slots__ = ("count", "size", "oldest_ns", "max_age_ns")

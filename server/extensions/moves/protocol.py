@@ -77,7 +77,7 @@ TABLE: Final[dict[tuple[Stage, Event], str]] = {
     (Stage.OFFERED, Event.TIMER): "send_offer",
     (Stage.OFFERED, Event.PROGRESS): "note_progress",
     (Stage.OFFERED, Event.FETCH): "send_messages",
-    (Stage.OFFERED, Event.RELEASE): "log_release",  # to RELEASED: the commit point
+    (Stage.OFFERED, Event.RELEASE): "log_release",  # to RELEASED, the commit point, unless a limit is exceeded
     (Stage.OFFERED, Event.CANCEL): "log_withdrawal",  # to NO_OFFER
     (Stage.OFFERED, Event.REFUSED): "log_withdrawal",
     (Stage.OFFERED, Event.ADOPTED): "log_withdrawal",  # this donor was restored from a backup

@@ -18,7 +18,7 @@ from server.cluster.subjects import marker_subject
 from server.errors import RequestError
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.cut import SETTLING_ROUNDS, Incoming
-from server.extensions.moves.limits import exceeded_limit
+from server.extensions.moves.limits import limit_error
 from server.extensions.moves.protocol import Event, Stage
 from server.extensions.moves.side import RETRY_S, Side
 from server.protocol.stan_pb2 import Ack
@@ -72,7 +72,8 @@ class Recipient(Side):
             return
         try:
             self.port.require_settings(name, offer.settings)
-            self._check_limits(offer.stored)
+            if excess := limit_error(self.move, offer.stored, self._limits(offer.sequence)):
+                raise self.error(excess)
             self._claim_level(SetExtensionState.level)
             if refusal := self.port.store.owners_refusal(name):
                 raise self.error(f'group "{self.move.recipient}" cannot receive "{name}": {refusal}')
@@ -84,13 +85,12 @@ class Recipient(Side):
             self.post(Event.OFFER, offer)
             self.post(Event.TIMER)
 
-    def _check_limits(self, stored: pb.Stored) -> None:
-        name, limits = self.move.channel, self.port.configured_limits(self.move.channel)
-        if excess := exceeded_limit(stored, limits, self.transfer.message_overhead, self.port.shell.wall_ns()):
-            raise self.error(
-                f'group "{self.move.recipient}" would remove messages of "{name}": its {excess}.'
-                " Raise that limit, or remove the messages first with `stan-admin channels purge`"
-            )
+    def _limits(self, first: int) -> pb.Limits:
+        own = self.port.configured_limits(self.move.channel)
+        return pb.Limits(
+            max_msgs=own.max_msgs, max_bytes=own.max_bytes, message_overhead=self.transfer.message_overhead,
+            max_age_ns=own.max_age_ns, now_ns=self.port.shell.wall_ns(), first=first,
+        )  # fmt: skip
 
     def _claim_level(self, level: int) -> None:
         if refusal := self.port.claim_level(level):
@@ -118,7 +118,8 @@ class Recipient(Side):
     # ---- the data
 
     async def send_request(self, _message: pb.Envelope | None = None) -> None:
-        self.send(Event.FETCH if self.incoming is None else Event.RELEASE, sequence=self._next_seq, part=self._part)
+        event = Event.FETCH if self.incoming is None else Event.RELEASE
+        self.send(event, sequence=self._next_seq, part=self._part, limits=self._limits(self.channel.first_seq))
         self.set_timer(REQUEST_RETRY_S)
 
     async def _assemble(self, part: pb.Part) -> pb.Content | None:

@@ -1,0 +1,17 @@
+"""Covers server/extensions/moves/limits.py."""
+
+import pytest
+
+from server.extensions.moves import moves_pb2 as pb
+from server.extensions.moves.limits import limit_error
+from server.extensions.moves.protocol import MoveId
+
+
+@pytest.mark.parametrize(
+    ("max_age_ns", "removed_ns", "is_refused"), [(0, 0, False), (0, 50, True), (60, 50, True), (50, 50, False)]
+)
+def test_copy_that_lacks_messages(max_age_ns: int, removed_ns: int, *, is_refused: bool) -> None:
+    """O799: raising a limit does not restore what it has removed. Messages that both sides expire do not count."""
+    stored, limits = pb.Stored(count=9, oldest_ns=1, max_age_ns=max_age_ns), pb.Limits(now_ns=100)
+    error = limit_error(MoveId("foo", 1, "us", "eu", 1), stored, limits, removed_ns)
+    assert ("before its limits were raised" in error) is is_refused
