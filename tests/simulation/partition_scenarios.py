@@ -5,9 +5,10 @@ import json
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from tests.support.history import Kind
+from store.machine.channel_moves import FENCE_KEY
+from tests.support.history import Kind, Outcome
 
-from .client import Client, Subscription
+from .client import PUBACK_MAX_S, Client, Subscription
 from .profile import CLUSTER_ID
 from .scenarios import Scenario, scenario
 from .violation import ViolationError
@@ -155,3 +156,36 @@ def channel_outgrows_the_recipients_limit(world: Scenario) -> None:
     world.until(lambda: "limited" not in limited.channels, "the copy was not discarded")
     client.publish("limited")
     world.until(lambda: unlimited.channels["limited"].count == 6, "the donor does not have all messages")
+
+
+async def _publish(client: Client, is_over: Callable[[], bool], *, is_synchronous: bool) -> None:
+    """Publish every 40 ms. A synchronous publisher also waits for each PubAck, and has a new reply subject for it."""
+    client.renews_ack_inbox = is_synchronous
+    while not is_over():
+        client.publish("a")
+        await asyncio.sleep(0.04)
+        while is_synchronous and client.open:
+            await asyncio.sleep(0.002)
+
+
+@scenario(node_counts=(3, 3), has_wildcard=True, places=(0.0, 0.005, 0.02))
+def healthy_moves_delay_publishers_briefly(world: Scenario) -> None:
+    """A channel moves, and returns to a wildcard. Every publish is acknowledged in less than a second (O476)."""
+    operator, synchronous, asynchronous = _client(world), Client(world, "synchronous"), Client(world, "asynchronous")
+    synchronous.server, asynchronous.server = "c0", "c2"
+    world.do(synchronous.connect())
+    world.do(asynchronous.connect())
+    for group in reversed(world.groups):
+        state, is_over = group.leader().store.state, asyncio.Event()
+        for client in (synchronous, asynchronous):
+            world.loop.run(_publish(client, is_over.is_set, is_synchronous=client is synchronous))
+        world.wait(0.2)
+        if (error := world.do(_move(operator, "a", group.name))) or state.homes != {"a": group.name}:
+            raise ViolationError("O476", f"the channel did not move to {group.name}: {error}")
+        world.until(lambda state=state: FENCE_KEY not in state.channels["a"].extension_state, "the fence remains")
+        world.wait(0.2)
+        is_over.set()
+        world.until(lambda: not (synchronous.open or asynchronous.open), "publishes are open")
+    for one in world.history.publishes.values():
+        if one.outcome is not Outcome.OK or one.returned_ns - one.invoked_ns >= PUBACK_MAX_S * 1e9:
+            raise ViolationError("O476", f"a publish failed or waited too long: {one}")
