@@ -13,6 +13,7 @@ from server.admin.cluster_requests import Cluster, request_all
 from server.admin.columns import Column, Columns
 from server.admin.data_requests import DataLink
 from server.admin.group_machines import Node, parse_reports, reported_machines, stated_machines
+from server.admin.lost_donors import lost_donor_warnings
 from server.admin.numbers import short
 from server.admin.output import clean
 from server.admin.retries import NoLeaderError
@@ -172,13 +173,8 @@ def problems(groups: Sequence[GroupStatus]) -> Iterator[str]:
 
 
 def _channel_problems(group: str, info: GroupInfo, responding: Collection[str]) -> Iterator[str]:
-    for move in info.moves:
-        if move.donor not in responding:
-            yield (
-                f"warning: channel {quote(move.channel)} is not served: it is moving to {quote(group)} from"
-                f" {quote(move.donor)}, which does not respond. If that cluster group is permanently down, see"
-                " `stan-admin channels assign`"
-            )
+    donors = {move.channel: move.donor for move in info.moves}
+    yield from (f"warning: {text}" for text in lost_donor_warnings(group, donors, responding))
     for name in info.unowned:
         yield f"warning: channel {quote(name)} has no owner: see `stan-admin channels assign`"
     for name in info.stale:

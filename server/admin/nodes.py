@@ -11,6 +11,7 @@ from rich.style import Style
 from rich.text import Text
 
 from server.admin.columns import Column, Columns
+from server.admin.lost_donors import lost_donor_warnings
 from server.admin.monitoring_client import Entry, Monitor, MonitorError, NotFoundError, Sample
 from server.admin.numbers import short, uptime
 from server.admin.output import clean
@@ -107,12 +108,16 @@ def read_nodes(monitors: Sequence[Monitor]) -> list[NodeStatus]:
     """Return the status of each node, in the order of `monitors`."""
     found = map_in_threads(_read, monitors)
     newest: dict[tuple[str | None, str | None], int] = {}
-    for node, committed, _ in found:
+    for node, committed, _, _ in found:
         newest[node.cluster] = max(newest.get(node.cluster, 0), committed)
-    return [
-        node if applied is None else replace(node, lag=max(newest[node.cluster] - applied, 0))
-        for node, _, applied in found
-    ]
+    with_leader = [node.cluster for node, *_ in found if node.role == "leader" or node.is_ready]
+    nodes = []
+    for node, _, applied, donors in found:
+        responding = {group or "" for cluster_id, group in with_leader if cluster_id == node.cluster_id}
+        warnings = (node.warning, *lost_donor_warnings(node.cluster_group or "", donors, responding))
+        lag = None if applied is None else max(newest[node.cluster] - applied, 0)
+        nodes.append(replace(node, lag=lag, warning="; ".join(filter(None, warnings))))
+    return nodes
 
 
 def read_from_best(monitors: Sequence[Monitor], read: Callable[[Monitor], Result]) -> Result:
@@ -188,8 +193,8 @@ def _read_serverz(monitor: Monitor) -> Entry:
         return {}
 
 
-def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None]:
-    """Return a node's status without `lag`, its commit index, and its applied index if known."""
+def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None, dict[str, str]]:
+    """Return a node's status without `lag`, its commit index, its applied index if known, and its channels' donors."""
     try:
         serverz = monitor.get_json("/streaming/serverz")
         health, error = monitor.health()
@@ -198,7 +203,7 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None]:
         awaited = monitor.series(LEVEL_AWAITED) if peers else []
     except MonitorError as failure:
         reason = str(failure).removeprefix(f"{monitor.url}: ")
-        return NodeStatus(url=monitor.url, health="unreachable", error=reason), 0, None
+        return NodeStatus(url=monitor.url, health="unreachable", error=reason), 0, None, {}
     values = {name: sample.value for name, sample in samples.items()}
     commit = samples[BUILD].labels.get("commit") if BUILD in samples else None
     if health == "ready" and values.get(HAS_LEADER) == 0:
@@ -230,7 +235,8 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None]:
         bytes=serverz["total_bytes"],
         load=values.get(LOAD),
     )
-    return node, int(values.get(COMMITTED, 0)), None if applied is None else int(applied)
+    donors = serverz.get("arriving_channels", {})
+    return node, int(values.get(COMMITTED, 0)), None if applied is None else int(applied), donors
 
 
 def _peers_warning(peers: Sequence[Sample]) -> str:

@@ -112,7 +112,7 @@ def _of_both(page: str, *queries: str) -> Iterator[Document]:
     for source in (
         busy_source(),
         MonitoringSource(State()),
-        MonitoringSource(State(homes={"a": ""}, stale={"a": True})),
+        MonitoringSource(State(homes={"a": ""}, stale={"a": True}, arriving={"b": "us"})),
     ):
         for query in queries or ("",):
             yield _document(source, page, query)
@@ -230,6 +230,7 @@ DOCUMENTS: Final = (
             "max_fds": "limit on open file descriptors; absent if the operating system does not report it",
             "unowned_channels": "the channels that a restore of this cluster group has left without an owner",
             "stale_channels": "the channels of which this cluster group keeps an outdated copy",
+            "arriving_channels": "the donor of each channel that is moving to this cluster group, by channel name",
         },
     ),
     Described(

@@ -46,6 +46,10 @@ def server_fragments(
         if names:
             items = ",".join(f"\n{INDENT * 2}{string(name)}" for name in names)
             texts.append((key, f"[{items}\n{INDENT}]"))
+    if state.arriving:
+        donors = sorted(state.arriving.items())
+        items = ",".join(f"\n{INDENT * 2}{string(name)}: {string(donor)}" for name, donor in donors)
+        texts.append(("arriving_channels", f"{{{items}\n{INDENT}}}"))
     yield Fragment(more_fields(texts, "") + close_object(""), _FIELDS * FIELD_US)
 
 

@@ -103,5 +103,5 @@ async def test_channels_in_trouble():
     group = GROUP | {"moves": [{"channel": "z", "donor": "us", "recipient": "eu"}], "unowned": ["u"], "stale": ["s"]}
     replies = {"leader": [OLD], "server": [{"result": SERVER}], "group": [{"result": group}], "peers": [PEERS]}
     text = "\n".join(group_survey.problems(await survey(replies)))
-    for part in ('"z" is not served: it is moving to "eu" from "us"', '"u" has no owner', 'stale copy of channel "s"'):
+    for part in ('"z" is moving to "eu" from "us"', '"u" has no owner', 'stale copy of channel "s"'):
         assert part in text

@@ -80,6 +80,20 @@ def test_groups():
     ]
 
 
+def test_move_whose_donor_is_lost():
+    """O800: a follower that knows its leader shows that the donor is up, and a candidate does not."""
+    recipient, follower, candidate = (
+        Node("a", group="eu"),
+        Node("b", "Follower", group="us"),
+        Node("c", "Candidate", group="us"),
+    )
+    recipient.document["arriving_channels"] = {"z": "us"}
+    candidate.metrics["stan_leader_known"] = 0
+    assert read_nodes([recipient, follower])[0].warning == ""
+    for others in ([], [Gone("x:1")], [candidate]):
+        assert 'channel "z" is moving to "eu" from "us", whose leader' in read_nodes([recipient, *others])[0].warning
+
+
 def test_without_groups():
     """Without cluster groups the column is omitted, and nodes are listed in the order given."""
     shown = lines(Node("b"), Gone("x:1"), Node("a", "Follower"))

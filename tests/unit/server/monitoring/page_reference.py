@@ -43,8 +43,9 @@ def serverz(source: MonitoringSource) -> dict:
         "max_fds": DESCRIPTORS[1],
         "unowned_channels": sorted(name for name, home in state.homes.items() if not home),
         "stale_channels": sorted(state.stale),
+        "arriving_channels": dict(sorted(state.arriving.items())),
     }
-    return without_empty(document, "role", "node_id", "unowned_channels", "stale_channels")
+    return without_empty(document, "role", "node_id", "unowned_channels", "stale_channels", "arriving_channels")
 
 
 def storez(source: MonitoringSource) -> dict:

@@ -143,3 +143,9 @@ def test_few_channels_are_one_piece(channels, pieces):
     """O311: probes ask for this page, so it is sent at once unless summing takes long."""
     answer = StreamingEndpoints(source_of(crowded(channels)), lambda: (1, 2)).respond("/streaming/serverz", "")
     assert len(list(answer.body)) == pieces
+
+
+def test_arriving_channels():
+    """`stan-admin status` reads the donors from this field."""
+    donors = {"a": "us", 'b"': "asia"}
+    assert page(source_of(State(arriving=donors)), "serverz")["arriving_channels"] == donors
