@@ -34,7 +34,7 @@ from store.entries.operations import (
     Subscribe,
     Unsubscribe,
 )
-from store.machine.state import Channel, Client, Group, Refusal, Result, State, Subscription, group_key
+from store.machine.state import Channel, Client, Group, GroupKey, Refusal, Result, State, Subscription, group_key
 
 NAMED_CLIENTS_MAX: Final = 5
 """Maximum number of client IDs listed in the error that a durable queue group is online."""
@@ -106,16 +106,19 @@ class Administration:
         self._channels.close(name)
         self._unproposed[name] = done
         cost = 1 + (len(channel.subscription_ids) + channel.offline_groups) // SUBSCRIPTIONS_PER_REQUEST
-        ending = self._unapplied.known_in(channel.channel_id)
+        ending, queue_groups = self._unapplied.known_in(channel.channel_id), dict[GroupKey, None]()
 
         def applied(result: Result) -> None:
-            self._engine.members_ended(dict.fromkeys(group_key(one) for one in ending if one.queue_group))
+            self._engine.members_ended(queue_groups)
             self._sweeper.deletion_decided(channel.channel_id)
             done(result)
 
         def steps() -> Iterator[None]:
             for one in ending:
-                self._subscriptions.stop(one)
+                if one is not None:
+                    self._subscriptions.stop(one)
+                    if one.queue_group:
+                        queue_groups[group_key(one)] = None
                 yield
             del self._unproposed[name]
             self._channels.delete(name, applied, cost=cost)
@@ -170,7 +173,7 @@ class Administration:
         def steps() -> Iterator[None]:
             nonlocal open_closes
             for one in () if live is None else self._unapplied.known_in(live.channel_id):
-                if (client := self._unapplied.client(one.client_id)) is not None:
+                if one is not None and (client := self._unapplied.client(one.client_id)) is not None:
                     open_closes += 1
                     digests.append(client.digest)
                     self.close_client(client, closed)

@@ -55,7 +55,7 @@ class EarlyRequests:
     """Called with the key of each request, other than a close, that cannot be handled yet."""
     _held: OrderedDict[int, _Held] = field(default_factory=OrderedDict)
     """The requests by arrival number. A plain dict becomes slow when entries are removed from its front."""
-    _numbers: dict[Key, list[int]] = field(default_factory=dict)
+    _numbers: dict[Key, dict[int, None]] = field(default_factory=dict)
     _refused: dict[Key, None] = field(default_factory=dict)
     _bytes: int = 0
     _count: int = 0
@@ -87,7 +87,7 @@ class EarlyRequests:
             return
         self._count += 1
         self._held[self._count] = _Held(key, size, self.shell.monotonic_ns() + CONNECT_WAIT_NS, retry, refuse, channel)
-        self._numbers.setdefault(key, []).append(self._count)
+        self._numbers.setdefault(key, {})[self._count] = None
         self._bytes += size
         self._arm()
 
@@ -103,10 +103,13 @@ class EarlyRequests:
             self.shell.finish_soon()  # a retried publish is otherwise not answered until the next read
 
     def retry_channel(self, channel: str) -> None:
-        """Retry the buffered requests for one channel in order, although their clients are not registered."""
+        """Retry the buffered requests for one channel in order, although their clients are not registered.
+
+        This cannot be spread over loop iterations, because later requests would overtake. HELD_MAX_BYTES bounds it.
+        """
         for number in [number for number, held in self._held.items() if held.channel == channel]:
             held = self._take(number)
-            self._numbers[held.key].remove(number)
+            del self._numbers[held.key][number]
             if not self._numbers[held.key]:
                 del self._numbers[held.key]
             held.retry()

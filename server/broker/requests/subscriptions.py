@@ -33,6 +33,9 @@ from store.store import Store
 
 logger = logging.getLogger(__name__)
 
+SEARCHED_PER_WORK: Final = 200
+"""Number of subscriptions that a search by delivery inbox examines in one unit of a socket read's work budget."""
+
 WAIT_MAX_S: Final = 2.0
 """Maximum time that a subscribe request waits to be proposed, in seconds. By then its client has timed out (B81)."""
 
@@ -268,10 +271,10 @@ class Subscriptions:
         # Match by ack inbox, or else by delivery inbox. If several subscriptions match, use the latest (B89, B100).
         found = self._by_ack_inbox(channel.channel_id, request.inbox)
         if found is None:
-            by_inbox = [one for one in self.unapplied.online_in(channel.channel_id) if one.inbox == request.inbox]
-            if not by_inbox:
+            self.core.charge(self.unapplied.count_in(channel.channel_id) // SEARCHED_PER_WORK)
+            found = self.unapplied.latest_with_inbox(channel.channel_id, request.inbox)
+            if found is None:
                 raise RequestError(responses.INVALID_SUBSCRIPTION, field="inbox", value=request.inbox)
-            found = by_inbox[-1]
         if found.client_id != request.clientID:
             raise RequestError(responses.UNKNOWN_CLIENT_ID, field="clientID", value=request.clientID)
         return found

@@ -5,8 +5,9 @@ subscription that is being registered does. An ending subscription is identified
 durable keeps its ID but gets a new ack inbox.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from itertools import chain
 
 from store.entries.operations import Subscribe
 from store.machine.state import Channel, Client, DurableKey, Group, GroupKey, State, Subscription, group_key
@@ -122,22 +123,36 @@ class Unapplied:
         """Return the unapplied Subscribe operation with this ack inbox, if there is one."""
         return self._registering.get(channel_id, {}).get(ack_inbox)
 
-    def online_in(self, channel_id: int) -> list[AnySubscription]:
-        """Return the channel's online subscriptions in order of creation, as they will be once the log is applied.
-
-        Those whose creation is still being replicated are included, and those that are being closed are not.
-        """
-        return [one for one in self.known_in(channel_id) if not self.is_ending(one)]
-
-    def known_in(self, channel_id: int) -> list[AnySubscription]:
-        """Return the channel's online subscriptions followed by its unapplied ones, including any that are ending."""
-        known: list[AnySubscription] = []
+    def count_in(self, channel_id: int) -> int:
+        """Return an upper bound for the channel's subscriptions as `max_subs` counts them, in constant time."""
         channel = self.state.channels_by_id.get(channel_id)
-        if channel is not None:
-            applied = [self.state.subscriptions[one] for one in channel.subscription_ids]
-            known += [one for one in applied if one.is_online]
-        known += self._registering.get(channel_id, {}).values()
-        return known
+        applied = 0 if channel is None else len(channel.subscription_ids) + channel.offline_groups
+        return applied + len(self._registering.get(channel_id, ()))
+
+    def latest_with_inbox(self, channel_id: int, inbox: str) -> AnySubscription | None:
+        """Return the channel's newest online or unapplied subscription with this delivery inbox that is not ending.
+
+        If there is none, all of the channel's subscriptions are examined.
+        """
+        channel = self.state.channels_by_id.get(channel_id)
+        applied = (
+            () if channel is None else map(self.state.subscriptions.__getitem__, reversed(channel.subscription_ids))
+        )
+        matches = chain[AnySubscription](
+            (one for one in reversed(self._registering.get(channel_id, {}).values()) if one.inbox == inbox),
+            (one for one in applied if one.inbox == inbox and one.is_online),
+        )
+        return next((one for one in matches if not self.is_ending(one)), None)
+
+    def known_in(self, channel_id: int) -> Iterator[AnySubscription | None]:
+        """Iterate over the channel's current subscriptions, including unapplied and ending ones, in any time slices.
+
+        None stands for a subscription that is offline or removed when it is reached, so that every step is short.
+        """
+        channel = self.state.channels_by_id.get(channel_id)
+        applied = map(self.state.subscriptions.get, () if channel is None else tuple(channel.subscription_ids))
+        online = (one if one is not None and one.is_online else None for one in applied)
+        return chain(online, tuple(self._registering.get(channel_id, {}).values()))
 
     def has_online(self, channel: Channel) -> bool:
         """Return whether the channel has an online or unapplied subscription, which prevents deletion (B337, B338)."""
@@ -182,6 +197,8 @@ class Unapplied:
 
         Offline durables and offline durable queue groups count as subscriptions (B330).
         """
+        if self.count_in(channel_id) < max_subs:
+            return True
         ids = {one.subscription_id for one in self._registering.get(channel_id, {}).values()}
         offline = 0
         channel = self.state.channels_by_id.get(channel_id)
@@ -193,7 +210,7 @@ class Unapplied:
                     not one.members and (channel_id, one.durable_name, one.name) not in self._by_key for one in groups
                 )
         if len(ids) + offline >= max_subs:
-            ending = [one for one in self.known_in(channel_id) if self.is_ending(one)]
+            ending = [one for one in self.known_in(channel_id) if one is not None and self.is_ending(one)]
             removed = {one.subscription_id for one in ending if self._ending.get(one.ack_inbox)}
             ids -= {one.subscription_id for one in ending}
             offline += len({self._offline_key(one) for one in ending if one.subscription_id not in removed} - {None})

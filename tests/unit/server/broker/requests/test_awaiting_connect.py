@@ -118,3 +118,26 @@ def test_end_of_the_leadership(room):
     room.early.registered("a", b"")
     assert room.take() == []
     assert room.loop.timers() == []
+
+
+def test_retrying_a_channel_does_not_search_for_each_request(room):
+    """With a full buffer, that would block the event loop for longer than a lease."""
+    compared = []
+
+    class Number(int):
+        __hash__ = int.__hash__
+
+        def __add__(self, other):
+            return Number(int(self) + other)
+
+        def __eq__(self, other):
+            compared.append(other)
+            return int(self) == int(other)
+
+    room.early._count = Number()
+    for channel in "a" * 100 + "b" * 100:
+        room.early.hold("me", 0, retry=lambda name=channel: room.events.append(name), refuse=int, channel=channel)
+    room.early.retry_channel("b")
+    assert len(compared) <= 200
+    room.early.registered("me", b"")
+    assert room.events == [*"b" * 100, *"a" * 100]

@@ -3,7 +3,7 @@
 import pytest
 
 from server.broker.requests.unapplied import Unapplied
-from store.entries.operations import CloseSubscription
+from store.entries.operations import CloseSubscription, Unsubscribe
 from store.machine.state import group_key
 from tests.unit.store.builders import SETUP, Machine, connect, subscribe
 
@@ -58,15 +58,17 @@ def test_subscriptions_as_decided(machine, unapplied):
     plain, first, second = (applied(machine, one) for one in (1, 3, 4))
     new = subscribe(5, client_id="other")
     unapplied.register(new)
-    assert unapplied.online_in(1) == [plain, first, second, new]
+    assert unapplied.latest_with_inbox(1, new.inbox) is new
+    assert unapplied.latest_with_inbox(1, "unknown") is None
     assert unapplied.registering(1, new.ack_inbox) is new
     unapplied.end(plain.ack_inbox, is_removed=True)
-    assert unapplied.online_in(1) == [first, second, new]
     unapplied.begin_client_close("other")
-    assert unapplied.online_in(1) == [first]
+    assert unapplied.latest_with_inbox(1, new.inbox) is first
     assert unapplied.subscriptions_of(machine.state.clients["other"]) == [second, new]
     unapplied.end(second.ack_inbox, is_removed=False)
     assert unapplied.subscriptions_of(machine.state.clients["other"]) == [new]
+    unapplied.end(first.ack_inbox, is_removed=False)
+    assert unapplied.latest_with_inbox(1, new.inbox) is None
 
 
 def test_channel_with_a_subscription_under_way_is_in_use(machine, unapplied):
@@ -132,3 +134,13 @@ def test_place_of_a_durable_whose_next_life_ends_for_good(machine, unapplied):
     assert not unapplied.can_add_subscription(1, 4)
     unapplied.end(again.ack_inbox, is_removed=True)
     assert unapplied.can_add_subscription(1, 4)
+
+
+def test_subscriptions_are_visited_one_at_a_time(machine, unapplied):
+    """The log is applied between time slices. An offline or removed subscription takes a step too."""
+    unapplied.register(new := subscribe(5))
+    known = unapplied.known_in(1)
+    assert next(known) is applied(machine, 1)
+    machine.apply(Unsubscribe(3), new)
+    unapplied.registered(new)
+    assert list(known) == [None, None, applied(machine, 4), new]
