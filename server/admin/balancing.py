@@ -17,6 +17,7 @@ from server.admin.confirmation import counted
 from server.admin.data_requests import DataLink
 from server.admin.group_survey import REPLY_TIMEOUT_S, GroupStatus
 from server.admin.move_progress import move_progress
+from server.admin.move_warnings import warn_of_plan
 from server.admin.numbers import rate, short
 from server.admin.output import clean
 from server.config.units import quote
@@ -148,6 +149,12 @@ def propose(groups: Sequence[GroupStatus], traffic: dict[str, Traffic], moves_ma
     return Balancing(groups, traffic, transfers, plan, [*_notes(groups, has_transfers=bool(transfers)), *plan.notes])
 
 
+async def warn_of_moves(data: DataLink, moves: Sequence[Move]) -> None:
+    """Print how the recipients' limits and dead-letter settings differ from the donors'. Raises ServerError."""
+    for one in moves:
+        await warn_of_plan(data, [one.channel.name], one.recipient)
+
+
 def _placement(group: GroupStatus) -> Placement:
     assert group.leader is not None
     eligible = ("leader",) if group.refuses_transfers else ("leader", "follower")
@@ -162,7 +169,7 @@ def _notes(groups: Sequence[GroupStatus], *, has_transfers: bool) -> Iterator[st
         yield "No leadership transfer is proposed, because the machine of a leader is unknown."
     elif len(set(leaders)) == len(leaders):
         yield "Every leader has its own machine."
-    elif len(set(machines)) == 1:
+    elif len(set(machines)) == 1 and len(machines) == sum(len(one.states) for one in groups):
         yield "All nodes run on one machine."
     else:
         yield from (
@@ -172,6 +179,11 @@ def _notes(groups: Sequence[GroupStatus], *, has_transfers: bool) -> Iterator[st
         )
         if not has_transfers:
             yield "No leadership transfer would spread the leaders more evenly."
+    yield from (
+        f"Cluster group {quote(one.name)} takes no part in channel moves, because its load is unknown."
+        for one in groups
+        if one.info is None
+    )
     if any(one.info and one.info.moves_count for one in groups):
         yield "A channel move is under way, and the measured load includes its cost."
 
@@ -210,10 +222,10 @@ async def _try_move(data: DataLink, step: Move) -> str:
     name = step.channel.name
 
     async def is_at_donor() -> bool:
-        return (await data.request(ReadChannels(channel=name))).channels[0].group == step.channel.group
+        return any(one.group == step.channel.group for one in (await data.request(ReadChannels(channel=name))).channels)
 
     if not await is_at_donor():
-        raise ServerError("the channel has moved since the plan was made")
+        raise ServerError("the channel has been moved or deleted since the plan was made")
     try:
         with move_progress(name, step.recipient) as report:
             await move(data, name, step.recipient, report)

@@ -79,7 +79,7 @@ def balance(
     """
     from rich.console import Console  # noqa: PLC0415
 
-    from server.admin.balancing import measure, propose  # noqa: PLC0415
+    from server.admin.balancing import measure, propose, warn_of_moves  # noqa: PLC0415
     from server.admin.data_requests import run_requests  # noqa: PLC0415
     from server.admin.group_survey import problems  # noqa: PLC0415
 
@@ -93,13 +93,15 @@ def balance(
         balancing = propose(found, run_requests(address, lambda data: measure(data, found, seconds)), max_moves)
     if not as_json:
         show(None, as_json=False, render=balancing.text)
+    elif balancing.steps and not (yes or dry_run):
+        console.print(balancing.text())
+    if balancing.plan.moves and (dry_run or not yes):  # each move repeats its warnings, but only once it is complete
+        run_requests(address, lambda data: warn_of_moves(data, balancing.plan.moves))
     if dry_run:
         finish_dry_run(balancing.effect, balancing.document(), as_json=as_json)
     if not balancing.steps:
         show_result(balancing.document(), f"{balancing.effect}.", as_json=as_json)
         return
-    if as_json and not yes:
-        console.print(balancing.text())
     confirm(f"{balancing.effect}. Continue?", yes=yes, changed="the cluster groups")
     _carry_out(address, balancing, as_json=as_json)
 

@@ -58,8 +58,11 @@ def reported_machines(reports: Collection[Report]) -> dict[Node, str]:
     }
 
 
-def stated_machines(values: Iterable[str], nodes: Collection[Node]) -> dict[Node, str]:
-    """Return the machines that the values of `--machine` assign to `nodes`. Raises ServerError."""
+def stated_machines(values: Iterable[str], nodes: Collection[Node], *, has_all: bool = True) -> dict[Node, str]:
+    """Return the machines that the values of `--machine` assign to `nodes`. Raises ServerError.
+
+    Unless `has_all` is set, other names are ignored, because they may belong to a cluster group that does not respond.
+    """
     machines: dict[Node, str] = {}
     for value in values:
         machine, _, listed = (part.strip() for part in value.partition("="))
@@ -68,7 +71,7 @@ def stated_machines(values: Iterable[str], nodes: Collection[Node]) -> dict[Node
             raise ServerError(f"--machine cannot be {value!r}, allowed: NAME=NODE[,NODE], such as left=eu-1,us-1")
         for name in names:
             matches = [node for node in nodes if name in (node[1], "/".join(node))]
-            if not matches:
+            if has_all and not matches:
                 allowed = ", ".join(map("/".join, nodes))
                 raise ServerError(f"--machine cannot name node {name!r}, allowed: {allowed}, or the ID alone")
             for node in matches:

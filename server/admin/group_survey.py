@@ -90,7 +90,8 @@ async def survey(link: Link, cluster_id: str, expected: Collection[str], stated:
     if not stated:
         machines = await _request_machines(link, cluster_id, groups)
     else:
-        machines = stated_machines(stated, [(one.name, node_id) for one in groups for node_id in one.states])
+        nodes = [(one.name, node_id) for one in groups for node_id in one.states]
+        machines = stated_machines(stated, nodes, has_all=all(one.states for one in groups))
     for one in groups:
         one.machines = {node_id: machine for (name, node_id), machine in machines.items() if name == one.name}
     return groups

@@ -46,7 +46,7 @@ def test_list_and_balance(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
         def admin(*words: str) -> Done:
             return in_process("groups", *words, "--groups", "eu,us", "--server", nats.url, "--cluster", CLUSTER_ID)
 
-        eu, us = start("eu", "a", "b"), start("us", "c", more=("-max_channels", "1"))
+        eu, us = start("eu", "a", "b"), start("us", "c", more=("-max_channels", "1", "-max_subs", "7"))
         client = running.enter_context(ClientWorker(c_client(), "app"))
         client.connect(nats.url, "app", CLUSTER_ID)
         for channel in CHANNELS:
@@ -66,7 +66,9 @@ def test_list_and_balance(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
         dry = admin(*balance, "--dry-run")
         assert [line.split()[-2:] for line in dry.out.splitlines()[1:3]] == [["90%", "60%"], ["0%", "30%"]], dry
         assert "1 leadership transfer and 3 channel moves. Dry run" in dry.out
-        assert "pass --yes" in admin(*balance).err
+        unconfirmed = admin(*balance)
+        assert "pass --yes" in unconfirmed.err
+        assert all('group "us" has max_subs 7 for channel "eu.x"' in one.err for one in (dry, unconfirmed))
 
         done = admin(*balance, "--yes", "--json")
         assert done.status == 1

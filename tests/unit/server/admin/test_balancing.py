@@ -19,6 +19,7 @@ BOTH = {"a": "left", "b": "right"}
     [
         ("follower", {"b": "right"}, False, "the machine of a leader is unknown"),
         ("follower", {"a": "left", "b": "left"}, False, "All nodes run on one machine"),
+        ("unreachable", {"a": "left"}, False, "No leadership transfer would"),
         ("unreachable", BOTH, False, "No leadership transfer would"),
         ("joining", BOTH, False, "No leadership transfer would"),
         ("follower", BOTH, True, "without -cluster_allow_add_remove_node"),
@@ -29,6 +30,7 @@ def test_reason_for_keeping_the_leaders(state, machines, refuses, note):
     found = balancing.propose(groups, {}, 10)
     assert found.steps == []
     assert note in found.notes[0]
+    assert 'Cluster group "us" takes no part in channel moves, because its load is unknown.' in found.notes
 
 
 @pytest.mark.asyncio

@@ -84,6 +84,14 @@ async def test_groups_without_the_data_api():
 
 
 @pytest.mark.asyncio
+async def test_stated_machine_of_a_group_that_does_not_respond():
+    """O800, O802: its nodes are unknown, which is no mistake in `--machine`."""
+    link = ScriptedLink({"eu.node.peers": [PEERS]})
+    found = await group_survey.survey(link, "cluster", ("eu", "us"), ["left=a,us/b"])
+    assert [(one.machine, bool(one.error)) for one in found] == [("left", False), (None, True)]
+
+
+@pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("replies", "error"),
     [
