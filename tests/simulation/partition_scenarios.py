@@ -159,16 +159,17 @@ def channel_outgrows_the_recipients_limit(world: Scenario) -> None:
 
 
 async def _publish(client: Client, is_over: Callable[[], bool], *, is_synchronous: bool) -> None:
-    """Publish every 40 ms. A synchronous publisher also waits for each PubAck, and has a new reply subject for it."""
+    """Publish every 10 ms. A synchronous publisher also waits for each PubAck, and has a new reply subject for it."""
+    # The interval is shorter than the pause between the release and the adoption, so some publish waits for all of it.
     client.renews_ack_inbox = is_synchronous
     while not is_over():
         client.publish("a")
-        await asyncio.sleep(0.04)
+        await asyncio.sleep(0.01)
         while is_synchronous and client.open:
             await asyncio.sleep(0.002)
 
 
-@scenario(node_counts=(3, 3), has_wildcard=True, places=(0.0, 0.005, 0.02))
+@scenario(node_counts=(3, 3), has_wildcard=True, places=(0.0, 0.005, 0.02), disk_s=(0.004,))
 def healthy_moves_delay_publishers_briefly(world: Scenario) -> None:
     """A channel moves, and returns to a wildcard. Every publish is acknowledged in less than a second (O476)."""
     operator, synchronous, asynchronous = _client(world), Client(world, "synchronous"), Client(world, "asynchronous")
