@@ -2,14 +2,17 @@
 
 import asyncio
 import json
+from contextlib import ExitStack
 from pathlib import Path
 
+import lmdb
 import pytest
 
 from raft.journal.tail import read_last_index
 from server.protocol import stan_pb2 as pb
 from server.storage.backup.restore import restore
 from server.storage.new_directory import Clustered
+from store.files.directory import STORE_DIRECTORY
 from store.lmdb.check import check_file
 from tests.support.history import History, Outcome
 from tests.support.load import Worker, id_of
@@ -169,9 +172,14 @@ async def test_last_node_that_is_left_gives_everything_that_it_has(tmp_path: Pat
             worker = Worker("w", ["orders"], 64, history)
             load = asyncio.create_task(worker.run(client))
             live = await client.subscribe("orders", start=pb.First)
-            await live.wait_count(2000, timeout_s=DEADLINE_S)
-            for node in nodes.nodes.values():
-                node.kill()
+            await live.wait_count(1000, timeout_s=DEADLINE_S)
+            with ExitStack() as stack:  # holding the write locks keeps every store behind its journal
+                for node in nodes.nodes.values():
+                    store = stack.enter_context(lmdb.open(str(node.directory / STORE_DIRECTORY), map_size=0))
+                    stack.callback(store.begin(write=True).abort)
+                await live.wait_count(len(history.publishes) + 1000, timeout_s=DEADLINE_S)
+                for node in nodes.nodes.values():
+                    node.kill()
             worker.stop()
             await load
         acked = {publish.unique_id for publish in history.publishes.values() if publish.outcome is Outcome.OK}
