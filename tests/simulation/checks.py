@@ -18,7 +18,7 @@ from raft.engine import Role
 from raft.engine.apply_feed import APPLY_ENTRIES_MAX
 from raft.errors import WireError
 from raft.journal.trailing import TRAILING_BYTES_MAX
-from raft.membership import Member
+from raft.membership import Configuration, Member
 from raft.messages import AppendResponse, Message, VoteRequest, VoteResponse
 from raft.peers.frame import MAC_BYTES, Frame, FrameKind, decode_frame
 from raft.peers.wire import decode
@@ -76,6 +76,9 @@ class Checks:
         self._leaders: dict[tuple[bytes, int], Member] = {}
         self._seen: dict[Process, tuple[Role, int, bool]] = {}
         self._commit: dict[Process, int] = {}
+        self._configurations: dict[Process, Configuration | None] = {}
+        self._committed_by: dict[Process, tuple[int, Configuration]] = {}
+        """The commit index at each process's last change of configuration, and the configuration before it."""
         self._calls = 0
         self._states: dict[int, str] = {}
         """Digests of the state without the messages, by index."""
@@ -161,6 +164,10 @@ class Checks:
                 if node.role is not Role.LEADER:
                     raise ViolationError("R7", f"{process.host.node_id} serves in term {node.term} without leading it")
                 process.moment("leading")
+        if (previous := self._configurations.get(process)) is not node.configuration:
+            self._configurations[process] = node.configuration
+            if previous is not None:
+                self._committed_by[process] = (node.statistics().commit_index, previous)
         if node.is_serving and not process.is_stopping and node.is_confirmed:
             for other in self._group.running():
                 if other is not process and not other.is_stopping and other.node.is_serving and other.node.is_confirmed:
@@ -253,9 +260,12 @@ class Checks:
         self._loaded.append((index, digest(process.store), host.node_id))
 
     def _check_majority(self, process: Process, index: int, term: int) -> None:
+        """Check that a quorum has the entry. Applying can lag, so the members may have changed since its commit."""
         configuration = process.node.configuration
         if configuration is None:
             raise ViolationError("Raft", f"{process.host.node_id} leads and knows no members")
+        if index <= self._committed_by.get(process, (0,))[0]:
+            configuration = self._committed_by[process][1]
         images = self._group.journals
         having = [one for one in configuration.members if one in images and images[one].has(index, term)]
         if len(having) < configuration.majority:
