@@ -116,6 +116,7 @@ class NatsConnection:
         self._follows_announced = follows_announced
         self._discovered: tuple[Address, ...] = ()
         self._subscriptions: dict[int, str] = {}
+        self._only_new: set[int] = set()
         self._last_sid = 0
         self._answers_on = reply_probe_subject
         self._refused: dict[str, str] = {}
@@ -236,21 +237,24 @@ class NatsConnection:
         transport.write(b"".join(parts))
         return True
 
-    def subscribe(self, subject: str) -> int:
+    def subscribe(self, subject: str, *, only_new: bool = False) -> int:
         """Subscribe now and after every reconnect. Return the subscription ID that appears in MSG lines.
 
-        This does not wait. The subscription is in effect on the NATS server once a later `barrier` returns. Raises
-        SubjectError.
+        This does not wait. The subscription is in effect on the NATS server once a later `barrier` returns.
+        `sub_line` describes `only_new`. Raises SubjectError.
         """
-        line = sub_line(subject, self._last_sid + 1)
+        line = sub_line(subject, self._last_sid + 1, only_new=only_new)
         self._last_sid += 1
         self._subscriptions[self._last_sid] = subject
+        if only_new:
+            self._only_new.add(self._last_sid)
         self.write((line,))
         return self._last_sid
 
     def unsubscribe(self, sid: int) -> None:
         """Remove a subscription. Messages in flight may still arrive. Raises KeyError for an unknown ID."""
         self._refused.pop(self._subscriptions.pop(sid), None)
+        self._only_new.discard(sid)
         self._permissions_changed.set()
         self.write((b"UNSUB %d\r\n" % sid,))
 
@@ -505,7 +509,7 @@ class NatsConnection:
 
         The check is an empty message to a sample reply subject. The NATS server returns an error if that is denied.
         """
-        lines = [sub_line(subject, sid) for sid, subject in subscriptions]
+        lines = [sub_line(subject, sid, only_new=sid in self._only_new) for sid, subject in subscriptions]
         if self._answers_on:
             lines.append(frame(pub_head(self._answers_on), b""))
         self.write(lines)

@@ -7,6 +7,7 @@ messages to one subject keeps the head, so that the subject is checked once.
 
 import logging
 import re
+import secrets
 from typing import Final
 
 from server.clock import monotonic_ns
@@ -18,6 +19,9 @@ ARGUMENTS_MAX_BYTES: Final = 4096
 
 _NUMBER_BYTES: Final = 11
 """The room for a size or a subscription ID, including the space before it."""
+
+_QUEUE_BYTES: Final = 6
+"""The number of random bytes in the name of a queue group. Every routed message carries the name."""
 
 _SEPARATOR: Final = re.compile(rb"[ \t\r\n]")
 
@@ -35,9 +39,15 @@ def hpub_head(subject: str | bytes, reply: str | bytes = b"") -> bytes:
     return b"HPUB " + _arguments(subject, reply, numbers=2)
 
 
-def sub_line(subject: str, sid: int) -> bytes:
-    """Return the complete line that subscribes to `subject`. Raises SubjectError."""
-    return b"SUB %b%d\r\n" % (_arguments(subject, b"", numbers=1), sid)
+def sub_line(subject: str, sid: int, *, only_new: bool = False) -> bytes:
+    """Return the complete line that subscribes to `subject`. Raises SubjectError.
+
+    An ordinary subscription also receives older messages that are still on a route to its NATS server, drawn there by
+    another subscription. With `only_new` it does not: it is the only member of a new queue group, and a routed message
+    names the queue groups that its first server knew of.
+    """
+    queue = secrets.token_urlsafe(_QUEUE_BYTES) if only_new else ""
+    return b"SUB %b%d\r\n" % (_arguments(subject, queue, numbers=1), sid)
 
 
 def pub_head_or_log(subject: str | bytes, reply: str | bytes = b"") -> bytes:

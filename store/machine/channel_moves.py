@@ -29,12 +29,6 @@ from store.machine.state import Channel, Group, Refusal, Result, State, Subscrip
 MOVE_KEY: Final = "moves.move"
 """The key in `Channel.extension_state` under which both copies of a moving channel store the identity of the move."""
 
-FENCE_KEY: Final = "moves.fence"
-"""The key in `Channel.extension_state` of an adopted channel's fence, a decimal registration number.
-
-Requests of clients with a lower number may have been served by the donor, or forwarded by it.
-"""
-
 
 @applies(ReceiveChannel)
 def receive(state: State, operation: ReceiveChannel) -> Result:
@@ -142,7 +136,7 @@ def adopt(state: State, operation: AdoptChannel, time_ns: int = 0) -> Result:
     if operation.epoch:
         state.use_level(SetExtensionState.level)
         channel.extension_state.pop(MOVE_KEY, None)
-        channel.extension_state[FENCE_KEY] = b"%d" % state.next_client_number
+        state.changes.extension_state.add(channel.channel_id)
     else:
         for client in owners:
             if client.client_id not in state.clients:

@@ -40,7 +40,7 @@ class _Connection:
         match data.partition(b"\r\n")[0].decode().split():
             case ["PUB", *_]:
                 self.nats.publish(self, data)
-            case ["SUB", subject, sid]:
+            case ["SUB", subject, *_queue, sid]:
                 self.subjects[sid] = subject
             case ["UNSUB", sid]:
                 self.subjects.pop(sid, None)

@@ -19,6 +19,7 @@ from server.nats.dial import NO_TLS, DialError, Security, dial
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.raw_nats import NatsMessage, RawNats
+from tests.support.tcp_line import TcpLine
 from tests.unit.server.nats.harness import Recorder
 
 
@@ -335,3 +336,40 @@ async def test_close_delivers_what_was_written(nats_server: NatsProcess) -> None
             while len(received) < 3:
                 await other.flush()
     assert all(message.data == payload for message in received)
+
+
+@pytest.mark.asyncio
+async def test_only_new_excludes_what_is_still_on_a_route() -> None:
+    """B457: an ordinary subscription receives a message that another one has drawn to its server earlier."""
+    port = free_port()
+
+    async def until_routed(subject: str) -> None:
+        """Wait until the sender's server knows all subscriptions, and its earlier messages have arrived."""
+        connection.subscribe(subject)
+        while not any(subject.encode() in line for line, _ in recorder.messages):
+            sender.publish(subject)
+            await asyncio.sleep(0.01)
+
+    cluster = "cluster {{ name: c, listen: {}:{}, routes: [{}] }}".format
+    with (
+        NatsProcess(configuration=cluster(HOST, port, "")) as first,
+        TcpLine(port) as route,
+        NatsProcess(configuration=cluster(HOST, free_port(), f'"nats://{HOST}:{route.entrance}"')) as second,
+    ):
+        recorder = Recorder(second.url)
+        async with recorder as connection, await RawNats.connect(first.url) as sender, asyncio.timeout(60):
+            drawing = connection.subscribe("x.*")
+            await until_routed("first")
+            with route.holding():
+                sender.publish("x.ordinary", b"old")
+                sender.publish("x.new", b"old")
+                await sender.flush()
+                connection.subscribe("x.ordinary")
+                connection.subscribe("x.new", only_new=True)
+                connection.unsubscribe(drawing)
+                await connection.barrier()
+            await until_routed("second")
+            sender.publish("x.new", b"new")
+            await until_routed("third")
+    received = [(line.split()[1], payload) for line, payload in recorder.messages if payload]
+    assert received == [(b"x.ordinary", b"old"), (b"x.new", b"new")]

@@ -44,6 +44,8 @@ class Link(Connection):
         self._handlers: dict[int, tuple[str, Callable[[str, bytes], None]]] = {}
         self._unsent: list[tuple[str, str, bytes]] = []
         self.request_s = REQUEST_S
+        self.server_changes = 0
+        """How often the link has moved to another NATS server. NATS does not keep the order across such a change."""
         self.is_blocked = False
         """Whether the event loop is blocked, so that nothing is sent or handled until `unblock` is called."""
         self._postponed: list[Callable[[], None]] = []
@@ -86,9 +88,10 @@ class Link(Connection):
         else:
             self._unsent.append((subject, reply, payload))
 
-    def reconnect(self) -> None:
-        """Restore the connection and its subscriptions."""
-        self.is_up = True
+    def reconnect(self, server: str = "") -> None:
+        """Restore the connection and its subscriptions, at the same NATS server or at `server`."""
+        self.server_changes += server not in ("", self.server)
+        self.is_up, self.server = True, server or self.server
         for sid, (inbox, _) in self._handlers.items():
             self.network.subscribe(self, sid, inbox)
         unsent, self._unsent = self._unsent, []
@@ -198,7 +201,9 @@ class Client(Link):
         data = f"{'poison' if is_poison else channel}:{self.name}:{next(self.world.numbers)} ".encode() + b"." * padding
         guid = unique_id(data)
         if channel in JUDGED:
-            self.world.history.invoke(self._heartbeats, channel, guid, self.world.time.now_ns)
+            self.world.history.invoke(
+                f"{self._heartbeats}/{self.server_changes}", channel, guid, self.world.time.now_ns
+            )
         if self.renews_ack_inbox:
             self.renew_ack_inbox()
         self.open[guid] = self.world.time.now

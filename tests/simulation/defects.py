@@ -32,6 +32,8 @@ from server.extensions.moves.moves_pb2 import Envelope
 from server.extensions.moves.protocol import Event
 from server.extensions.outbox.outbox_pb2 import Position
 from server.extensions.outbox.receiver import Receiver
+from server.nats import connection
+from server.nats.lines import sub_line
 from store.machine import subscribers
 from store.machine.state import Subscription
 
@@ -382,6 +384,24 @@ DEFECTS: Final[dict[str, Defect]] = {
         lambda: [(Incoming, "take", lambda incoming, _request: incoming._held is not None)],
         "move_with_publishers",
         ("R2", "R16", "R18"),
+    ),
+    "older_messages": Defect(
+        "a leader also receives what was sent before it subscribed",
+        lambda: [(connection, "sub_line", lambda subject, sid, only_new: sub_line(subject, sid))],
+        "late_publish_at_the_next_leader",
+        ("R2", "R18"),
+    ),
+    "guids_forgotten": Defect(
+        "the recipient does not recognize a forwarded publish after the cut",
+        lambda: [(Partition, "_is_settled", lambda _partition, _channel, _message: False)],
+        "late_publish_after_the_cut",
+        ("R2",),
+    ),
+    "subscribed_twice": Defect(
+        "the recipient serves a subscribe request that the donor has served",
+        lambda: [(Partition, "has_arrived", lambda _partition, _channel: False)],
+        "late_requests_at_a_former_owner",
+        ("O770",),
     ),
     "no_last_messages": Defect(
         "the copy is adopted without what came before the release",

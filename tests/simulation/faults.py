@@ -353,11 +353,12 @@ class Faults:
         return self._random.choice((route, route[::-1]))
 
     def cut_client(self) -> None:
-        """Break a client's connection to NATS."""
+        """Break a client's connection to NATS. It reconnects to any of the clients' servers."""
         link = self._random.choice(self._world.links)
         if link.is_up:
             link.disconnect()
-            self._disturb(f"{link.name} loses NATS", 1.0, link.reconnect)
+            server = f"c{self._random.randrange(len(self._profile.places))}"
+            self._disturb(f"{link.name} loses NATS, next is {server}", 1.0, partial(link.reconnect, server))
 
     def block_client(self) -> None:
         """Block a client's event loop."""

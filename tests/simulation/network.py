@@ -2,17 +2,18 @@
 
 Each node has its own NATS server, which is named after it, and clients connect to further servers. Each direction
 of a route carries messages and changes of subscriptions in order, or not at all. A message is sent to the servers that
-are known to have a subscriber, and is matched to subscriptions when it arrives. Only the Raft connections may also
-suffer random loss, duplication and reordering, which NATS itself never causes.
+are known to have a subscriber, and is matched to subscriptions when it arrives. A member of a queue group receives it
+only if the sender's server knew that queue group. Only the Raft connections may also suffer random loss, duplication
+and reordering, which NATS itself never causes.
 """
 
 import asyncio
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 from random import Random
-from typing import Final
+from typing import Final, NamedTuple
 
 from server.nats.address import Address
 
@@ -64,8 +65,12 @@ class Connection:
             self.network.unsubscribe(self, sid)
 
 
-_Message = tuple[str, str, bytes | None]
-"""The subject, reply subject and payload of a message."""
+class _Message(NamedTuple):
+    subject: str
+    reply: str
+    payload: bytes | None
+    queues: Container[str] = ("",)
+    """The queue groups that the sender's server knew, and "" for ordinary subscriptions."""
 
 
 @dataclass(slots=True)
@@ -73,7 +78,9 @@ class _Interest:
     """A subscription, with the times at which the other servers learn of its beginning and its end."""
 
     connection: Connection
+    server: str
     sid: int
+    queue: str
     since: dict[str, float]
     until: dict[str, float] | None = None
 
@@ -130,10 +137,12 @@ class Network:
 
     # ---- messages
 
-    def subscribe(self, connection: Connection, sid: int, subject: str) -> None:
+    def subscribe(self, connection: Connection, sid: int, subject: str, queue: str = "") -> None:
         """Subscribe. Other servers route messages to the subscription once they have learned of it."""
         connection.subjects[sid] = subject
-        self._by_subject[subject][connection, sid] = _Interest(connection, sid, self._announce(connection))
+        self._by_subject[subject][connection, sid] = _Interest(
+            connection, connection.server, sid, queue, self._announce(connection)
+        )
         if "*" in subject or subject.endswith(">"):
             pattern = re.escape(subject).replace(r"\*", "[^.]+").replace(">", ".+")
             self._wildcards[subject] = re.compile(pattern).fullmatch
@@ -171,12 +180,13 @@ class Network:
         """Send a message to all servers that are known to have subscribers."""
         faults, chance, now = self.faults, self._random.random, self.time.now
         known = [one for one in self._interests(subject) if one.is_known(sender.server, now)]
-        for server in dict.fromkeys(one.connection.server for one in known):
+        message = _Message(subject, reply, payload, {"", *(one.queue for one in known)})
+        for server in dict.fromkeys(one.server for one in known):
             if not (sender.is_raft and chance() < faults.loss):
                 for _ in range(1 + (sender.is_raft and chance() < faults.duplicate)):
-                    self._carry(sender, server, (subject, reply, payload))
+                    self._carry(sender, server, message)
         if reply and not known:
-            self.time.later(LOCAL_S, self._deliver, sender.server, (reply, "", None), sender)
+            self.time.later(LOCAL_S, self._deliver, sender.server, _Message(reply, "", None), sender)
 
     def _carry(self, sender: Connection, server: str, message: _Message) -> None:
         route, faults, chance = (sender.server, server), self.faults, self._random.random
@@ -200,12 +210,12 @@ class Network:
 
     def _deliver(self, server: str, message: _Message, only: Connection | None = None) -> None:
         """Pass a message to the subscriptions that a server has now, including those made since it was sent."""
-        for interest in self._interests(message[0]):
-            receiver = interest.connection
-            if receiver.server == server and interest.until is None and only in (None, receiver):
+        for interest in self._interests(message.subject):
+            receiver, is_wanted = interest.connection, interest.until is None and interest.queue in message.queues
+            if interest.server == server and is_wanted and only in (None, receiver):
                 if self.watch is not None:
-                    self.watch(receiver, *message)
-                receiver.arrive(interest.sid, *message)
+                    self.watch(receiver, *message[:3])
+                receiver.arrive(interest.sid, *message[:3])
 
 
 class Socket(Connection):
@@ -267,8 +277,8 @@ class Socket(Connection):
                     if self._on_publish is not None:
                         self._on_publish(subject, payload)
                     self.network.publish(self, subject, "".join(reply), payload)
-                case ["SUB", subject, sid]:
-                    self.network.subscribe(self, int(sid), subject)
+                case ["SUB", subject, *queue, sid]:
+                    self.network.subscribe(self, int(sid), subject, *queue)
                 case ["UNSUB", sid]:
                     self.network.unsubscribe(self, int(sid))
                 case ["PING"]:

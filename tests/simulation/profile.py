@@ -55,7 +55,7 @@ class Profile:
     has_wildcard: bool = False
     """Whether the first cluster group lists `>`, so that it still receives the publishes to channels that have left."""
     shares_nats: bool = False
-    """Whether the first nodes of the two cluster groups use the same NATS server."""
+    """Whether each node of the second cluster group uses the NATS server of a node of the first."""
     has_secret: bool = False
     trailing_entries: int = 100_000
     max_payload: int = 1024 * 1024
@@ -148,7 +148,7 @@ def draw(seed: int, node_counts: tuple[int, ...] = (), weather: str = "") -> Pro
         profile = replace(
             profile,
             has_wildcard=random.random() < 0.4,
-            shares_nats=node_counts == (1, 1) and random.random() < 0.3,
+            shares_nats=random.random() < 0.3,
         )
         if random.random() < 0.15:  # the global settings that let `jobs` move suit no other channel
             profile = replace(profile, channels=("jobs",), has_global_dead_letters=True)

@@ -55,7 +55,7 @@ class Simulation:
         self.counts: Counter[str] = Counter()
         self.network = Network(self.time, self.random, self.disturb)
         self.network.places |= {f"c{number}": place for number, place in enumerate(profile.places)}
-        self.network.shared = {"us1": "eu1"} if profile.shares_nats else {}
+        self.network.shared = {f"us{number}": f"eu{number}" for number in (1, 2, 3) if profile.shares_nats}
         self.pace = Pace(profile.write_s, profile.snapshot_failure)
         self.loop = ProcessLoop(self.time, 0)
         """The event loop of all clients and operators."""

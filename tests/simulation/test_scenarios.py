@@ -4,7 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from tests.simulation import client_scenarios, dead_letter_scenarios, partition_scenarios  # noqa: F401  they register their scenarios
+from tests.simulation import (  # noqa: F401  they register their scenarios
+    client_scenarios,
+    dead_letter_scenarios,
+    late_copy_scenarios,
+    partition_scenarios,
+)
 from tests.simulation.client import Client
 from tests.simulation.defects import DEFECTS, planted
 from tests.simulation.network import NetworkFaults
@@ -25,7 +30,7 @@ def run_until_it_fails(scenario: str) -> None:
 
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_scenario_ends_well(name: str) -> None:
-    """R1, R6, R7, R8, R19, R20, B126, B277, O476, O794, O795, O796, O797: the guarantees hold in the worst cases."""
+    """R1, R6, R7, R8, R19, R20, B126, B277, B457, O476, O770, O794, O795, O796, O797: the guarantees hold."""
     try:
         SCENARIOS[name](SEED)
     except ViolationError as violation:
@@ -63,29 +68,3 @@ def test_messages_removed_during_a_move_stay_removed() -> None:
         client.publish("limited")
         world.until(lambda: recipient.homes, "the channel did not move")
         assert recipient.channels["limited"].first_seq == 2
-
-
-@pytest.mark.xfail(
-    reason="a new leader does not cut the connections that its predecessor served", raises=ViolationError
-)
-def test_late_publish_through_another_groups_wildcard_is_stored_once() -> None:
-    """The wildcard draws the publish to the next leader's NATS server, where it arrives after the leader change."""
-    with Scenario(SEED, Profile(node_counts=(1, 3), has_wildcard=True, weather="rough")) as world:
-        world.network.shared = {"us2": "eu1"}
-        world.form()
-        us, client = world.groups[1], Client(world, "me")
-        if us.leader().host.node_id != "us1":
-            us.leader().give_way("us1")
-            world.wait(2)
-        world.do(client.connect())
-        client.publish("a")
-        world.wait(0.5)
-        world.do(client.command("change.channels.move", channel="a", to="us"))
-        world.wait(5)
-        world.network.slow("c0", "eu1", 2.0)
-        client.publish("a")
-        world.wait(0.2)
-        us.leader().give_way("us2")
-        world.wait(4)
-        world.network.heal()
-        world.finish()

@@ -75,7 +75,7 @@ class FakeNats:
         self.barriers: list[asyncio.Future[None]] = []
         self._sids = 0
 
-    def subscribe(self, subject: str) -> int:
+    def subscribe(self, subject: str, *, only_new: bool = False) -> int:
         self._sids += 1
         self.subjects[self._sids] = subject
         return self._sids
@@ -123,8 +123,8 @@ class FakeNats:
         return self.is_connected
 
     def sid_of(self, subject: str) -> int:
-        """The subscription that a message on `subject` belongs to."""
-        for sid, pattern in self.subjects.items():
+        """The subscription that a message on `subject` belongs to. One for exactly that subject is preferred."""
+        for sid, pattern in sorted(self.subjects.items(), key=lambda one: one[1] != subject):
             stem = pattern.rstrip("*>")
             if subject == pattern or (stem != pattern and subject.startswith(stem)):
                 return sid

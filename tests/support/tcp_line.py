@@ -1,8 +1,9 @@
-"""A TCP proxy in front of a server. A test can drop data, cut the connections and refuse new ones."""
+"""A TCP proxy in front of a server. A test can drop or delay data, cut the connections and refuse new ones."""
 
 import socket
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Self
 
@@ -23,6 +24,7 @@ class TcpLine:
         """The data that the server has sent since `lose`, or None if data is being forwarded."""
         self._is_swallowing = False
         self._is_blocked = False
+        self._is_holding = False
         self._changed = threading.Condition()
         self._threads = [threading.Thread(target=self._accept)]
 
@@ -45,6 +47,17 @@ class TcpLine:
         """Drop everything that the server sends from now on."""
         with self._changed:
             self._lost = b""
+
+    @contextmanager
+    def holding(self) -> Iterator[None]:
+        """Delay everything that the server sends until the `with` block ends."""
+        self._is_holding = True
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._is_holding = False
+                self._changed.notify_all()
 
     def swallow(self) -> None:
         """Drop everything that either side sends from now on."""
@@ -95,6 +108,7 @@ class TcpLine:
         with suppress(OSError):  # it was cut
             while data := source.recv(READ_BYTES):
                 with self._changed:
+                    self._changed.wait_for(lambda: not (is_servers and self._is_holding))
                     is_lost = is_servers and self._lost is not None
                     if is_lost:
                         self._lost = (self._lost or b"") + data

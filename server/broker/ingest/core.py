@@ -274,12 +274,19 @@ class Core(LineParser):
             if not more or more > 127:  # a padded varint, or a length of 2 MiB or more, takes the general path
                 length = 0
         body_end = at + length
-        if not length or body_end + len(suffix) != stop or not starts(suffix, body_end):
+        channel = template.channel
+        guid = data[start + template.guid_start : guid_end]
+        settled = channel.settled_guids
+        if (
+            not length
+            or body_end + len(suffix) != stop
+            or not starts(suffix, body_end)
+            or (settled and guid in settled)
+        ):
             self.general_publish(line, data[start:stop])
             return stop + 2
 
         batch = self.batch
-        channel = template.channel
         messages = channel.messages
         if not messages:
             batch.channels.append(channel)
@@ -294,7 +301,7 @@ class Core(LineParser):
         head = channel.high + template.head
         stamp = batch.timestamp_field
         add(join((table[seq & 16383], head, data[body:body_end], stamp)))
-        guids = [data[start + template.guid_start : guid_end]]
+        guids = [guid]
         next_pos = stop + 2
         line_text = data[pos:start]
         if starts(line_text, next_pos):
@@ -314,7 +321,7 @@ class Core(LineParser):
             full_head = head + data[body:at]
             while run := plausible_run(data, next_pos, step, lead, 16383 - (seq & 16383)):
                 found = columns(data, next_pos + lead_bytes, run, guid_bytes, fixed, length, rest)
-                if found is None:
+                if found is None or (settled and not settled.isdisjoint(found[0])):
                     break
                 first = (seq + 1) & 16383
                 messages += map(join, zip(table[first : first + run], repeat(full_head), found[1], repeat(stamp)))
@@ -327,7 +334,8 @@ class Core(LineParser):
                     break
                 body = guid_end + to_body
                 body_end = body + body_bytes
-                if not starts(tail, body_end):
+                guid = data[next_pos + lead_bytes : guid_end]
+                if not starts(tail, body_end) or (settled and guid in settled):
                     break
                 seq += 1
                 if not seq & 16383:
@@ -336,7 +344,7 @@ class Core(LineParser):
                     table = channel.table
                     head = channel.high + template.head
                 add(join((table[seq & 16383], head, data[body:body_end], stamp)))
-                add_guid(data[next_pos + lead_bytes : guid_end])
+                add_guid(guid)
                 next_pos = body_end + tail_bytes
         channel.seq = seq
         count = len(guids)

@@ -4,6 +4,7 @@ The hot path (`server.broker.ingest.core`) updates these objects for every messa
 instead of None.
 """
 
+from collections.abc import Set as AbstractSet
 from typing import Final
 
 from store.entries.message import varint
@@ -34,6 +35,8 @@ class LiveChannel:
         self.seq: int = last_seq
         self.table: list[bytes] = _SEQ_SMALL
         self.high: bytes = b""
+        self.settled_guids: AbstractSet[bytes] = frozenset()
+        """The guids of publishes that were handled already, but may arrive again. They take the general path."""
         self.renumber()
 
     def renumber(self) -> None:

@@ -89,8 +89,10 @@ class Partition:
     _sids: dict[str, int] = field(default_factory=dict)
     """The IDs of the NATS subscriptions that receive publishes, by channel name or wildcard pattern.
 
-    There is one for each entry in this server's channel list, and one for each other channel that `open_one` added.
+    There is one for each entry in this server's channel list, and one for each channel that `open_one` added.
     """
+    _settled: dict[str, set[bytes]] = field(default_factory=dict)
+    """For each channel that has arrived under this leader, the guids of the publishes to drop."""
     _is_handed_back: bool = False
     """Whether the current request comes from a diversion, so that it must not be diverted again."""
     was_registered: bool = False
@@ -100,7 +102,8 @@ class Partition:
         """Subscribe to the publishes for this server's channels, and return the NATS subscription IDs."""
         self._sids = {entry: subscribe(f"{self.gate.publish_prefixes[0]}.{entry}") for entry in self.channels.entries}
         for channel in self._diversions:
-            self.open_one(channel, subscribe)
+            if not self._sid_of(channel):
+                self.open_one(channel, subscribe)
         return frozenset(self._sids.values())
 
     @property
@@ -125,17 +128,25 @@ class Partition:
             diversion.take(ChannelRequest(ACK, message.subject, message.payload))
 
     def open_one(self, channel: str, subscribe: Callable[[str], int]) -> None:
-        """Subscribe to the publishes for one channel, unless already subscribed."""
-        if not self._sid_of(channel):
-            self._sids[channel] = sid = subscribe(f"{self.gate.publish_prefixes[0]}.{channel}")
-            self.core.add_publish_sids([sid])
-            self.core.channel_changed(channel)
+        """Accept a channel's publishes only from a new NATS subscription, even if a wildcard covers the channel."""
+        self._sids[channel] = sid = subscribe(f"{self.gate.publish_prefixes[0]}.{channel}")
+        self.core.add_publish_sids([sid])
+        self.core.channel_changed(channel)
+
+    def drop_settled(self, channel: LiveChannel, guids: set[bytes]) -> None:
+        """Drop each publish to an arriving channel whose guid is in `guids`, and remove that guid from the set."""
+        self._settled[channel.name] = channel.settled_guids = guids
+
+    def has_arrived(self, channel: str) -> bool:
+        """Return whether the channel has arrived under this leader, so that a request may have been served before."""
+        return channel in self._settled
 
     def close_one(self, channel: str, unsubscribe: Callable[[int], None]) -> None:
         """Stop receiving publishes for a channel that is not served here.
 
         Any that still arrive through a wildcard subscription are ignored.
         """
+        self._settled.pop(channel, None)
         sid = self._sids.pop(channel, 0)
         if sid:
             self.core.remove_publish_sid(sid, channel)
@@ -184,6 +195,13 @@ class Partition:
         diversion = None if self._is_handed_back else self._diversions.get(channel)
         return diversion is not None and diversion.take(channel_request)
 
+    def _is_settled(self, channel: str, message: PubMsg) -> bool:
+        settled = self._settled.get(channel)
+        if not settled or self._is_handed_back or (guid := message.guid.encode()) not in settled:
+            return False
+        settled.remove(guid)
+        return True
+
     def _sid_of(self, channel: str) -> int:
         """Return the ID of the NATS subscription whose publishes to `channel` are accepted, or 0 if there is none."""
         return self._sids.get(channel) or self._sids.get(self.channels.entry_of(channel) or "", 0)
@@ -196,7 +214,9 @@ class Partition:
         """
         name = line.subject[len(self.gate.publish_prefixes[0]) + 1 :].decode(errors="replace")
         is_own_copy = self._sid_of(name) == line.sid
-        if is_own_copy and self._is_taken(name, ChannelRequest(PUBLISH, line.reply, payload)):
+        if is_own_copy and (
+            self._is_settled(name, message) or self._is_taken(name, ChannelRequest(PUBLISH, line.reply, payload))
+        ):
             return NO_CHANNEL
         if not (is_own_copy and self.has(name)):
             self.core.ignore(line, name)

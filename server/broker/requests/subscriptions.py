@@ -105,6 +105,22 @@ class Subscriptions:
                 return
             raise RequestError(responses.UNKNOWN_CLIENT_ID, field="clientID", value=request.clientID)
         channel = self.channels.find_or_create(request.subject)
+        if not self._is_late_copy(request, client, channel):
+            self._admit(request, message, channel)
+
+    def _is_late_copy(self, request: SubscriptionRequest, client: Client, channel: LiveChannel) -> bool:
+        """Return whether another copy of the request has created a subscription during a channel move (O770)."""
+        return (
+            self.partition is not None
+            and self.partition.has_arrived(channel.name)
+            and any(
+                (one.inbox, one.channel_id) == (request.inbox, channel.channel_id)
+                for one in self.unapplied.subscriptions_of(client)
+            )
+        )
+
+    def _admit(self, request: SubscriptionRequest, message: Message, channel: LiveChannel) -> None:
+        """Create or resume a subscription, if its durable name and the channel's limit allow it."""
         durable = None
         is_resumed = False
         if request.qGroup:

@@ -7,6 +7,7 @@ handler.
 
 from collections.abc import Callable, Container, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import NamedTuple, Protocol
 
 from google.protobuf.message import DecodeError
@@ -48,12 +49,14 @@ class Sender(NamedTuple):
     number: int = 0
     """The client's registration number in this cluster group."""
     heartbeat_inbox: str = ""
+    guid: bytes = b""
+    """The guid of the request, if it is a publish."""
 
 
-def _sender(client: Client | None, conn_id: bytes = b"") -> Sender:
+def _sender(client: Client | None, conn_id: bytes = b"", guid: bytes = b"") -> Sender:
     if client is None:
-        return Sender(conn_id)
-    return Sender(conn_id, client.digest.hex(), client.number, client.heartbeat_inbox)
+        return Sender(conn_id, guid=guid)
+    return Sender(conn_id, client.digest.hex(), client.number, client.heartbeat_inbox, guid)
 
 
 class SubjectListener(Protocol):
@@ -62,7 +65,7 @@ class SubjectListener(Protocol):
     def listen(self, subject: str, handler: Callable[[Message], None]) -> int:
         """Subscribe to `subject`, pass its messages to `handler`, and return the NATS subscription ID."""
 
-    def subscribe(self, subject: str) -> int:
+    def subscribe(self, subject: str, *, only_new: bool = False) -> int:
         """Subscribe to a subject whose messages the parser handles itself, and return the NATS subscription ID."""
 
     def unsubscribe(self, sid: int) -> None:
@@ -134,9 +137,12 @@ class ChannelTransfer:
         except DecodeError:
             return Sender()
         conn_id = message.connID
-        return _sender(
-            unapplied.client_of_connection(conn_id) if conn_id else unapplied.client(message.clientID), conn_id
-        )
+        client = unapplied.client_of_connection(conn_id) if conn_id else unapplied.client(message.clientID)
+        return _sender(client, conn_id, message.guid.encode())
+
+    def is_closed(self, connection: str, publish: ChannelRequest) -> bool:
+        """Return whether the connection that has sent `publish` is closed here, or is being closed."""
+        return self._clients.is_closed(bytes.fromhex(connection), PubMsg.FromString(publish.payload).clientID)
 
     def senders(self, numbers: Container[int]) -> Iterator[Sender]:
         """Return the registered clients with these registration numbers, even if their close is being applied."""
@@ -154,8 +160,13 @@ class ChannelTransfer:
         self._core.forward_acks(inboxes, channel.name)
 
     def listen_for_publishes(self, name: str) -> None:
-        """Receive the channel's publishes, even if it is not in this server's channel list."""
-        self._partition.open_one(name, self._listener.subscribe)
+        """Receive the channel's publishes that are sent from now on, and no earlier ones."""
+        self._partition.close_one(name, self._listener.unsubscribe)
+        self._partition.open_one(name, partial(self._listener.subscribe, only_new=True))
+
+    def drop_settled(self, name: str, guids: set[bytes]) -> None:
+        """Drop each publish whose guid is in `guids` when it arrives, until the channel leaves."""
+        self._partition.drop_settled(self._channels.by_name[name], guids)
 
     def listen_for_acks(self, name: str, subscriptions: bytes) -> None:
         """Receive the acks of serialized subscriptions. Inboxes that this broker created are already covered."""

@@ -5,10 +5,12 @@ After the release, the donor stores nothing and *forwards* requests to the recip
 numbered probes to a client's heartbeat inbox. The answers, called *markers*, reach both sides at the same place among
 that client's requests. The recipient uses forwarded requests first, and then the direct ones that follow a marker. It
 chooses a marker that no used request can follow, so it uses no request twice, and keeps their order.
+
+A client that reconnects to another NATS server can overtake its own publishes. The recipient therefore also remembers
+the guid of each forwarded publish that it has used, until the direct copy arrives.
 """
 
 import math
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,9 +27,6 @@ SETTLING_ROUNDS: Final = 6
 
 PATIENCE_ROUNDS: Final = 16
 """The number of rounds for which a direct marker waits for its forwarded copy. The donor's leader may have failed."""
-
-UNUSED_MAX: Final = 1024
-"""Maximum number of a connection's forwarded publishes that are kept to be refused. Others get no reply."""
 
 
 @dataclass(slots=True)
@@ -60,54 +59,40 @@ class Outgoing:
 
 @dataclass(slots=True)
 class Cut:
-    """The recipient's state for one fenced connection. The methods return the requests to serve."""
+    """The recipient's state for one fenced connection."""
 
     probe: int
     """The number of the last probe."""
     earliest: int
     """The lowest marker that no used request can follow."""
-    uses_forwarded: bool = True
+    uses_forwarded: bool
     marker: int = 0
     """The marker after which direct requests are used, or 0 until it is chosen."""
     buffered: list[ChannelRequest | int] = field(default_factory=list)
     """The direct markers and requests, from the first marker on."""
-    unused: deque[ChannelRequest] | None = None
-    """The forwarded publishes that arrived after the recipient had stopped waiting for them."""
     waited_rounds: int = 0
     is_active: bool = False
-    """Whether a direct request has arrived since the last probe."""
+    """Whether a request has arrived since the last probe."""
 
-    def use_forwarded(self, request: ChannelRequest) -> bool:
+    def use_forwarded(self) -> bool:
+        self.is_active = True
         if self.uses_forwarded:
             self.earliest = self.probe + 1  # the request was sent before any later probe is answered
-        elif self.unused is not None and request.kind == PUBLISH:
-            self.unused.append(request)
         return self.uses_forwarded
 
-    def forwarded_marker(self, number: int) -> list[ChannelRequest]:
+    def forwarded_marker(self, number: int) -> None:
         if self.uses_forwarded:
             self.uses_forwarded, self.earliest = False, min(self.earliest, number)
-        return self._choose()
 
-    def direct_marker(self, number: int) -> list[ChannelRequest]:
-        if not self.marker:
-            self.buffered.append(number)
-        return self._choose()
-
-    def give_up(self) -> list[ChannelRequest]:
-        if self.uses_forwarded:
-            self.uses_forwarded, self.unused = False, deque(maxlen=UNUSED_MAX)
-        return self._choose()
-
-    def _choose(self) -> list[ChannelRequest]:
-        if self.uses_forwarded:
-            return []
-        buffered, self.buffered = self.buffered, []
-        for index, one in enumerate(buffered):
-            if isinstance(one, int) and one >= self.earliest:
-                self.marker = one
-                return [later for later in buffered[index:] if not isinstance(later, int)]
-        return []
+    def release(self) -> Iterator[tuple[ChannelRequest, bool]]:
+        """Choose the marker if possible. Yield each request that leaves the buffer, and whether it is to be used."""
+        if not self.uses_forwarded:
+            buffered, self.buffered = self.buffered, []
+            for one in buffered:
+                if not isinstance(one, int):
+                    yield one, bool(self.marker)
+                elif not self.marker and one >= self.earliest:
+                    self.marker = one
 
 
 @dataclass(slots=True)
@@ -115,27 +100,38 @@ class Incoming:
     """The recipient's side. It serves nothing until `open`."""
 
     identify: Callable[[ChannelRequest], Sender]
-    fence: Callable[[], float]
-    """Returns the registration number below which clients are fenced. It is infinite until the adoption."""
+    is_closed: Callable[[str, ChannelRequest], bool]
+    """Whether the named connection, which has sent this publish, is closed."""
     serve: Callable[[ChannelRequest, bool], None]
     """Called with each request to serve, and whether its client is known to have been registered when it sent it."""
     refuse: Callable[[ChannelRequest], None]
     """Called with a publish that is certain never to be stored."""
     first_probe: int
     """A random positive number, so that markers for another leader's probes are recognized."""
+    is_listening: bool = False
+    """Whether direct publishes were sent after the release. Until then they are ignored: the donor may have them."""
+    settled: set[bytes] = field(default_factory=set)
+    """The guids of the publishes of which one copy has arrived: a used forwarded one, or an unused direct one.
+
+    The broker drops a direct publish that is in this set, even after the cut.
+    """
     rounds: int = 0
-    session: int = 0
-    """The tag of the forwarded requests that may be used. 0 unless this leader has adopted the channel itself."""
+    _session: int = 0
+    """The tag of the forwarded requests that may be used, or 0 if the donor forwards none."""
+    _fence: float = math.inf
+    """The registration number below which clients are fenced."""
     _last_forwarded: int = 0
     _held: list[Callable[[], object]] | None = field(default_factory=list)
     """What to do with the requests that have arrived before `open`, or None after it."""
     _bytes: int = 0
     _cuts: dict[str, Cut] = field(default_factory=dict)
     _by_conn_id: dict[bytes, Cut] = field(default_factory=dict)
-    """The cuts of publishers, whose forwarded publishes may arrive after their close."""
+    """The cuts of publishers, whose publishes may arrive after their close."""
+    _unfenced: set[str] = field(default_factory=set)
+    """The connections that were served without a cut."""
 
-    def open(self, session: int) -> None:
-        held, self._held, self.session = self._held or (), None, session
+    def open(self, session: int, fence: int) -> None:
+        held, self._held, self._session, self._fence = self._held or (), None, session, fence
         for cut in () if session else self._cuts.values():
             cut.uses_forwarded = False
         for handle in held:
@@ -148,19 +144,28 @@ class Incoming:
         """Take a direct request, or return False if the broker may serve it."""
         sender = self.identify(request)
         cut = self._cut_of(sender)
+        if request.kind == PUBLISH and not self.is_listening:
+            return True
         if cut is None and self._held is not None:
             if self._fits(request):
                 self._held.append(partial(self._take_again, request))
             return True
+        if cut is None:
+            self._unfenced.add(sender.connection)
         if cut is None or cut.marker:
             return False
         cut.is_active = True
         if cut.buffered and sender.connection and self._fits(request):
             cut.buffered.append(request)
+        elif sender.guid and not self._meets_copy(sender.guid):
+            if cut.uses_forwarded:
+                self.settled.add(sender.guid)
+            else:
+                self.refuse(request)
         return True
 
     def _take_again(self, request: ChannelRequest) -> None:
-        if not self.take(request):
+        if not self._meets_copy(self.identify(request).guid) and not self.take(request):
             self.serve(request, False)
 
     def forwarded(self, session: int, number: int, connection: str, request: ChannelRequest | int) -> None:
@@ -169,26 +174,40 @@ class Incoming:
             if not isinstance(request, int) and self._fits(request):
                 self._held.append(partial(self.forwarded, session, number, connection, request))
             return
-        if session != self.session or number <= self._last_forwarded:
+        if session != self._session or number <= self._last_forwarded:
             return
         self._last_forwarded = number
         if isinstance(request, int):
             if (cut := self._probed(connection, request)) is not None:
-                self._serve_all(cut.forwarded_marker(request))
-                while cut.unused and request <= cut.marker:
-                    self.refuse(cut.unused.popleft())
+                cut.forwarded_marker(request)
+                self._release(cut)
         elif request.kind == ACK:  # a second copy is harmless
             self.serve(request, True)
         else:
-            sender = self.identify(request)
-            is_same = len({connection, sender.connection} - {""}) == 1  # client IDs are reused
-            if is_same and (cut := self._cut_of(sender)) is not None and cut.use_forwarded(request):
-                self._serve_all([request])
+            self._take_forwarded(connection, request)
+
+    def _take_forwarded(self, connection: str, request: ChannelRequest) -> None:
+        sender = self.identify(request)
+        if len({connection, sender.connection} - {""}) != 1:  # client IDs are reused
+            return
+        cut = self._cut_of(sender)
+        if cut is None and sender.guid and connection not in self._unfenced and self.is_closed(connection, request):
+            cut = self._by_conn_id[sender.conn_id] = self._cut_named(connection)  # the close has overtaken it
+        if cut is None:
+            return
+        has_met = self._meets_copy(sender.guid)
+        if cut.use_forwarded():
+            self.serve(request, True)
+            if sender.guid and not has_met:
+                self.settled.add(sender.guid)
+        elif has_met:
+            self.refuse(request)
 
     def marker(self, connection: str, number: int) -> None:
         """Take a marker that has arrived directly."""
-        if (cut := self._probed(connection, number)) is not None:
-            self._serve_all(cut.direct_marker(number))
+        if (cut := self._probed(connection, number)) is not None and not cut.marker:
+            cut.buffered.append(number)
+            self._release(cut)
 
     def probe(self, senders: Iterable[Sender], send: Callable[[Sender, int], None]) -> Iterator[int]:
         """Run a round of probing. Yield the number of each of `senders` that is still fenced, and 0 for the others.
@@ -200,31 +219,45 @@ class Incoming:
             if (cut := self._cut_of(sender)) is not None and not cut.marker:
                 cut.waited_rounds += bool(cut.buffered)
                 if cut.waited_rounds > PATIENCE_ROUNDS:
-                    self._serve_all(cut.give_up())
+                    cut.uses_forwarded = False
+                    self._release(cut)
                 if not cut.marker and (cut.is_active or self.rounds.bit_count() == 1):
                     cut.probe, cut.is_active = cut.probe + 1, False
                     send(sender, cut.probe)
             yield 0 if cut is None or cut.marker else sender.number
 
+    def _release(self, cut: Cut) -> None:
+        for request, is_used in cut.release():
+            if self._meets_copy(self.identify(request).guid):
+                continue
+            if is_used:
+                self.serve(request, True)
+            elif request.kind == PUBLISH:
+                self.refuse(request)
+
+    def _meets_copy(self, guid: bytes) -> bool:
+        """Return whether the other copy of a publish has been dealt with. No third copy can come, so forget it."""
+        is_settled = guid in self.settled
+        self.settled.discard(guid)
+        return is_settled
+
     def _cut_of(self, sender: Sender) -> Cut | None:
         if not sender.connection:
-            return self._by_conn_id.get(sender.conn_id)
-        if sender.number >= self.fence():
+            return self._by_conn_id.get(sender.conn_id) if sender.conn_id else None
+        if sender.number >= self._fence:
             return None
-        if (cut := self._cuts.get(sender.connection)) is None:
-            may_forward = self._held is not None or bool(self.session)
-            cut = self._cuts[sender.connection] = Cut(self.first_probe - 1, self.first_probe, may_forward)
-        if sender.conn_id:
-            self._by_conn_id[sender.conn_id] = cut
+        cut = self._by_conn_id[sender.conn_id] = self._cut_named(sender.connection)
+        return cut
+
+    def _cut_named(self, connection: str) -> Cut:
+        if (cut := self._cuts.get(connection)) is None:
+            may_forward = self._held is not None or bool(self._session)
+            cut = self._cuts[connection] = Cut(self.first_probe - 1, self.first_probe, may_forward)
         return cut
 
     def _probed(self, connection: str, number: int) -> Cut | None:
         cut = self._cuts.get(connection)
         return cut if cut is not None and self.first_probe <= number <= cut.probe else None
-
-    def _serve_all(self, requests: list[ChannelRequest]) -> None:
-        for request in requests:
-            self.serve(request, True)
 
     def _fits(self, request: ChannelRequest) -> bool:
         self._bytes += len(request.payload) + len(request.reply)

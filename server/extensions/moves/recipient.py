@@ -1,11 +1,11 @@
 """The recipient's actions in a channel move. `protocol.TABLE` says when each one runs."""
 
 import logging
-import math
 import secrets
 from collections.abc import Container
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 from zlib import crc32
 
@@ -25,13 +25,20 @@ from server.protocol.stan_pb2 import Ack
 from store.entries.message import lost, timestamp_ns
 from store.entries.operations import Expire, Progress, SetExtensionState
 from store.machine import channel_moves
-from store.machine.channel_moves import FENCE_KEY, MOVE_KEY
+from store.machine.channel_moves import MOVE_KEY
 from store.machine.state import Subscription
 
 logger = logging.getLogger(__name__)
 
 REQUEST_RETRY_S: Final = 1.0
 """Time after which a request for data is repeated, in seconds. The answer may be large."""
+
+PROPAGATION_S: Final = 0.05
+"""The time between subscribing to publishes and the adoption, in seconds.
+
+A client that connects after the adoption is served only directly, so its first publishes time out if its NATS server
+does not know of the subscription yet.
+"""
 
 LOST_MAX: Final = 10_000
 """Maximum number of placeholders for lost messages that are added in one log entry."""
@@ -46,7 +53,6 @@ class Recipient(Side):
     _part: pb.Part = field(default_factory=pb.Part)
     """The next part of the answer that is being received. `_received` holds the earlier ones."""
     _received: list[bytes] = field(default_factory=list)
-    _fence: int = 0
     _fenced: Container[int] = range(2**64)
     """The registration numbers of the clients that may still be fenced."""
     _durables: dict[bytes, Subscription] = field(default_factory=dict)
@@ -158,7 +164,7 @@ class Recipient(Side):
         if messages:
             self.transfer.append(self.move.channel, messages)
         if content.is_caught_up and self.incoming is None:
-            self.divert()
+            self._divert()
         await self.send_request()
         await self.commit(barrier)
 
@@ -172,18 +178,24 @@ class Recipient(Side):
         if (content := await self._assemble(message.part)) is None:
             return
         name, transfer, channel = self.move.channel, self.transfer, self.channel
-        incoming = self.incoming or self.divert()
-        await self._remove_before(content.first)
+        incoming = self.incoming or self._divert()
         transfer.listen_for_acks(name, content.subscriptions)
+        if not incoming.is_listening:  # only now is it certain that the donor stores no more publishes
+            incoming.is_listening = True
+            transfer.listen_for_publishes(name)
+            transfer.drop_settled(name, incoming.settled)
+            await self.until_done(lambda wake: self.port.shell.call_later(PROPAGATION_S, partial(wake, None)))
+        await self._remove_before(content.first)
         for operation in channel_moves.restoring_operations(channel, content.subscriptions):
             await self.commit(operation)
         await self.until_done(transfer.merge_clients, content.clients)
         await self.until_done(transfer.adopt, channel, self.move.epoch, content.subscription_ids, content.subscriptions)
+        fence = self.port.store.state.next_client_number
         await self.port.shell.run_in_slices(transfer.unfreeze(channel))
         known = filter(None, map(self.port.store.state.subscriptions.get, channel.subscription_ids))
         self._durables = {one.ack_inbox.encode(): one for one in known if one.durable_name and not one.queue_group}
         logger.info('Channel "%s" has arrived from group "%s" and is now served here', name, self.peer)
-        incoming.open(content.session)
+        incoming.open(content.session, fence)
         self.set_timer(RETRY_S)
         await self.cut_clients(message)
 
@@ -193,20 +205,12 @@ class Recipient(Side):
 
     # ---- client traffic
 
-    def divert(self) -> Incoming:
-        """Begin to receive the channel's requests. NATS passes the subscription on before any later probe."""
+    def _divert(self) -> Incoming:
+        """Begin to take the channel's requests from the broker, and those that the donor will forward."""
         transfer, first_probe = self.transfer, 1 + secrets.randbits(48)
-        self.incoming = Incoming(transfer.sender_of, self._read_fence, self._serve, transfer.refuse, first_probe)
+        self.incoming = Incoming(transfer.sender_of, transfer.is_closed, self._serve, transfer.refuse, first_probe)
         transfer.divert(self.move.channel, self.incoming)
-        if self.stage is Stage.COPYING:
-            transfer.listen_for_publishes(self.move.channel)
         return self.incoming
-
-    def _read_fence(self) -> float:
-        name = self.move.channel
-        if not self._fence and name in self.port.store.state.channels and name not in self.port.store.state.arriving:
-            self._fence = int(self.channel.extension_state.get(FENCE_KEY, 0))
-        return self._fence or math.inf
 
     async def cut_clients(self, _message: pb.Envelope) -> None:
         """Probe the fenced clients, and lift the fence once each is cut or closed."""
@@ -218,12 +222,8 @@ class Recipient(Side):
         self._fenced = fenced
         # The first round is never the last, because requests of clients that have closed may still be on their way.
         if not any(fenced) and incoming.rounds > 1 and self.diverts_to(incoming):
-            if name in self.port.store.state.channels:
-                await self.port.commit(SetExtensionState(self.channel.channel_id, FENCE_KEY, b""))
-            if self.diverts_to(incoming):
-                self.transfer.divert(name, None)
-        if self.peer:
-            await self.send_adopted()
+            self.transfer.divert(name, None)
+        await self.send_adopted()
 
     def _probe(self, sender: Sender, number: int) -> None:
         tags = f"{self.move.epoch}.{number}.{sender.connection}.{self.move.channel}"

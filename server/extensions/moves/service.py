@@ -15,7 +15,6 @@ from server.extensions.moves.protocol import VERSION, Event, MoveId, Stage, reco
 from server.extensions.moves.recipient import Recipient
 from server.extensions.port import BrokerPort, Extension, Handlers
 from server.nats.message import Message
-from store.machine.channel_moves import FENCE_KEY
 
 FAILURE_TTL_S: Final = 1.0
 """Time for which the error of a failed move is kept for the operator's next poll, in seconds."""
@@ -61,17 +60,6 @@ class Moves(Extension):
         del self._sides[move.channel][move]
         if not self._sides[move.channel]:
             del self._sides[move.channel]
-
-    def recover(self) -> Iterator[None]:
-        """Restore the fences. An earlier leader may have used any request that precedes a new marker."""
-        state = self.port.store.state
-        for name in tuple(state.homes):
-            channel = state.channels.get(name)
-            if channel is not None and FENCE_KEY in channel.extension_state and not self.transfer.is_frozen(name):
-                recipient = self.side(MoveId(name, state.epoch_of(name), "", self.group, 0))
-                assert isinstance(recipient, Recipient)
-                recipient.divert().open(session=0)
-            yield
 
     def listen(self) -> None:
         self.port.listen(self._subject, self._handle)

@@ -114,7 +114,7 @@ class Side:
     def error(self, text: str) -> RequestError:
         return RequestError(text, field="channel", value=self.move.channel)
 
-    async def until_done(self, begin: Callable[..., None], *arguments: object) -> None:
+    async def until_done(self, begin: Callable[..., object], *arguments: object) -> None:
         """Call `begin` with `arguments` and a callback, and raise RequestError if the callback receives a refusal."""
         if isinstance(result := await self.port.shell.wait(partial(begin, *arguments)), Refusal):
             raise self.error(result.text)

@@ -1,6 +1,7 @@
 """Subscribes to the client subjects and routes requests to their handlers.
 
-The shell holds requests while the leader's lease has lapsed (B401).
+The shell holds requests while the leader's lease has lapsed (B401). A publish or a request about a subscription is
+received only if it was sent after this leader subscribed, so no earlier leader can have served it (B457).
 """
 
 import logging
@@ -30,8 +31,8 @@ class Listener:
     def __post_init__(self) -> None:
         self.shell.at_end(self.stop)
 
-    def listen(self, subject: str, handler: Callable[[Message], None]) -> int:
-        sid = self.subscribe(subject)
+    def listen(self, subject: str, handler: Callable[[Message], None], *, only_new: bool = False) -> int:
+        sid = self.subscribe(subject, only_new=only_new)
         self._handlers[sid] = handler
         return sid
 
@@ -39,11 +40,12 @@ class Listener:
         self._handlers[sid] = handler
 
     def open_publishes(self, core: Core, components: Components) -> None:
+        subscribe = partial(self.subscribe, only_new=True)
         if components.partition is None:
             publishes = {f"{one.publish_prefix}.>" for one in components.served}
-            core.add_publish_sids(map(self.subscribe, publishes))
+            core.add_publish_sids(map(subscribe, publishes))
         else:
-            core.add_publish_sids(components.partition.open(self.subscribe))
+            core.add_publish_sids(components.partition.open(subscribe))
 
     def open(self, core: Core, components: Components) -> None:
         """Subscribe to the NATS subjects on which clients send acks and requests.
@@ -64,13 +66,14 @@ class Listener:
                 one.subscribe: subscriptions.subscribe,
                 one.unsubscribe: subscriptions.unsubscribe,
                 one.close_subscription: subscriptions.close,
-                one.close: clients.close,
-                f"{one.connect}.pings": clients.ping,
             }
+        only_new = set(handlers)
+        for one in components.served:
+            handlers |= {one.close: clients.close, f"{one.connect}.pings": clients.ping}
         if (registrations := components.registrations) is not None and registrations.group:
             handlers[f"{registrations.subject_prefix}*"] = registrations.answer
         handlers |= dict.fromkeys((one.connect for one in components.served), clients.connect)
-        sids = {subject: self.listen(subject, handler) for subject, handler in handlers.items()}
+        sids = {one: self.listen(one, handler, only_new=one in only_new) for one, handler in handlers.items()}
         self.connect_sid = sids[subjects.connect]
         logger.debug("Discover subject: %s", subjects.connect)
         if components.partition is None:
@@ -82,14 +85,14 @@ class Listener:
         logger.debug("Unsubscribe subject: %s", subjects.unsubscribe)
         logger.debug("Close subject: %s", subjects.close)
 
-    def subscribe(self, subject: str) -> int:
+    def subscribe(self, subject: str, *, only_new: bool = False) -> int:
         """Subscribe to `subject` for as long as this node is the leader, and return the NATS subscription ID.
 
         No handler is registered. This suits publishes and acks, which the NATS protocol parser handles itself. An
         invalid subject, such as an ack inbox from damaged data, is logged and gets an ID that receives nothing.
         """
         try:
-            sid = self.shell.connection.subscribe(subject)
+            sid = self.shell.connection.subscribe(subject, only_new=only_new)
         except SubjectError as error:
             logger.error("Cannot subscribe: %s", error)  # noqa: TRY400  a traceback adds nothing
             return -1

@@ -107,7 +107,7 @@ class LoneNats:
     async def close(self) -> None:
         pass
 
-    def subscribe(self, subject: str) -> int:
+    def subscribe(self, subject: str, *, only_new: bool = False) -> int:
         self.subjects[subject] = len(self.subjects) + 1
         return self.subjects[subject]
 

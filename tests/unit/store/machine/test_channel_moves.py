@@ -1,5 +1,7 @@
 """Channels that move between cluster groups."""
 
+from dataclasses import replace
+
 import pytest
 
 from store.entries.operations import (
@@ -11,6 +13,7 @@ from store.entries.operations import (
     Progress,
     ReceiveChannel,
     ReleaseChannel,
+    SetExtensionState,
 )
 from store.machine import channel_moves
 from store.machine.state import Refusal, State
@@ -132,6 +135,15 @@ def test_adopted_once() -> None:
     machine = target()
     machine.apply(subscribe(8, channel_id=2))
     assert machine.one(moved_from(source().state)) == Refusal('channel "moved" has subscriptions already')
+
+
+def test_adoption_removes_the_move_from_the_stored_state() -> None:
+    """The backend must write the channel's extension state although nothing is left of it."""
+    machine = target()
+    machine.apply(SetExtensionState(2, channel_moves.MOVE_KEY, b"move"))
+    machine.state.changes.extension_state.clear()
+    assert machine.one(replace(moved_from(source().state), epoch=1)) is None
+    assert (machine.state.channels_by_id[2].extension_state, machine.state.changes.extension_state) == ({}, {2})
 
 
 def test_copy_must_be_complete() -> None:

@@ -472,3 +472,14 @@ def test_delivery_frames(payloads, equal):
     out: list[bytes] = []
     delivery_frames(b"PUB _INBOX.s ", payloads, out)
     assert b"".join(out) == b"".join(b"PUB _INBOX.s %d\r\n%b\r\n" % (len(p), p) for p in payloads)
+
+
+@pytest.mark.parametrize("position", [1, 2, 20, 39])
+def test_a_settled_guid_takes_the_general_path(position: int) -> None:
+    """O770: it is found at the start of a run, in its bulk and in its remainder."""
+    core, gate = core_and_gate()
+    frames = [publish(PubMsg(clientID="a", guid=f"{number:02d}", subject="foo", data=b"x")) for number in range(40)]
+    core.feed(frames[0], NOW)
+    gate.channels["foo"].settled_guids = {b"%02d" % position}
+    core.feed(b"".join(frames[1:]), NOW)
+    assert (gate.calls, gate.channels["foo"].seq) == (2, 40)

@@ -23,24 +23,27 @@ Item = ChannelRequest | int
 
 
 class Move:
-    """One client, the two leaders, and the paths between them. Each path keeps its order."""
+    """One client, the two leaders, and the paths between them. Each path keeps its order unless `reconnects`."""
 
-    def __init__(self, seed: int = 0, *, has_faults: bool = False) -> None:
-        self.random, self.has_faults, self.sender = Random(seed), has_faults, ME
+    def __init__(self, seed: int = 0, *, has_faults: bool = False, reconnects: bool = False) -> None:
+        self.random, self.has_faults, self.reconnects, self.sender = Random(seed), has_faults, reconnects, ME
+        self.kinds = [PUBLISH] if reconnects else [PUBLISH, PUBLISH, SUBSCRIBE]
+        self.stalled = list[tuple[deque[Item], Item]]()
+        """What is still on the routes of the client's earlier NATS servers."""
+        self.closed = set[str]()
         self.to_donor, self.to_recipient, self.probes = deque[Item](), deque[Item](), deque[int]()
-        self.history = list[Item]()
         self.forwarded = deque[tuple[int, Item]]()
         self.stored, self.refused, self.sent = list[int](), list[int](), 0
-        self.numbers, self.leaders = count(1), count(1_000_000, -1000)
+        self.numbers = count(1)
         self.outgoing: Outgoing | None = None
         self.is_adopted = False
-        self.incoming = self.new_leader()
-
-    def new_leader(self) -> Incoming:
-        return Incoming(
-            lambda _request: self.sender, lambda: FENCE if self.is_adopted else math.inf, self.store,
-            lambda request: self.refused.append(int(request.payload)), next(self.leaders),
+        self.incoming = Incoming(
+            self.identify, lambda connection, _publish: connection in self.closed, self.store,
+            lambda request: self.refused.append(int(request.payload)), 1000,
         )  # fmt: skip
+
+    def identify(self, request: ChannelRequest) -> Sender:
+        return self.sender._replace(guid=request.payload if request.kind == PUBLISH else b"")
 
     def store(self, request: ChannelRequest, _was_registered: object = None) -> None:
         self.stored.append(int(request.payload))
@@ -49,16 +52,16 @@ class Move:
         self.forwarded.append((next(self.numbers), item))
 
     def send(self, item: Item) -> None:
-        self.history.append(item)
         self.to_donor.append(item)
-        self.to_recipient.append(item)
+        if self.incoming.is_listening or not (isinstance(item, ChannelRequest) and item.kind == PUBLISH):
+            self.to_recipient.append(item)
 
     # ---- the steps
 
     def request(self) -> None:
         if self.sent < REQUESTS:
             self.sent += 1
-            self.send(ChannelRequest(self.random.choice([PUBLISH, PUBLISH, SUBSCRIBE]), b"", b"%d" % self.sent))
+            self.send(ChannelRequest(self.random.choice(self.kinds), b"", b"%d" % self.sent))
 
     def answer(self) -> None:
         if self.probes:
@@ -76,6 +79,8 @@ class Move:
         item = self.to_recipient.popleft() if self.to_recipient else None
         if isinstance(item, int):
             self.incoming.marker(ME.connection, item)
+        elif item is not None and item.payload in self.incoming.settled:
+            self.incoming.settled.remove(item.payload)
         elif item is not None and not self.incoming.take(item):
             self.store(item)
 
@@ -85,34 +90,42 @@ class Move:
             self.incoming.forwarded(SESSION, number, ME.connection, item)
 
     def advance(self) -> None:
-        """Release, adopt, or run a round of probing."""
+        """Release, subscribe, adopt, or run a round of probing."""
         if self.outgoing is None:
             self.outgoing = Outgoing(lambda _request: self.sender, self.forward, lambda _sender: False)
+        elif not self.incoming.is_listening:
+            self.incoming.is_listening = True
         elif not self.is_adopted:
             self.is_adopted = True
-            self.incoming.open(SESSION)
+            self.incoming.open(SESSION, FENCE)
         else:
             list(self.incoming.probe([ME, DEAD], lambda one, number: one is ME and self.probes.append(number)))
 
     def fault(self) -> None:
         path = self.random.choice([self.to_donor, self.to_recipient, self.probes, self.forwarded])
-        if self.random.random() < 0.15 and self.is_adopted:
-            self.incoming = self.new_leader()
-            self.incoming.open(0)
-            self.to_recipient = deque(self.history[self.random.randint(0, len(self.history)) :])  # a slower route
+        if self.reconnects and self.random.random() < 0.5:
+            path = self.random.choice([self.to_donor, self.to_recipient])
+            self.stalled += [(path, one) for one in path]
+            path.clear()
         elif path and self.random.random() < 0.8:
             path.popleft()
         elif self.forwarded:  # repeated, and out of order
             self.forwarded.appendleft(self.random.choice(self.forwarded))
 
+    def recover(self) -> None:
+        if self.stalled:
+            path, item = self.stalled.pop(0)
+            path.append(item)
+
     def settle(self) -> None:
+        self.recover()
         while self.probes or self.to_donor or self.to_recipient or self.forwarded:
             for step in (self.answer, self.donor_reads, self.recipient_reads, self.recipient_reads_forwarded):
                 step()
 
     def run(self) -> None:
         steps: list[Callable[[], None]] = [self.request, self.answer, self.donor_reads, self.recipient_reads]
-        steps += [self.recipient_reads_forwarded, self.advance, *[self.fault] * self.has_faults]
+        steps += [self.recipient_reads_forwarded, self.advance, self.recover, *[self.fault] * self.has_faults]
         speeds = [self.random.choice([1, 4, 16]) for _ in steps]
         for step in self.random.choices(steps, speeds, k=100):
             step()
@@ -125,9 +138,10 @@ class Move:
 def check_runs_with_faults() -> None:
     refused = 0
     for seed in range(1500):
-        move = Move(seed, has_faults=True)
+        move = Move(seed, has_faults=True, reconnects=seed % 2 == 1)
         move.run()
-        assert move.stored == sorted(set(move.stored)), f"stored twice or out of order with seed {seed}"
+        stored = sorted(move.stored) if move.reconnects else move.stored
+        assert stored == sorted(set(stored)), f"stored twice or out of order with seed {seed}"
         assert not set(move.stored) & set(move.refused), f"refused but stored with seed {seed}"
         refused += len(move.refused)
     assert refused
@@ -151,10 +165,10 @@ def test_exactly_once_without_faults(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("owner", "name", "defect"),
     [
-        (Cut, "use_forwarded", lambda one, _request: one.uses_forwarded),
-        (Incoming, "_probed", lambda incoming, connection, _number: incoming._cuts.get(connection)),
+        (Cut, "use_forwarded", lambda one: one.uses_forwarded),
+        (Incoming, "_meets_copy", lambda _incoming, _guid: False),
     ],
-    ids=["any marker will do", "markers of earlier leaders count"],
+    ids=["any marker will do", "guids are not compared"],
 )
 def test_a_planted_defect_is_found(monkeypatch: pytest.MonkeyPatch, owner: type, name: str, defect: object) -> None:
     monkeypatch.setattr(cut, "PATIENCE_ROUNDS", 1)
@@ -175,10 +189,10 @@ def test_a_blocked_client_is_served_through_the_donor() -> None:
 
 def test_publishes_are_served_although_the_close_has_overtaken_them() -> None:
     move, publish = Move(), ChannelRequest(PUBLISH, b"", b"1")
-    assert move.incoming.take(publish)
-    move.sender = Sender(ME.conn_id)
+    move.sender, move.closed = Sender(ME.conn_id), {ME.connection}
     move.incoming.forwarded(SESSION, 1, ME.connection, publish)
     move.incoming.forwarded(SESSION + 1, 2, ME.connection, publish)  # from a donor whose release was not committed
+    move.advance()
     move.advance()
     move.advance()
     assert move.stored == [1]
@@ -187,12 +201,16 @@ def test_publishes_are_served_although_the_close_has_overtaken_them() -> None:
 def test_a_client_that_registers_after_the_adoption_is_served_directly() -> None:
     move, publish = Move(), ChannelRequest(PUBLISH, b"", b"1")
     move.sender = Sender(NEW.conn_id)
+    move.advance()
+    move.advance()
     assert move.incoming.take(publish)
     move.incoming.forwarded(SESSION, 1, "", publish)
     move.sender = NEW
     move.advance()
-    move.advance()
     assert (move.stored, move.incoming.take(publish)) == ([1], False)
+    move.sender, move.closed = Sender(NEW.conn_id), {NEW.connection}
+    move.incoming.forwarded(SESSION, 2, NEW.connection, publish)
+    assert move.stored == [1]
 
 
 def test_what_the_donor_does_not_forward() -> None:

@@ -18,7 +18,6 @@ from server.extensions.moves.side import RETRY_S
 from server.protocol.data_requests import MoveChannel
 from store.entries.operations import DeleteChannel, OfferChannel, ReleaseChannel
 from store.machine import channels
-from store.machine.channel_moves import FENCE_KEY
 from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, assert_ended, leading
 
 EARLIER = f"_STAN.raft.{CLUSTER_ID}.move"
@@ -127,20 +126,18 @@ def test_messages_of_a_cancelled_attempt_do_not_affect_the_next(groups: Groups, 
     assert groups.stored() == (False, True)
 
 
-def test_the_fence_outlives_the_leader_and_ends_with_its_last_client(groups: Groups) -> None:
-    """O770: a publish that the donor may have stored is not stored again, and the donor stops listening."""
+def test_the_fence_holds_until_the_marker_and_the_donor_stops_listening(groups: Groups) -> None:
+    """O770: a direct publish that the donor may forward is not stored, but that of a new client is."""
     groups.command()
     groups.run()
-    fail_over(groups.eu)
     client = Client(groups.eu, "me")
-    client.publish("foo")
+    groups.eu.feed(client.publish_bytes("foo", guid="before"))
     groups.eu.client("new").publish("foo")
     assert groups.eu.channel("foo").last_seq == 4
     groups.eu.feed(groups.eu.message(groups.eu.take("hb.me")[-1].reply, b"", ""))
-    client.publish("foo")
+    groups.eu.feed(client.publish_bytes("foo", guid="after"))
     groups.run(48)
     assert groups.eu.channel("foo").last_seq == 5
-    assert FENCE_KEY not in groups.eu.channel("foo").extension_state
     assert f"_STAN.pub.{CLUSTER_ID}.foo" not in groups.us.nats.subjects.values()
 
 

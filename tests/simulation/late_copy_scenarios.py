@@ -1,0 +1,86 @@
+"""Scripted situations in which a slow route delivers a second copy of a request that has already been served."""
+
+from tests.support.history import Kind
+
+from .client import Client, Subscription
+from .scenarios import Scenario, scenario
+from .violation import ViolationError
+
+STALL_S = 4.0
+"""Longer than a move with its cut takes, and shorter than the heartbeat timeout."""
+
+
+def _client(world: Scenario) -> Client:
+    world.network.places |= {"eu1": 0.0, "us1": 0.02, "c0": 0.0, "c1": 0.0}
+    world.form()
+    client = Client(world, "me")
+    world.do(client.connect())
+    client.publish("a")
+    world.wait(0.5)
+    return client
+
+
+def _move(world: Scenario, client: Client, to: str) -> None:
+    world.do(client.command("change.channels.move", channel="a", to=to))
+
+
+def _change_server(world: Scenario, client: Client) -> None:
+    """Let the client's next messages overtake those on the routes of its first server."""
+    world.disturb(world.time.now, world.time.now + STALL_S)
+    client.disconnect()
+    client.reconnect("c1")
+
+
+def _publish_until_all_has_arrived(world: Scenario, client: Client) -> None:
+    world.network.heal()
+    for _ in range(round(STALL_S + 1) * 4):
+        world.wait(0.25)
+        client.publish("a")
+
+
+@scenario(node_counts=(1, 3), has_wildcard=True, weather="rough")
+def late_publish_at_the_next_leader(world: Scenario) -> None:
+    """Another cluster group's wildcard draws a publish to the NATS server of the next leader (B457)."""
+    world.network.shared = {"us2": "eu1"}
+    client, us = _client(world), world.groups[1]
+    if us.leader().host.node_id != "us1":
+        us.leader().give_way("us1")
+        world.wait(2)
+    _move(world, client, "us")
+    world.wait(5)
+    world.network.slow("c0", "eu1", 2.0)
+    client.publish("a")
+    world.wait(0.2)
+    us.leader().give_way("us2")
+    _publish_until_all_has_arrived(world, client)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def late_publish_after_the_cut(world: Scenario) -> None:
+    """The direct copies of forwarded publishes arrive after the marker, because the client changed servers (O770)."""
+    client, recipient = _client(world), world.groups[1].leader().store.state
+    world.network.slow("c0", "us1", STALL_S)
+    _move(world, client, "us")
+    world.until(lambda: recipient.homes, "the channel did not move")
+    for _ in range(40):  # enough for the parser to take them in bulk
+        client.publish("a")
+    world.wait(0.005)
+    _change_server(world, client)
+    _publish_until_all_has_arrived(world, client)
+
+
+@scenario(node_counts=(1, 1), has_wildcard=True, weather="rough")
+def late_requests_at_a_former_owner(world: Scenario) -> None:
+    """A channel returns to a wildcard, which has drawn a publish and a subscribe that the donor served (O770)."""
+    client = _client(world)
+    _move(world, client, "us")
+    world.wait(5)
+    world.network.slow("c0", "eu1", STALL_S)
+    client.publish("a")
+    world.do(Subscription(client, world.record("a", Kind.PLAIN)).open())
+    _change_server(world, client)
+    world.wait(0.1)
+    _move(world, client, "eu")
+    _publish_until_all_has_arrived(world, client)
+    if (found := len(world.groups[0].leader().store.state.subscriptions)) != 1:
+        raise ViolationError("O770", f"one subscribe request has created {found} subscriptions")
