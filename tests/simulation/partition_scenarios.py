@@ -5,7 +5,6 @@ import json
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from store.machine.channel_moves import FENCE_KEY
 from tests.support.history import Kind, Outcome
 
 from .client import PUBACK_MAX_S, Client, Subscription
@@ -183,7 +182,8 @@ def healthy_moves_delay_publishers_briefly(world: Scenario) -> None:
         world.wait(0.2)
         if (error := world.do(_move(operator, "a", group.name))) or state.homes != {"a": group.name}:
             raise ViolationError("O476", f"the channel did not move to {group.name}: {error}")
-        world.until(lambda state=state: FENCE_KEY not in state.channels["a"].extension_state, "the fence remains")
+        diversions = group.leader()._source.router.leadership.components.partition.diversions
+        world.until(lambda diversions=diversions: "a" not in diversions, "the fence remains")
         world.wait(0.2)
         is_over.set()
         world.until(lambda: not (synchronous.open or asynchronous.open), "publishes are open")
