@@ -58,10 +58,11 @@ class DeadLettering:
     _moving: set[int] = field(default_factory=set)
     """The sequences of the messages whose move to the dead-letter channel is queued for Raft but not yet applied."""
 
-    def give_up(self, seqs: list[int], now_ns: int) -> list[int]:
+    def give_up(self, seqs: list[int], due_ns: int, now_ns: int) -> list[int]:
         """Drop or dead-letter `seqs` (B276), and return the sequences that must be redelivered instead (B278).
 
-        `seqs` must be in ascending order and must not be scheduled for redelivery.
+        `seqs` must be in ascending order and must not be scheduled for redelivery. `due_ns` is their earliest
+        deadline. Messages beyond GIVE_UP_MAX are due then again, so that no later message overtakes them.
         """
         done, found, messages = self.dispatcher.read_pending(seqs[:GIVE_UP_MAX])
         moved: list[int] = []
@@ -70,7 +71,7 @@ class DeadLettering:
         histories = self.attempts.histories
         waiting = sorted(set(filter(histories.__contains__, seqs[:done])).difference(kept))
         self.dispatcher.postpone(waiting, now_ns + GIVE_UP_RETRY_NS)
-        self.dispatcher.postpone(seqs[done:], now_ns)
+        self.dispatcher.postpone(seqs[done:], due_ns)
         return kept
 
     def _give_up_one(self, seq: int, message: bytes, moved: list[int]) -> bool:

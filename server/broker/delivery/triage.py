@@ -68,12 +68,12 @@ class Triage:
         dispatcher: TriageTarget,
         attempts: Attempts,
         probes: Probes,
-        give_up: Callable[[list[int], int], list[int]],
+        give_up: Callable[[list[int], int, int], list[int]],
     ) -> None:
         """Create the `max_deliveries` enforcement for `dispatcher`.
 
-        `give_up(seqs, now_ns)` is called with the messages that have reached the limit. It drops or dead-letters them,
-        and returns any that must be redelivered instead.
+        `give_up(seqs, due_ns, now_ns)` is called with the messages that have reached the limit. It drops or
+        dead-letters them, and returns any that must be redelivered instead.
         """
         self._give_up = give_up
         self.attempts = attempts
@@ -119,10 +119,10 @@ class Triage:
         dispatcher, histories = self._dispatcher, self.attempts.histories
         due = [one for one in due if self._settle(*one)]
         max_deliveries = dispatcher.limits.max_deliveries
-        if exhausted := {seq: None for seq, _, _ in due if histories[seq].attempts >= max_deliveries}:
+        if exhausted := {seq: due_ns for seq, _, due_ns in due if histories[seq].attempts >= max_deliveries}:
             for seq in exhausted:
                 self.clear_suspicion(seq)
-            kept = set(self._give_up(list(exhausted), now_ns))
+            kept = set(self._give_up(list(exhausted), min(exhausted.values()), now_ns))
             due = [one for one in due if one[0] in kept or one[0] not in exhausted]
         if not self.attempts.idle_suspects and dispatcher.has_available():
             return due
@@ -152,7 +152,9 @@ class Triage:
             self._interrupt(seq, slot, history, subscriber)
         elif not self._has_arrived(history, subscriber):
             attempts.settle(seq, slot)
-        elif subscriber.last_seen_ns < due_ns - SLACK_NS:
+        elif subscriber.last_seen_ns < due_ns - SLACK_NS or (
+            subscriber in self._unconfirmed and self._is_last_attempt(seq)
+        ):
             history.is_parked = True
             self._unconfirmed.setdefault(subscriber, []).append(seq)
             self._probes.request_probe(subscriber)
@@ -165,6 +167,14 @@ class Triage:
         if subscriber is not None:
             self.consider(subscriber)
         return True
+
+    def _is_last_attempt(self, seq: int) -> bool:
+        """Return whether one more failure gives the message up.
+
+        To keep dead letters in order, such a message does not overtake those that wait for a probe, and is settled
+        before any other once the probe has been answered.
+        """
+        return self.attempts.histories[seq].attempts + 1 == self._dispatcher.limits.max_deliveries
 
     def _end_trial(self, seq: int) -> None:
         if (subscriber := self._trials.pop(seq, None)) is not None:
@@ -285,7 +295,9 @@ class Triage:
         dispatcher = self._dispatcher
         if self._confirmed:
             due_ns, seqs = self._confirmed[0]
-            dispatcher.postpone(sorted(self.unpark(seqs[:RANGE_MAX])), due_ns)
+            found = sorted(self.unpark(seqs[:RANGE_MAX]))
+            dispatcher.postpone([seq for seq in found if self._is_last_attempt(seq)], LONG_AGO_NS)
+            dispatcher.postpone([seq for seq in found if not self._is_last_attempt(seq)], due_ns)
             del seqs[:RANGE_MAX]
             if not seqs:
                 self._confirmed.popleft()

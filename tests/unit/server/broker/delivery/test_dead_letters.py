@@ -97,7 +97,7 @@ def test_message_and_ack_are_in_one_entry(group):
 
 @pytest.mark.parametrize("group", ["", "g"])
 def test_many_messages_are_given_up_in_parts(group):
-    """B276: clients are served between time slices, however many messages are due at once."""
+    """B276: clients are served between time slices, however many messages are due at once. Their order is kept."""
     with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1, group=group, max_in_flight=5000)
@@ -118,7 +118,7 @@ def test_many_messages_are_given_up_in_parts(group):
             leader.loop.move(2)
         assert max(turns) == GIVE_UP_MAX
         assert sum(turns) == 5000
-        assert leader.channel("dead.foo").last_seq == 5000
+        assert [letter.sequence for letter, _ in letters(leader)] == [*range(1, 5001)]
 
 
 def acked(entry):
