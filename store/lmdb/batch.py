@@ -152,10 +152,12 @@ def _pop_changes(state: State, changes: Changes) -> Iterator[tuple[bytes, bytes,
     while changes.counts:  # counters are stored in the record of the subscription or queue group
         number = changes.counts.pop()
         (changes.groups if number in state.groups else changes.subscriptions).add(number)
+    while changes.extension_state:
+        number = changes.extension_state.pop()
+        yield layout.META, layout.EXTENSION_KEY + pack(number), extension_state.record_of(state, number)
     kinds: tuple[tuple[set[int], Mapping[int, object], Callable[..., bytes], bytes, bytes], ...] = (
         (changes.channels, state.channels_by_id, records.encode_channel, layout.CHANNELS, b""),
         (changes.limits, state.channels_by_id, records.encode_leader_limits, layout.META, layout.LIMITS_KEY),
-        (changes.extension_state, state.channels_by_id, extension_state.encode, layout.META, layout.EXTENSION_KEY),
         (changes.closed, state.closed.pages, bytes, layout.META, layout.CLOSED_KEY),
         (changes.subscriptions, state.subscriptions, subscribers.encode_subscription, layout.SUBSCRIPTIONS, b""),
         (changes.progress, state.subscriptions, subscribers.encode_progress, layout.PROGRESS, b""),

@@ -58,7 +58,8 @@ def load(environment: Environment, on_damage: OnDamage = refuse) -> tuple[State,
                 owner.limits = replace(owner.limits, by_leader=records.decode_leader_limits(content))
         for channel_id, content in _contents(environment, transaction, layout.META, on_damage, layout.EXTENSION_KEY):
             with _report_damage(on_damage):
-                _channel(state, channel_id, "extension state", path).extension_state = extension_state.decode(content)
+                if not extension_state.load(state, channel_id, content):
+                    raise CorruptionError(path, f"the channel {channel_id} of extension state", "none")
         for number, content in _contents(environment, transaction, layout.CLIENTS, on_damage):
             state.add_client(subscribers.decode_client(number, content))  # ascending, so the newest record wins
         for number, content in _contents(environment, transaction, layout.META, on_damage, layout.CLOSED_KEY):

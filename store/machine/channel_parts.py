@@ -83,13 +83,17 @@ class Subscribers(Part):
 
 
 class ExtensionState(Part):
-    """The values that extensions keep with the channel."""
+    """The values that extensions keep with the channel. `State.kept_records` has those that outlive it."""
 
     fields = changes = ("extension_state",)
 
     def mark(self, state: State, channel: Channel) -> None:
         if channel.extension_state:
             state.changes.extension_state.add(channel.channel_id)
+
+    def remove(self, state: State, channel: Channel) -> None:
+        self.mark(state, channel)
+        extension_state.keep(state, channel)
 
     def hand_over(self, _state: State, channel: Channel, handover: Handover) -> None:
         handover.extension_state = extension_state.encode(channel)
@@ -151,6 +155,7 @@ def mark_all(state: State) -> None:
     """Replace `state.changes`, so that the next transaction writes the whole state except the messages."""
     state.changes = Changes(is_cluster_changed=True, clients={one.number: one for one in state.clients.values()})
     state.changes.closed.update(state.closed.pages)
+    state.changes.extension_state.update(state.kept_records)
     for channel in state.channels.values():
         for part in PARTS:
             part.mark(state, channel)

@@ -1,7 +1,7 @@
 """Creates and deletes channels (B200, B336). Pure."""
 
 from store.entries.operations import CreateChannel, DeleteChannel, ReceiveChannel
-from store.machine import refusals
+from store.machine import extension_state, refusals
 from store.machine.channel_parts import PARTS
 from store.machine.handlers import applies
 from store.machine.state import Channel, Refusal, Result, State
@@ -20,6 +20,7 @@ def create(state: State, operation: CreateChannel | ReceiveChannel) -> Result:
     channel = Channel(operation.channel_id, operation.name, operation.limits)
     state.channels[channel.name] = state.channels_by_id[channel.channel_id] = channel
     state.next_channel_id = channel.channel_id + 1
+    extension_state.inherit(state, channel)
     for part in PARTS:
         part.mark(state, channel)
     state.changes.is_cluster_changed = True

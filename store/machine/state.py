@@ -351,6 +351,10 @@ class State:
     closed: ClosedConnections = field(default_factory=ClosedConnections)
     channels: dict[str, Channel] = field(default_factory=dict)
     channels_by_id: dict[int, Channel] = field(default_factory=dict)
+    kept_records: dict[int, bytes] = field(default_factory=dict)
+    """The encoded extension state that has survived the deletion of its channel, by that channel's ID."""
+    kept_ids: dict[str, int] = field(default_factory=dict)
+    """The keys of `kept_records`, by channel name. No existing channel has one of these names."""
     subscriptions: dict[int, Subscription] = field(default_factory=dict)
     durables: dict[DurableKey, Subscription] = field(default_factory=dict)
     groups: dict[int, Group] = field(default_factory=dict)

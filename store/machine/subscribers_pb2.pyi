@@ -102,7 +102,7 @@ class FormerMember(_message.Message):
     def __init__(self, client_id: _Optional[str] = ..., inbox: _Optional[str] = ..., ack_inbox: _Optional[str] = ..., max_in_flight: _Optional[int] = ..., ack_wait_s: _Optional[int] = ..., offline_since_ns: _Optional[int] = ...) -> None: ...
 
 class ExtensionState(_message.Message):
-    __slots__ = ("by_key",)
+    __slots__ = ("by_key", "deleted_name")
     class ByKeyEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -111,8 +111,10 @@ class ExtensionState(_message.Message):
         value: bytes
         def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ...) -> None: ...
     BY_KEY_FIELD_NUMBER: _ClassVar[int]
+    DELETED_NAME_FIELD_NUMBER: _ClassVar[int]
     by_key: _containers.ScalarMap[str, bytes]
-    def __init__(self, by_key: _Optional[_Mapping[str, bytes]] = ...) -> None: ...
+    deleted_name: str
+    def __init__(self, by_key: _Optional[_Mapping[str, bytes]] = ..., deleted_name: _Optional[str] = ...) -> None: ...
 
 class Handover(_message.Message):
     __slots__ = ("clients", "groups", "subscriptions", "extension_state")

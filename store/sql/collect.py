@@ -136,9 +136,8 @@ class Tables:
         self.counts.collect(state, changes.counts | changes.subscriptions | changes.groups, batch.pending)
         for number in changes.extension_state:
             batch.pending.removed.add(EXTENSION_SUBID + number)
-            channel = state.channels_by_id.get(number)
-            if channel is not None and channel.extension_state:
-                batch.pending.rows.append((EXTENSION_SUBID + number, 1, 0, 0, extension_state.encode(channel), None))
+            if record := extension_state.record_of(state, number):
+                batch.pending.rows.append((EXTENSION_SUBID + number, 1, 0, 0, record, None))
         for number in changes.closed:
             batch.pending.removed.add(CLOSED_SUBID + number)
             if page := state.closed.pages.get(number):

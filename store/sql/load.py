@@ -153,12 +153,9 @@ def _load_channels(state: State, tables: Tables, rows: StoredRows, rests: Mappin
 
 def _load_extension_state(state: State, pending_rows: Mapping[int, Sequence[PendingRow]]) -> None:
     for subid, rows in pending_rows.items():
-        if EXTENSION_SUBID <= subid < SUBID_OFFSET:
-            channel = state.channels_by_id.get(subid - EXTENSION_SUBID)
-            if channel is None:  # an earlier release deleted it; the next transaction deletes the row
-                state.changes.extension_state.add(subid - EXTENSION_SUBID)
-            else:
-                channel.extension_state = extension_state.decode(bytes(rows[0][4] or b""))
+        number, is_extension = subid - EXTENSION_SUBID, EXTENSION_SUBID <= subid < SUBID_OFFSET
+        if is_extension and not extension_state.load(state, number, bytes(rows[0][4] or b"")):
+            state.changes.extension_state.add(number)  # an earlier release deleted the channel, so delete the row
 
 
 def _load_clients(state: State, tables: Tables, rows: StoredRows, *, is_ours: bool) -> None:

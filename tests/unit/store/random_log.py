@@ -104,7 +104,7 @@ class RandomLog:
         """Sometimes set or remove a value of a channel, or record closed connections."""
         random = Random(f"{len(self.entries)} {self.machine.state.next_subscription_id}")  # as in `counts`
         channel_id = random.choice([*self.machine.state.channels_by_id, 99])
-        operation = SetExtensionState(channel_id, random.choice("kl"), random.randbytes(random.randrange(3)))
+        operation = SetExtensionState(channel_id, random.choice(("k", "kept.l")), random.randbytes(random.randrange(3)))
         operations: list[Operation] = [operation] * (random.random() < 0.4)
         return operations + [RecordClosedConnections(random.randbytes(400))] * (random.random() < 0.1)
 

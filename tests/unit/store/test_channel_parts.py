@@ -26,7 +26,7 @@ from store.lmdb.batch import REMOVED, collect
 from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.load import load as load_lmdb
 from store.lmdb.transaction import write
-from store.machine import channel_moves
+from store.machine import channel_moves, extension_state
 from store.machine.channel_parts import PARTS, mark_all
 from store.machine.state import Changes, Channel, State
 from store.sql.load import load as load_sql
@@ -37,7 +37,7 @@ from tests.unit.store.sql.test_collect import begin
 CLUSTER_WIDE = {
     *("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "used_level"),
     *("progress_is_exact", "configuration", "former_subjects", "homes", "clients", "clients_by_conn_id", "changes"),
-    "closed",
+    *("closed", "kept_records", "kept_ids"),
     *("epochs", "is_restored", "restored_ns"),
 }
 CACHES = {"tail", "head", "hidden"}
@@ -125,6 +125,22 @@ def test_deletion_leaves_nothing():
     rows.write(tables.collect(for_sql.state, 4, 1))
     assert not rows.pending
     assert values(load_sql(rows.stored(), is_caching=True)[0].channels["foo"]) == values(Channel(2, "foo", UNLIMITED))
+
+
+def test_kept_values_pass_to_the_next_channel(tmp_path):
+    """O700: both backends store them while the channel does not exist, and only with the new channel afterwards."""
+    for_lmdb, for_sql, (rows, tables) = Machine(*SETUP), Machine(*SETUP), begin()
+    environment = open_environment(tmp_path, StoreIdentity("c", "a", "i"), is_synced=False)
+    deletion = [SetExtensionState(1, "kept.a", b"1"), SetExtensionState(1, "b", b"2"), DeleteChannel(1)]
+    for index, (operations, kept) in enumerate([(deletion, {1}), ([CreateChannel(2, "foo", UNLIMITED)], set())], 3):
+        assert not any([*for_lmdb.apply(*operations), *for_sql.apply(*operations)])
+        if kept:
+            mark_all(for_sql.state)  # as in a snapshot
+        write(environment, collect(for_lmdb.state, index, 1))
+        rows.write(tables.collect(for_sql.state, index, 1))
+        for state in (for_lmdb.state, load_lmdb(environment)[0], load_sql(rows.stored(), is_caching=True)[0]):
+            assert (extension_state.values_of(state, "foo"), {*state.kept_records}) == ({"kept.a": b"1"}, kept)
+    environment.close()
 
 
 def test_move_takes_every_part():
