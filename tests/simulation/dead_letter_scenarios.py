@@ -1,12 +1,15 @@
 """Scripted situations in which delivery counts, dead letters and replayed messages cross cluster groups."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from server.extensions.outbox.sender import IDLE_S
 from server.protocol import responses
+from server.protocol.stan_pb2 import MsgProto
 from store.machine.state import State
 from tests.support.history import Kind, Received, Recording
 
+from .checks import Checks
 from .client import SUBJECTS, Client, Subscription, unique_id
 from .scenarios import Scenario, scenario
 from .violation import ViolationError
@@ -210,3 +213,184 @@ def copy_through_an_outbox(world: Scenario) -> None:
     if not reply["stopped"].endswith(responses.MAX_PAYLOAD) or reply["next"] <= 301:
         raise ViolationError("O797", f"the copy reported {reply}")
     _expect(world, "dead.scratch", sent[: reply["next"] - 1])
+
+
+# ---- restores, deletions and assignments
+
+
+def _back_up(world: Scenario, index: int) -> Callable[[], None]:
+    """Back up a cluster group with one node, and return a function that restores it."""
+    group = world.groups[index]
+    world.until(group.is_converged, f"{group.name} did not come to rest")
+    host, applied = group.leader().host, list(group.checks.log)
+    log = replace(host.journal.log, entries=list(host.journal.log.entries))
+
+    def restore() -> None:
+        host.process.kill()
+        host.journal.log, group.checks = replace(log, entries=list(log.entries)), Checks(group)
+        group.checks.log = list(applied)
+        group.rewind(host, len(applied))
+        group.start(host)
+        world.until(lambda: group.leader() and group.leader().serves_clients, f"{group.name} has no leader")
+
+    return restore
+
+
+class _Copies:
+    """Copies single messages from `b`, in the second cluster group, to a channel of the first."""
+
+    def __init__(self, world: Scenario, target: str = "dead.scratch") -> None:
+        self._world, self._target, self.client = world, target, _connect(world)
+        self._sent = [self.client.publish("b") for _ in range(5)]
+        world.until(lambda: not self.client.open, "the publishes did not finish")
+        self.send(1)
+        self.expect(1)
+
+    def send(self, seq: int) -> None:
+        """Return as soon as the message is in the outbox."""
+        world, outbox = self._world, f"_STAN.outbox.us.{self._target}"
+        before = _last_seq(world, 1, outbox)
+        world.loop.run(
+            self.client.command("change.messages.copy", channel="b", target=self._target, first=seq, last=seq)
+        )
+        world.until(lambda: _last_seq(world, 1, outbox) > before, "the outbox was not used")
+
+    def send_unconfirmed(self, seq: int) -> Callable[[], None]:
+        """Let the target store the message, and lose all receipts until the returned function is called."""
+        world, heal = self._world, self._world.network.cut([("eu1", "us1")])
+        before = _last_seq(world, 0, self._target)
+        self.send(seq)
+        world.until(lambda: _last_seq(world, 0, self._target) > before, "the target stored nothing")
+        world.wait(0.1)
+        return heal
+
+    def expect(self, *seqs: int, index: int = 0) -> None:
+        """Wait until the outbox is empty, and compare the target in the cluster group `index`."""
+        world, store = self._world, self._world.groups[index].leader().store
+        outbox = _state(world, 1).channels[f"_STAN.outbox.us.{self._target}"]
+        world.until(lambda: not outbox.count, "the outbox was not emptied", 20.0)
+        channel = store.state.channels.get(self._target)
+        messages = [] if channel is None else store.read_messages(channel, 1, 100, 10**6)[1]
+        if (found := [self._sent.index(unique_id(MsgProto.FromString(one).data)) + 1 for one in messages]) != [*seqs]:
+            raise ViolationError("O796", f"{self._target} has the messages {found}, expected {seqs}")
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def restores_of_an_outbox(world: Scenario) -> None:
+    """A restored outbox is not stored again, unless it was never forwarded, whatever happened since (O796)."""
+    copies = _Copies(world)
+    heal = world.network.cut([("us1", "eu1")])
+    copies.send(2)
+    restore_older = _back_up(world, 1)
+    heal()
+    _crash(world, 1)
+    copies.send(3)
+    copies.expect(1, 2, 3)
+    restore_older()
+    copies.expect(1, 2, 3)
+    heal = world.network.cut([("us1", "eu1")])
+    copies.send(4)
+    restore_newer = _back_up(world, 1)
+    restore_older()
+    heal()
+    copies.send(5)  # it has the same sequence in the outbox as 4
+    copies.expect(1, 2, 3, 5)
+    restore_newer()
+    copies.expect(1, 2, 3, 5, 4)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def restores_of_a_target(world: Scenario) -> None:
+    """A restored target loses what it stored after the backup, and receives what is still in an outbox once (O796)."""
+    copies = _Copies(world)
+    heal = copies.send_unconfirmed(2)
+    restore_sender = _back_up(world, 1)
+    heal()
+    _crash(world, 1)
+    copies.send(3)
+    copies.expect(1, 2, 3)
+    restore_target = _back_up(world, 0)
+    copies.send(4)
+    copies.expect(1, 2, 3, 4)
+    heal = copies.send_unconfirmed(5)
+    restore_target()
+    heal()
+    copies.expect(1, 2, 3, 5)
+    restore_target()
+    restore_sender()
+    copies.expect(1, 2, 3)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def target_deleted_before_its_receipt(world: Scenario) -> None:
+    """A message is deleted with its channel, and is not stored again in the next channel with that name (O796)."""
+    copies = _Copies(world)
+    heal = copies.send_unconfirmed(2)
+    channel_id = _state(world, 0).channels["dead.scratch"].channel_id
+    world.do(copies.client.command("change.channels.delete", channel="dead.scratch", id=channel_id))
+    world.until(world.groups[0].is_converged, "the deletion was not written")
+    _crash(world, 0)
+    heal()
+    copies.expect()
+    copies.send(3)
+    copies.expect(3)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def target_expires_before_its_receipt(world: Scenario) -> None:
+    """The target is deleted for inactivity, and a subscriber recreates it before the batch is repeated (O796)."""
+    copies = _Copies(world, "scratch")
+    heal = copies.send_unconfirmed(2)
+    world.until(lambda: "scratch" not in _state(world, 0).channels, "scratch did not expire")
+    world.do(Subscription(copies.client, world.record("scratch", Kind.PLAIN)).open())
+    heal()
+    copies.expect()
+    copies.send(3)
+    copies.expect(3)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def target_assigned_during_its_move(world: Scenario) -> None:
+    """The donor is lost, and the recipient resumes from a copy that has an unconfirmed message (O796)."""
+    world.network.places |= {"eu1": 0.0, "us1": 0.02}
+    copies, donor = _Copies(world), world.groups[0].leader()
+    copies.send_unconfirmed(2)()
+    world.loop.run(copies.client.command("change.channels.move", channel="dead.scratch", to="us"))
+    world.until(lambda: _last_seq(world, 1, "dead.scratch") == 2, "nothing was copied")
+    donor.kill()
+    world.wait(1.0)
+    world.do(copies.client.command("change.channels.assign", channel="dead.scratch", server="us"))
+    copies.expect(1, 2, index=1)
+    world.groups[0].start(donor.host)
+
+
+def _give_up_after_a_restore(world: Scenario) -> None:
+    """Restore a subscription to before it gave up on a message. It must produce one more dead letter (O796)."""
+    client, worker = _connect(world), Client(world, "worker", is_judged=False)
+    index = len(world.groups) - 1
+    world.do(Subscription(client, world.record("dead.scratch", Kind.PLAIN)).open())
+    if index:
+        _move(world, client, "dead.scratch", index)
+    world.do(worker.connect())
+    world.do(Subscription(worker, world.record("scratch", Kind.DURABLE, ack_wait_s=1)).open())
+    client.publish("scratch", is_poison=True)
+    world.wait(0.1)
+    restore = _back_up(world, 0)
+    world.until(lambda: _last_seq(world, index, "dead.scratch"), "there is no dead letter")
+    restore()
+    before = _last_seq(world, index, "dead.scratch")
+    world.wait(8.0)
+    if (count := _last_seq(world, index, "dead.scratch") - before) != 1:
+        raise ViolationError("O796", f"{count} dead letters were stored after the restore")
+
+
+@scenario(node_counts=(1,), weather="rough")
+def restored_subscription_gives_up_again(world: Scenario) -> None:
+    """Both channels are on one server."""
+    _give_up_after_a_restore(world)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def restored_subscription_gives_up_again_through_an_outbox(world: Scenario) -> None:
+    """The new dead letter must not be mistaken for the first, although it has the same sequence in the outbox."""
+    _give_up_after_a_restore(world)

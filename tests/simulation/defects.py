@@ -435,7 +435,7 @@ DEFECTS: Final[dict[str, Defect]] = {
     ),
     "forgotten_outbox_position": Defect(
         "the target of an outbox does not remember what it has stored",
-        lambda: [(Receiver, "_position", lambda *_request: Position(channel_id=1))],
+        lambda: [(Receiver, "_position", lambda *_request: Position())],
         "crashes_while_dead_letters_are_forwarded",
         ("O796",),
     ),

@@ -19,6 +19,7 @@ from store.entries.operations import OfferChannel, SetExtensionState
 from store.errors import CorruptionError
 from store.machine import channel_moves, client_view
 from store.machine.channel_moves import MOVE_KEY
+from store.machine.extension_state import kept_values
 
 logger = logging.getLogger(__name__)
 
@@ -168,7 +169,7 @@ class Donor(Side):
         return pb.Content(
             wanted=wanted, first=channel.first_seq, start=start, messages=messages,
             is_caught_up=start + len(messages) >= end, is_released=self.stage is Stage.RELEASED,
-            level=channel_moves.required_level(channel),
+            level=channel_moves.required_level(channel), kept=kept_values(channel),
         )  # fmt: skip
 
     def _send_content(self, event: Event, content: pb.Content) -> None:

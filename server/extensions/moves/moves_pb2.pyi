@@ -88,7 +88,14 @@ class Part(_message.Message):
     def __init__(self, checksum: _Optional[int] = ..., size: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class Content(_message.Message):
-    __slots__ = ("wanted", "first", "start", "messages", "is_caught_up", "is_released", "level", "subscription_ids", "subscriptions", "clients", "session")
+    __slots__ = ("wanted", "first", "start", "messages", "is_caught_up", "is_released", "level", "kept", "subscription_ids", "subscriptions", "clients", "session")
+    class KeptEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: bytes
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[bytes] = ...) -> None: ...
     WANTED_FIELD_NUMBER: _ClassVar[int]
     FIRST_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -96,6 +103,7 @@ class Content(_message.Message):
     IS_CAUGHT_UP_FIELD_NUMBER: _ClassVar[int]
     IS_RELEASED_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
+    KEPT_FIELD_NUMBER: _ClassVar[int]
     SUBSCRIPTION_IDS_FIELD_NUMBER: _ClassVar[int]
     SUBSCRIPTIONS_FIELD_NUMBER: _ClassVar[int]
     CLIENTS_FIELD_NUMBER: _ClassVar[int]
@@ -107,8 +115,9 @@ class Content(_message.Message):
     is_caught_up: bool
     is_released: bool
     level: int
+    kept: _containers.ScalarMap[str, bytes]
     subscription_ids: int
     subscriptions: bytes
     clients: bytes
     session: int
-    def __init__(self, wanted: _Optional[int] = ..., first: _Optional[int] = ..., start: _Optional[int] = ..., messages: _Optional[_Iterable[bytes]] = ..., is_caught_up: _Optional[bool] = ..., is_released: _Optional[bool] = ..., level: _Optional[int] = ..., subscription_ids: _Optional[int] = ..., subscriptions: _Optional[bytes] = ..., clients: _Optional[bytes] = ..., session: _Optional[int] = ...) -> None: ...
+    def __init__(self, wanted: _Optional[int] = ..., first: _Optional[int] = ..., start: _Optional[int] = ..., messages: _Optional[_Iterable[bytes]] = ..., is_caught_up: _Optional[bool] = ..., is_released: _Optional[bool] = ..., level: _Optional[int] = ..., kept: _Optional[_Mapping[str, bytes]] = ..., subscription_ids: _Optional[int] = ..., subscriptions: _Optional[bytes] = ..., clients: _Optional[bytes] = ..., session: _Optional[int] = ...) -> None: ...

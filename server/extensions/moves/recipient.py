@@ -161,6 +161,8 @@ class Recipient(Side):
             await self.commit(barrier)
         if content.first > content.wanted:  # removes the placeholders, and costs entries only after a gap
             await self._remove_before(content.first)
+        for key, value in sorted(content.kept.items() - self.channel.extension_state.items()):
+            self.port.propose(SetExtensionState(self.channel.channel_id, key, value))
         if messages:
             self.transfer.append(self.move.channel, messages)
         if content.is_caught_up and self.incoming is None:

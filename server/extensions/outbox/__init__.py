@@ -3,7 +3,7 @@
 The sender first appends such a message to an *outbox*, an internal channel of its own, in the log entry that acks or
 removes the original. It then forwards the outbox in order to whichever cluster group owns the target channel.
 
-The owner stores each batch together with a *position*, which identifies the batch's last message. The position is in
-the target's extension state, so it moves with the channel. A batch names the position that it follows, and is stored
-only if that is still the current one. Repeated and late batches therefore have no effect.
+The owner stores each batch together with a *position*, which identifies the last message that it has from each of the
+sender's leaderships, and skips the messages up to it. The position is in the target's extension state, so it moves with
+the channel, and it survives the channel's deletion.
 """

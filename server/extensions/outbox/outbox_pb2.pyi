@@ -7,36 +7,51 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class Mark(_message.Message):
+    __slots__ = ("leadership", "forgotten")
+    LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
+    FORGOTTEN_FIELD_NUMBER: _ClassVar[int]
+    leadership: int
+    forgotten: int
+    def __init__(self, leadership: _Optional[int] = ..., forgotten: _Optional[int] = ...) -> None: ...
+
 class Position(_message.Message):
-    __slots__ = ("sequence", "timestamp_ns", "channel_id", "mark")
-    SEQUENCE_FIELD_NUMBER: _ClassVar[int]
-    TIMESTAMP_NS_FIELD_NUMBER: _ClassVar[int]
-    CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
-    MARK_FIELD_NUMBER: _ClassVar[int]
-    sequence: int
-    timestamp_ns: int
-    channel_id: int
-    mark: bytes
-    def __init__(self, sequence: _Optional[int] = ..., timestamp_ns: _Optional[int] = ..., channel_id: _Optional[int] = ..., mark: _Optional[bytes] = ...) -> None: ...
+    __slots__ = ("lasts", "forgotten")
+    class Last(_message.Message):
+        __slots__ = ("leadership", "outbox_id", "sequence")
+        LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
+        OUTBOX_ID_FIELD_NUMBER: _ClassVar[int]
+        SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+        leadership: int
+        outbox_id: int
+        sequence: int
+        def __init__(self, leadership: _Optional[int] = ..., outbox_id: _Optional[int] = ..., sequence: _Optional[int] = ...) -> None: ...
+    LASTS_FIELD_NUMBER: _ClassVar[int]
+    FORGOTTEN_FIELD_NUMBER: _ClassVar[int]
+    lasts: _containers.RepeatedCompositeFieldContainer[Position.Last]
+    forgotten: int
+    def __init__(self, lasts: _Optional[_Iterable[_Union[Position.Last, _Mapping]]] = ..., forgotten: _Optional[int] = ...) -> None: ...
 
 class Batch(_message.Message):
-    __slots__ = ("version", "after", "messages", "mark", "is_probe")
+    __slots__ = ("version", "mark", "messages", "outbox_id", "is_probe")
     VERSION_FIELD_NUMBER: _ClassVar[int]
-    AFTER_FIELD_NUMBER: _ClassVar[int]
-    MESSAGES_FIELD_NUMBER: _ClassVar[int]
     MARK_FIELD_NUMBER: _ClassVar[int]
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    OUTBOX_ID_FIELD_NUMBER: _ClassVar[int]
     IS_PROBE_FIELD_NUMBER: _ClassVar[int]
     version: int
-    after: Position
+    mark: Mark
     messages: _containers.RepeatedScalarFieldContainer[bytes]
-    mark: bytes
+    outbox_id: int
     is_probe: bool
-    def __init__(self, version: _Optional[int] = ..., after: _Optional[_Union[Position, _Mapping]] = ..., messages: _Optional[_Iterable[bytes]] = ..., mark: _Optional[bytes] = ..., is_probe: _Optional[bool] = ...) -> None: ...
+    def __init__(self, version: _Optional[int] = ..., mark: _Optional[_Union[Mark, _Mapping]] = ..., messages: _Optional[_Iterable[bytes]] = ..., outbox_id: _Optional[int] = ..., is_probe: _Optional[bool] = ...) -> None: ...
 
 class Receipt(_message.Message):
-    __slots__ = ("position", "error")
-    POSITION_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("count", "error", "forgotten")
+    COUNT_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
-    position: Position
+    FORGOTTEN_FIELD_NUMBER: _ClassVar[int]
+    count: int
     error: str
-    def __init__(self, position: _Optional[_Union[Position, _Mapping]] = ..., error: _Optional[str] = ...) -> None: ...
+    forgotten: int
+    def __init__(self, count: _Optional[int] = ..., error: _Optional[str] = ..., forgotten: _Optional[int] = ...) -> None: ...

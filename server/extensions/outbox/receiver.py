@@ -8,6 +8,7 @@ from google.protobuf.message import DecodeError
 
 from server.errors import RequestError
 from server.extensions.outbox.outbox_pb2 import Batch, Position, Receipt
+from server.extensions.outbox.position import advance, count_stored
 from server.extensions.outbox.wire import VERSION, subject_prefix
 from server.extensions.port import BrokerPort
 from server.nats.message import Message
@@ -15,10 +16,10 @@ from server.protocol import names
 from server.protocol.stan_pb2 import MsgProto
 from server.protocol.subjects import OUTBOX_PREFIX
 from store.entries.operations import SetExtensionState
-from store.machine.extension_state import KEYS_MAX
+from store.machine.extension_state import KEPT_PREFIX, KEYS_MAX, values_of
 from store.machine.state import Refusal, Result
 
-KEY_PREFIX: Final = "outbox."
+KEY_PREFIX: Final = f"{KEPT_PREFIX}outbox."
 """The beginning of a position's key in the extension state. The name of the sending cluster group follows it."""
 
 SENDERS_MAX: Final = KEYS_MAX - 8
@@ -44,22 +45,25 @@ class Receiver:
             self._waiting[name][sender] = message
             return
         try:
-            self._store(sender, name, Batch.FromString(message.payload), message.reply)
+            if (batch := Batch.FromString(message.payload)).is_probe:
+                port.send(message.reply, Receipt(count=0).SerializeToString())
+            else:
+                self._store(sender, name, batch, message.reply)
         except DecodeError:
             port.send(message.reply, Receipt(error="the request is not a valid batch").SerializeToString())
         except RequestError as error:
             port.send(message.reply, Receipt(error=error.wire_text).SerializeToString())
 
     def _store(self, sender: str, name: str, batch: Batch, reply: bytes) -> None:
-        """Store `batch` if it follows the current position, and reply with the position. Raises RequestError."""
+        """Store the messages of `batch` that are new, and reply with a receipt. Raises RequestError."""
         port, key = self.port, KEY_PREFIX + sender
-        if batch.is_probe:
-            port.send(reply, Receipt(position=Position()).SerializeToString())
-            return
         position = self._position(sender, name, batch.version)
-        messages = [MsgProto.FromString(one) for one in batch.messages] if batch.after == position else []
-        channel_id, last_seq, count = 0, 0, 0
-        for one in messages:
+        messages = [MsgProto.FromString(one) for one in batch.messages]
+        if not messages:
+            port.check_append(name, "", b"")
+        count = skipped = count_stored(position, batch, [one.sequence for one in messages])
+        channel_id, last_seq = 0, 0
+        for one in messages[skipped:]:
             try:
                 channel_id, last_seq = port.append(name, one.reply, one.data)
             except RequestError:
@@ -67,16 +71,19 @@ class Receiver:
                     raise
                 break  # the next batch begins with this message, and is refused
             count += 1
-        if not count:
-            port.send(reply, Receipt(position=position).SerializeToString())
+
+        def confirm() -> None:
+            port.send(reply, Receipt(count=count, forgotten=position.forgotten).SerializeToString())
+
+        if count == skipped:
+            confirm()
             return
-        last = messages[count - 1]
-        position = Position(sequence=last.sequence, timestamp_ns=last.timestamp, mark=batch.mark)
+        advance(position, batch, messages[count - 1].sequence)
 
         def applied(result: Result) -> None:
             waiting = self._waiting.pop(name)
             if not isinstance(result, Refusal):
-                port.send(reply, Receipt(position=position).SerializeToString())
+                confirm()
             for request in waiting.values():
                 port.shell.call_soon(partial(self.handle, request))
 
@@ -84,13 +91,9 @@ class Receiver:
         port.propose(SetExtensionState(channel_id, key, position.SerializeToString(), last_seq), applied)
 
     def _position(self, sender: str, name: str, version: int) -> Position:
-        """Return the sender's position in the channel, which is created if necessary.
-
-        Raises RequestError unless both a message and a new position could be stored.
-        """
+        """Return the sender's position in the channel. Raises RequestError if a new one could not be stored."""
         port, key = self.port, KEY_PREFIX + sender
-        channel = port.store.state.channels.get(name)
-        values = {} if channel is None else channel.extension_state
+        values = values_of(port.store.state, name)
         if version != VERSION:
             text = f"protocol version {version} is not supported, allowed: {VERSION}"
         elif name.startswith(OUTBOX_PREFIX) or not names.is_channel(f"{OUTBOX_PREFIX}{sender}.{name}"):
@@ -101,5 +104,4 @@ class Receiver:
             text = port.claim_level(SetExtensionState.level)
         if text:
             raise RequestError(text, field="channel", value=name)
-        channel_id = port.check_append(name, "", b"")
-        return Position.FromString(values[key]) if key in values else Position(channel_id=channel_id)
+        return Position.FromString(values.get(key, b""))

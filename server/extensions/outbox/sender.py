@@ -7,12 +7,11 @@ from functools import partial
 from typing import Final
 
 from server.errors import RequestError
-from server.extensions.outbox.outbox_pb2 import Batch, Position, Receipt
+from server.extensions.outbox.outbox_pb2 import Batch, Mark, Receipt
 from server.extensions.outbox.wire import MARK_KEY, VERSION, subject_prefix
 from server.extensions.port import BrokerPort
 from server.protocol.subjects import OUTBOX_PREFIX
-from store.entries.message import timestamp_ns
-from store.entries.operations import Expire
+from store.entries.operations import Expire, SetExtensionState
 from store.errors import CorruptionError
 from store.machine.state import Channel, Refusal
 
@@ -39,16 +38,24 @@ NO_OWNER: Final = "no cluster group answers for the channel: it is on no list, o
 
 
 class Sender:
-    """Forwards the outbox `name` while its `run` task is active. The outbox need not exist."""
+    """Forwards the outbox `name` while its `run` task is active. The outbox need not exist.
 
-    def __init__(self, port: BrokerPort, name: str) -> None:
+    Invariant: all messages in the outbox were appended by the leadership that its mark names.
+    """
+
+    def __init__(self, port: BrokerPort, name: str, leadership: int) -> None:
         route = name.removeprefix(OUTBOX_PREFIX)
         self.name, self.target = name, route.partition(".")[2]
         self.trouble = ""
         """The reason why the target does not accept messages, or ""."""
         self._port, self._subject = port, subject_prefix(port.options.cluster_id) + route
-        self._position: Position | None = None
-        """The position in the target's latest receipt. None before the first, and after a failure."""
+        self._leadership = leadership
+        self._marked_id = 0
+        """The channel ID of the outbox that this leader has marked, or 0."""
+        self._receipt: Receipt | None = None
+        """The target's latest receipt. None before the first, and after a failure."""
+        self._is_used = False
+        """Whether this leader has had a message for the target. Until then, it does not recreate a deleted target."""
         self._failures = 0
         self._next_log_ns = 0
         self._used_ns = port.shell.monotonic_ns()
@@ -58,16 +65,18 @@ class Sender:
     def _outbox(self) -> Channel | None:
         return self._port.store.state.channels.get(self.name)
 
-    @property
-    def _mark(self) -> bytes:
-        return b"" if (outbox := self._outbox) is None else outbox.extension_state.get(MARK_KEY, b"")
-
-    @property
-    def is_ready(self) -> bool:
-        """Whether the target accepted the latest request, and the outbox has room."""
-        outbox = self._outbox
-        has_room = outbox is None or outbox.total_bytes < BACKLOG_MAX_BYTES
-        return self._position is not None and has_room and not self._port.is_frozen(self.name)
+    def admit(self) -> bool:
+        """Prepare the outbox for a message, or return False if the message must wait. Raises RequestError."""
+        port, outbox = self._port, self._outbox
+        is_full = outbox is not None and outbox.total_bytes >= BACKLOG_MAX_BYTES
+        is_inherited = not self._marked_id and port.backlog(self.name)
+        if self._receipt is None or is_full or is_inherited or port.is_frozen(self.name):
+            return False
+        if (channel_id := port.check_append(self.name, "", b"")) != self._marked_id:
+            self._marked_id = channel_id
+            mark = Mark(leadership=self._leadership, forgotten=self._receipt.forgotten)
+            port.propose(SetExtensionState(channel_id, MARK_KEY, mark.SerializeToString()))
+        return True
 
     @property
     def _is_idle(self) -> bool:
@@ -75,7 +84,7 @@ class Sender:
 
     def wake(self) -> None:
         """Note that the outbox is in use, or has new messages."""
-        self._used_ns = self._port.shell.monotonic_ns()
+        self._is_used, self._used_ns = True, self._port.shell.monotonic_ns()
         self._wakeup.set()
 
     async def run(self) -> None:
@@ -94,17 +103,33 @@ class Sender:
                 await asyncio.sleep(TIMEOUTS_S[0])
 
     async def _step(self) -> None:
-        """Request the position, send the next batch, or wait for messages. Raises RequestError if that fails."""
-        port, batch = self._port, Batch(version=VERSION, after=self._position)
-        if self._position is not None:
-            batch.messages.extend(await self._next_messages(self._position))
-            if not batch.messages:
-                self._succeed()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(IDLE_S):
-                        await self._wakeup.wait()
-                return
-            batch.mark = self._mark
+        """Forward the next batch, check the target, or wait for messages. Raises RequestError if that fails."""
+        outbox = self._outbox
+        if outbox is not None and outbox.first_seq <= outbox.deliverable_seq:
+            await self._forward(outbox)
+        elif self._receipt is None and self._is_used:
+            await self._request(Batch(version=VERSION))
+        else:
+            self._succeed()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(IDLE_S):
+                    await self._wakeup.wait()
+
+    async def _forward(self, outbox: Channel) -> None:
+        """Send the oldest messages, and remove those that the target confirms."""
+        port, mark = self._port, Mark.FromString(outbox.extension_state.get(MARK_KEY, b""))
+        count = min(BATCH_MAX_COUNT, outbox.deliverable_seq + 1 - outbox.first_seq)
+        size = min(BATCH_MAX_BYTES, port.max_payload // 2)
+        first, messages = port.store.read_messages(outbox, outbox.first_seq, count, size)
+        await self._request(Batch(version=VERSION, mark=mark, outbox_id=outbox.channel_id, messages=messages))
+        if self._receipt is not None:
+            if isinstance(result := await port.commit(Expire(outbox.channel_id, first + self._receipt.count)), Refusal):
+                raise RequestError(result.text, field="channel", value=self.name)
+            self._succeed()
+
+    async def _request(self, batch: Batch) -> None:
+        """Send `batch`, and set `_receipt` to the reply, or to None after a timeout."""
+        port = self._port
         if (size := batch.ByteSize()) > port.max_payload:
             text = f"the next message needs {size} bytes, but max_payload is {port.max_payload}"
             raise RequestError(text, field="data", value=size)
@@ -113,39 +138,11 @@ class Sender:
         receipt = Receipt.FromString(await port.request(self._subject, batch.SerializeToString(), timeout_s) or b"")
         if receipt.error:
             raise RequestError(receipt.error, field="channel", value=self.target)
-        if receipt.HasField("position"):
-            self._position = receipt.position
-            if batch.messages:  # the target may report its position, and yet refuse the next message
-                self._succeed()
+        if receipt.HasField("count"):
+            self._receipt = receipt
         else:
             self._fail(NO_OWNER if self._failures >= QUIET_FAILURES else "")
             await asyncio.sleep((retry_ns - port.shell.monotonic_ns()) / 1e9)  # "no responders" comes at once
-
-    async def _next_messages(self, position: Position) -> list[bytes]:
-        """Remove the messages up to `position` from the outbox, and return the next batch.
-
-        A position that identifies none of the outbox's messages is that of a message which was removed earlier, or that
-        of another outbox with this name. Nothing that is in this one has been stored then. The exception is
-        a later position under the outbox's own mark: the outbox is from a backup, and all of it has been forwarded.
-        """
-        port, outbox = self._port, self._outbox
-        if outbox is None or not outbox.count:
-            return []
-        first = outbox.first_seq
-        if position.sequence > outbox.last_seq and position.mark and position.mark == self._mark:
-            first = outbox.last_seq + 1
-        elif first <= position.sequence <= outbox.last_seq:
-            found_at, found = port.store.read_messages(outbox, position.sequence, 1, 1)
-            if found and found_at == position.sequence and timestamp_ns(found[0]) == position.timestamp_ns:
-                first = position.sequence + 1
-        # Even if it removes nothing, the commit proves that the position does not come from a later leader's batch.
-        if isinstance(result := await port.commit(Expire(outbox.channel_id, first)), Refusal):
-            raise RequestError(result.text, field="channel", value=self.name)
-        count = min(BATCH_MAX_COUNT, outbox.deliverable_seq + 1 - outbox.first_seq)
-        if outbox is not self._outbox or count <= 0:
-            return []
-        size = min(BATCH_MAX_BYTES, port.max_payload // 2)
-        return port.store.read_messages(outbox, outbox.first_seq, count, size)[1]
 
     def _succeed(self) -> None:
         if self._next_log_ns:
@@ -153,7 +150,7 @@ class Sender:
         self.trouble, self._failures, self._next_log_ns = "", 0, 0
 
     def _fail(self, error: str) -> None:
-        self._position, self.trouble = None, error or self.trouble
+        self._receipt, self.trouble = None, error or self.trouble
         self._failures += 1
         count, now_ns = self._port.backlog(self.name), self._port.shell.monotonic_ns()
         if error and count and now_ns >= self._next_log_ns:

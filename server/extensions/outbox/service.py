@@ -8,7 +8,7 @@ from server.errors import RequestError
 from server.extensions.outbox.outbox_pb2 import Batch
 from server.extensions.outbox.receiver import Receiver
 from server.extensions.outbox.sender import NO_OWNER, Sender
-from server.extensions.outbox.wire import ENVELOPE_BYTES, MARK_BYTES, MARK_KEY, VERSION, subject_prefix
+from server.extensions.outbox.wire import ENVELOPE_BYTES, VERSION, subject_prefix
 from server.extensions.port import BrokerPort, Extension
 from server.protocol import names, responses
 from server.protocol.subjects import OUTBOX_PREFIX
@@ -28,8 +28,8 @@ class Outboxes(Extension):
         self._port = port
         self._senders: dict[str, Sender] = {}
         """The running senders, by the name of their outbox."""
-        self._marked: dict[str, int] = {}
-        """The channel ID of each outbox that this leader has marked, by name."""
+        self._leadership = 1 + secrets.randbits(63)
+        """The number that identifies this leadership. It is random, because terms repeat after a restore."""
         port.destinations.route, port.destinations.probe = self._route, self._probe
 
     def listen(self) -> None:
@@ -50,12 +50,11 @@ class Outboxes(Extension):
 
     def _sender(self, name: str) -> Sender:
         if name not in self._senders:
-            sender = self._senders[name] = Sender(self._port, name)
+            sender = self._senders[name] = Sender(self._port, name, self._leadership)
 
             async def run() -> None:
                 await sender.run()
                 del self._senders[name]
-                self._marked.pop(name, None)
 
             self._port.shell.start(run, f'Forwarding messages to channel "{sender.target}"', retry_s=RESTART_S)
         return self._senders[name]
@@ -76,15 +75,7 @@ class Outboxes(Extension):
         sender.wake()
         if trouble := sender.trouble or port.claim_level(SetExtensionState.level):
             raise RequestError(trouble, field="channel", value=target)
-        if not sender.is_ready:
-            return None
-        self._mark(name, port.check_append(name, "", b""))
-        return name
-
-    def _mark(self, name: str, channel_id: int) -> None:
-        if self._marked.get(name) != channel_id:
-            self._marked[name] = channel_id
-            self._port.propose(SetExtensionState(channel_id, MARK_KEY, secrets.token_bytes(MARK_BYTES)))
+        return name if sender.admit() else None
 
     async def _probe(self, target: str) -> str:
         """Implement `Destinations.probe`."""

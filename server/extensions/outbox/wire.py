@@ -11,13 +11,11 @@ ENVELOPE_BYTES: Final = 64
 """An upper bound on the bytes that a batch with one message needs in addition to that message."""
 
 MARK_KEY: Final = "outbox"
-"""The key in an outbox's extension state of its mark, a random value that each leader replaces before it appends.
+"""The key in an outbox's extension state of its `Mark`, which each leader replaces before it appends.
 
 The mark also puts the feature level into the log, so that a release which would apply limits to the outbox, and never
 forward it, refuses the data.
 """
-
-MARK_BYTES: Final = 8
 
 
 def subject_prefix(cluster_id: str) -> str:

@@ -14,15 +14,17 @@ from server.cluster.partitioning import lists
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
-from server.extensions.outbox.outbox_pb2 import Position
+from server.extensions.outbox.outbox_pb2 import Batch, Mark, Position
+from server.extensions.outbox.position import IN_DOUBT, LEADERSHIPS_MAX, advance
+from server.extensions.outbox.receiver import KEY_PREFIX
 from server.extensions.outbox.sender import NO_OWNER
 from server.extensions.outbox.service import PROBE_TIMEOUT_S
-from server.extensions.outbox.wire import MARK_KEY
 from server.extensions.owners.service import PAGE_MAX_CLAIMS, REPORT_INTERVAL_S
 from server.node.extensions import build_extensions
 from server.protocol import responses
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import OfferChannel, RecordOwner, ReleaseChannel
+from store.machine.extension_state import VALUE_MAX_BYTES
 from store.machine.owners import mark_restored
 from tests.support import data_requests, leader_harness
 from tests.support.leader_harness import Client, Leader, leading
@@ -337,9 +339,8 @@ def test_probe_of_a_replay_target(groups: Groups) -> None:
     assert probe() == NO_OWNER
 
 
-@pytest.mark.parametrize("is_same_history", [True, False])
-def test_backup_of_an_outbox(groups: Groups, *, is_same_history: bool) -> None:
-    """O796: a later position settles the restored messages only if it was reached by forwarding them."""
+def test_backup_of_an_outbox(groups: Groups, caplog: pytest.LogCaptureFixture) -> None:
+    """O796: messages of a leadership that the target has forgotten wait for the operator."""
     sender, name = groups.leaders["b"], "_STAN.outbox.b.orders"
     target = groups.leaders["a"].channel("orders")
     groups.record("b", "b", 1, "source")
@@ -347,23 +348,28 @@ def test_backup_of_an_outbox(groups: Groups, *, is_same_history: bool) -> None:
     sender.crash()
     sender.restart()
     assert groups.publish("b", "source") == ""
-    data_requests.send(sender, "change.messages.copy", channel="source", target="orders")
-    groups.run(0.5)
-    position = Position.FromString(target.extension_state["outbox.b"])
-    assert (target.last_seq, position.mark) == (2, sender.channel(name).extension_state[MARK_KEY])
+
+    def copy() -> None:
+        data_requests.send(sender, "change.messages.copy", channel="source", target="orders")
+        groups.run(0.5)
+
+    copy()
     groups.down.add("a")
-    data_requests.send(sender, "change.messages.copy", channel="source", target="orders")
-    groups.run(0.2)
-    assert sender.channel(name).count == 1
-    position.sequence, position.mark = 5, position.mark if is_same_history else b"another"
-    target.extension_state["outbox.b"] = position.SerializeToString()
+    copy()
+    position = Position.FromString(target.extension_state[f"{KEY_PREFIX}b"])
+    for leadership in range(1, LEADERSHIPS_MAX + 1):
+        advance(position, Batch(mark=Mark(leadership=leadership), outbox_id=2**64 - 1), 2**64 - 1)
+    assert position.ByteSize() <= VALUE_MAX_BYTES
+    target.extension_state[f"{KEY_PREFIX}b"] = position.SerializeToString()
     groups.down.clear()
     groups.restore("b")
     groups.run(1)
-    assert (sender.channel(name).count, target.last_seq) == (0, 2 if is_same_history else 3)
-    data_requests.send(sender, "change.messages.copy", channel="source", target="orders")
-    groups.run(0.5)
-    assert target.last_seq == (3 if is_same_history else 4)  # although its sequence in the outbox is below 5
+    outbox = sender.channel(name)
+    assert (outbox.count, target.last_seq, IN_DOUBT in caplog.text) == (1, 2, True)
+    data_requests.send(sender, "change.channels.purge", channel=name, id=outbox.channel_id, first=3)
+    groups.run(1.5)
+    copy()
+    assert (outbox.count, target.last_seq) == (0, 3)
 
 
 def test_standalone_server_serves_a_stale_copy() -> None:

@@ -1,0 +1,41 @@
+"""Decides which messages of a batch the target has already stored. Pure.
+
+Sequences alone cannot tell, because a cluster group that is restored from a backup uses them again. One leadership
+never does, so the position has a separate entry for each.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from server.errors import RequestError
+from server.extensions.outbox.outbox_pb2 import Batch, Position
+
+LEADERSHIPS_MAX: Final = 30
+"""The number of leaderships in a position, which must fit into one value of the extension state."""
+
+IN_DOUBT: Final = (
+    "the outbox was restored from a backup so old that the channel cannot tell whether it has stored these messages: "
+    "copy any that it lacks to another channel, and purge the outbox"
+)
+
+
+def _last(position: Position, batch: Batch) -> Position.Last | None:
+    return next((one for one in position.lasts if one.leadership == batch.mark.leadership), None)
+
+
+def count_stored(position: Position, batch: Batch, sequences: Sequence[int]) -> int:
+    """Return how many of the batch's ascending `sequences` have been stored. Raises RequestError if that is unknown."""
+    if (last := _last(position, batch)) is not None:
+        return sum((batch.outbox_id, one) <= (last.outbox_id, last.sequence) for one in sequences)
+    if sequences and position.forgotten > batch.mark.forgotten:
+        raise RequestError(IN_DOUBT, field="mark", value=batch.mark.leadership)
+    return 0
+
+
+def advance(position: Position, batch: Batch, sequence: int) -> None:
+    """Record in `position` that the batch has been stored up to `sequence`."""
+    last = _last(position, batch) or position.lasts.add(leadership=batch.mark.leadership)
+    last.outbox_id, last.sequence = batch.outbox_id, sequence
+    if len(position.lasts) > LEADERSHIPS_MAX:
+        del position.lasts[0]
+        position.forgotten += 1
