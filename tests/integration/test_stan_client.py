@@ -9,7 +9,7 @@ import pytest
 from server.commands.client.client import ClientOptions, StanClient
 from server.commands.client.errors import NO_RESPONDERS, ClientError
 from server.commands.client.subscription import SubscriptionOptions
-from server.protocol.stan_pb2 import First, LastReceived, MsgProto, SequenceStart, TimeDeltaStart
+from server.protocol.stan_pb2 import First, LastReceived, MsgProto, PingResponse, SequenceStart, TimeDeltaStart
 from tests.support.nats_process import NatsProcess
 from tests.support.server_process import ServerProcess
 
@@ -164,3 +164,17 @@ async def test_publishes_wait_for_nats_and_for_the_server() -> None:
             await client.subscribe("foo", SubscriptionOptions(start=First), inbox.received)
             await inbox.wait(5)
             assert [message.data for message in inbox.messages] == [b"1", b"2", b"3", b"4", b"5"]
+
+
+@pytest.mark.asyncio
+async def test_error_after_a_successful_reply_to_a_ping(server: ServerProcess, names: str) -> None:
+    """B76: with partitioning, the server that has dropped the client is rarely the first to reply."""
+    async with connected(server.url, names, ping_interval_s=1) as client, connected(server.url, f"{names}-2") as other:
+
+        def answer(ping: bytes, reply: bytes) -> None:
+            if client._connection_id in ping:
+                other.link.publish(reply, b"")
+                other.link.publish(reply, PingResponse(error="dropped").SerializeToString())
+
+        other.link.listen("_STAN.discover.test-cluster.pings", answer)
+        assert await asyncio.wait_for(client.lost, DEADLINE_S) == "dropped"

@@ -227,20 +227,25 @@ class StanClient:
         )
 
     async def _ping(self) -> None:
-        """Send pings until the server replies with an error or too many go unanswered, then mark the session lost."""
+        """Send pings until a server replies with an error or too many go unanswered, then mark the session lost.
+
+        Every reply counts, because with partitioning only one of the servers may have dropped this client.
+        """
         payload = Ping(connID=self._connection_id).SerializeToString()
-        interval_s = self._options.ping_interval_s
-        missed = 0
-        while missed <= self._options.ping_max_out:
-            reply, _ = await asyncio.gather(
-                self.link.request(self._subjects.pingRequests, payload, interval_s), asyncio.sleep(interval_s)
-            )
-            missed = missed + 1 if reply is None else 0
+        inbox, missed = new_inbox(), 0
+
+        def replied(reply: bytes, _subject: bytes) -> None:
+            nonlocal missed
+            missed = 0
             with suppress(DecodeError):
-                error = PingResponse.FromString(reply or b"").error
-                if error:
+                if error := PingResponse.FromString(reply).error:
                     self._mark_lost(error)
-                    return
+
+        self.link.listen(inbox, replied)
+        while missed <= self._options.ping_max_out and not self.lost.done():
+            missed += 1
+            self.link.publish(self._subjects.pingRequests, payload, inbox)
+            await asyncio.sleep(self._options.ping_interval_s)
         self._mark_lost(errors.PING_FAILURE)
 
     def _mark_lost(self, reason: str) -> None:
