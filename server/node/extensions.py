@@ -7,6 +7,7 @@ from server.extensions.jetstream.mirrors import JetStreamConnection, Mirrors
 from server.extensions.moves.protocol import record_of
 from server.extensions.moves.service import Moves
 from server.extensions.outbox.service import Outboxes
+from server.extensions.owners.lost_subscriptions import StandaloneRestore
 from server.extensions.owners.service import Owners
 from server.extensions.port import BrokerPort, Extension
 from server.runtime.loop_load import IDLE, LoadMeter
@@ -25,6 +26,8 @@ def build_extensions(
     if port.transfer is not None and port.options.cluster_group:
         owners = Owners(port, port.transfer, heard_groups, partial(_epoch_of_move, port))
         extensions += Moves(port, port.transfer), Outboxes(port), owners
+    elif port.options.partitioning:
+        extensions.append(StandaloneRestore(port))
     if port.options.allow_data_requests:
         from server.extensions.data_api.service import DataApi  # noqa: PLC0415  its models would slow every start
         from server.extensions.owners.commands import OwnerCommands  # noqa: PLC0415

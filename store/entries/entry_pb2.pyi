@@ -126,8 +126,10 @@ class RecordOwner(_message.Message):
     def __init__(self, name: _Optional[str] = ..., home: _Optional[str] = ..., epoch: _Optional[int] = ..., group: _Optional[str] = ..., ends_move: _Optional[bool] = ...) -> None: ...
 
 class ConfirmRestore(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("time_ns",)
+    TIME_NS_FIELD_NUMBER: _ClassVar[int]
+    time_ns: int
+    def __init__(self, time_ns: _Optional[int] = ...) -> None: ...
 
 class Append(_message.Message):
     __slots__ = ("channel_id", "first_seq", "count", "size", "last_timestamp_ns")

@@ -165,12 +165,14 @@ class RecordOwner:
 
 @dataclass(frozen=True, slots=True)
 class ConfirmRestore:
-    """Record that a restored cluster group has asked the other ones which channels have moved since its backup.
+    """Record that a restored partitioned server has recorded the connections in its backup as closed.
 
-    This also withdraws the offers in the backup.
+    A cluster group has also asked the others which channels have moved since. This withdraws the offers in the backup.
     """
 
     level: ClassVar[int] = 4
+    time_ns: int
+    """The leader's wall clock."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,9 +66,9 @@ def record(state: State, operation: RecordOwner) -> Result:
 
 
 @applies(ConfirmRestore)
-def confirm_restore(state: State, _operation: ConfirmRestore) -> Result:
+def confirm_restore(state: State, operation: ConfirmRestore) -> Result:
     state.offered.clear()  # a recipient's copy may have other messages under the sequences that are assigned next
-    state.is_restored = False
+    state.is_restored, state.reopened_ns = False, operation.time_ns
     state.changes.is_cluster_changed = True
     return None
 

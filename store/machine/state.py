@@ -337,9 +337,11 @@ class State:
     The value is True if the copy may have acknowledged messages that the owner never received.
     """
     is_restored: bool = False
-    """True from a restore until the other cluster groups have been asked which channels have moved since the backup."""
+    """True from a restore until `ConfirmRestore`, which only partitioned servers propose."""
     restored_ns: int = 0
     """No message that was stored after the last restore has this timestamp or an earlier one. 0 without a restore."""
+    reopened_ns: int = 0
+    """When the last restore was confirmed, or 0. Older connections may have had subscriptions that it has lost."""
     arriving: dict[str, str] = field(default_factory=dict)
     """The channels being moved here from another Raft cluster (cluster group): channel name to that cluster's name."""
     offered: dict[str, str] = field(default_factory=dict)

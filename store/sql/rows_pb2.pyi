@@ -43,7 +43,7 @@ class Encryption(_message.Message):
     def __init__(self, keys: _Optional[bytes] = ..., has_original_rows: _Optional[bool] = ...) -> None: ...
 
 class Position(_message.Message):
-    __slots__ = ("applied_index", "applied_term", "node_id", "incarnation", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "progress_is_exact", "configuration", "cluster_id", "is_clustered", "former_subjects", "homes", "arriving", "offered", "used_level", "epochs", "stale", "is_restored", "restored_ns")
+    __slots__ = ("applied_index", "applied_term", "node_id", "incarnation", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "progress_is_exact", "configuration", "cluster_id", "is_clustered", "former_subjects", "homes", "arriving", "offered", "used_level", "epochs", "stale", "is_restored", "restored_ns", "reopened_ns")
     class HomesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -100,6 +100,7 @@ class Position(_message.Message):
     STALE_FIELD_NUMBER: _ClassVar[int]
     IS_RESTORED_FIELD_NUMBER: _ClassVar[int]
     RESTORED_NS_FIELD_NUMBER: _ClassVar[int]
+    REOPENED_NS_FIELD_NUMBER: _ClassVar[int]
     applied_index: int
     applied_term: int
     node_id: str
@@ -121,7 +122,8 @@ class Position(_message.Message):
     stale: _containers.ScalarMap[str, bool]
     is_restored: bool
     restored_ns: int
-    def __init__(self, applied_index: _Optional[int] = ..., applied_term: _Optional[int] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., cluster_id: _Optional[str] = ..., is_clustered: _Optional[bool] = ..., former_subjects: _Optional[_Union[FormerSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ..., used_level: _Optional[int] = ..., epochs: _Optional[_Mapping[str, int]] = ..., stale: _Optional[_Mapping[str, bool]] = ..., is_restored: _Optional[bool] = ..., restored_ns: _Optional[int] = ...) -> None: ...
+    reopened_ns: int
+    def __init__(self, applied_index: _Optional[int] = ..., applied_term: _Optional[int] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., cluster_id: _Optional[str] = ..., is_clustered: _Optional[bool] = ..., former_subjects: _Optional[_Union[FormerSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ..., used_level: _Optional[int] = ..., epochs: _Optional[_Mapping[str, int]] = ..., stale: _Optional[_Mapping[str, bool]] = ..., is_restored: _Optional[bool] = ..., restored_ns: _Optional[int] = ..., reopened_ns: _Optional[int] = ...) -> None: ...
 
 class FormerSubjects(_message.Message):
     __slots__ = ("connect", "publish_prefix", "subscribe", "unsubscribe", "close_subscription", "close")

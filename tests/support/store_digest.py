@@ -39,6 +39,7 @@ def digest_state(state: State) -> str:
         (sorted(state.kept_records.items()), sorted(state.kept_ids.items())),
         (sorted(state.homes.items()), sorted(state.arriving.items()), sorted(state.offered.items())),
         (sorted(state.epochs.items()), sorted(state.stale.items()), state.is_restored, state.restored_ns),
+        state.reopened_ns,
         [_channel(state.channels_by_id[number]) for number in sorted(state.channels_by_id)],
         sorted(
             (

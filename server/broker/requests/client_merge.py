@@ -33,9 +33,12 @@ class ClientMerge:
     _state: State
     _shell: Shell
     _clients: Clients
-    records_rivals: bool = True
-    """Whether their connection is recorded as closed if ours keeps the client ID. Only a channel move needs that, and
-    it uses feature level 4, which prevents a rollback."""
+    is_move: bool = True
+    """Whether the merge is part of a channel move, as opposed to a lookup.
+
+    Only a move records their connection as closed if ours keeps the client ID, because that uses feature level 4, which
+    prevents a rollback. Only a move can bring connections that are older than this cluster group's last restore.
+    """
 
     def merge(self, view: bytes, done: Done) -> None:
         """Merge a view from `client_view.encode`. `done` receives the first Refusal. A merge may be repeated."""
@@ -92,7 +95,8 @@ class ClientMerge:
         elif client_id in clients.connecting:
             self._shell.call_later(CONNECT_POLL_S, partial(self.settle, theirs, done, loser))
         elif ours is None or ours is loser:
-            clients.register_known(theirs, done)
+            is_restored = self._state.is_restored or bool(self._state.reopened_ns)
+            clients.register_known(theirs, done, may_predate_restore=self.is_move and is_restored)
         else:
             self._contest(ours, theirs, done)
 
@@ -110,7 +114,7 @@ class ClientMerge:
             is_decided = True
             if client is theirs or answer is None or self._clients.unapplied.client(ours.client_id) is not ours:
                 self.settle(theirs, done, ours)
-            elif self.records_rivals:
+            elif self.is_move:
                 self._clients.batches.add(RecordClosedConnections(theirs.digest), done)
             else:
                 done(None)

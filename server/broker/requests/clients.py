@@ -1,6 +1,7 @@
 """Handles the connect, close and ping requests of clients (B40 to B77, B105, B345)."""
 
 import logging
+from collections import OrderedDict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
@@ -42,6 +43,9 @@ LATE_CONNECT_S: Final = 5.0
 
 Until then, the connection's subscription to heartbeats may not have reached this server's NATS server.
 """
+
+UNPROVEN_MAX: Final = 65_536
+"""Maximum number of client IDs in `Clients.unproven`. The oldest are dropped."""
 
 SERVER_PROTOCOL: Final = 1
 """The protocol version that every ConnectResponse reports (B21)."""
@@ -90,6 +94,11 @@ class Clients:
     """
     connecting: dict[str, bytes] = field(default_factory=dict)
     """The reply subject of each connect request in progress, by client ID. `_probing` is a subset."""
+    unproven: OrderedDict[str, None] = field(default_factory=OrderedDict)
+    """The client IDs with a subscription that may belong to a later connection than the registered one (O786).
+
+    An entry outlasts the registered connection, and ends with its next answer or with a connect request.
+    """
     _probing: dict[str, bytes] = field(default_factory=dict)
     """The reply subjects of connect requests whose client ID is already in use, by client ID.
 
@@ -123,11 +132,13 @@ class Clients:
                 self._connect_next(message, request)
         elif (client := self.unapplied.client(client_id)) and self._is_grouped and client.digest == _digest(request):
             self.unapplied.unconfirmed.discard(client_id)
+            self.unapplied.suspect.discard(client_id)
             self._accept(request, reply)
         else:
             self.connecting[client_id] = reply
+            read_ns = self.requests.shell.monotonic_ns() if message.sid and self._is_grouped else None
             if client is None:
-                self._register(request, reply)
+                self._register(request, reply, read_ns)
             else:
                 self._probing[client_id] = reply
                 self.unapplied.contested.add(client_id)
@@ -135,7 +146,7 @@ class Clients:
                     client.heartbeat_inbox,
                     b"",
                     DUPLICATE_PROBE_S,
-                    lambda answer: self._probed(client, request, reply, is_answered=answer is not None),
+                    lambda answer: self._probed(client, request, reply, read_ns, is_answered=answer is not None),
                 )
 
     @property
@@ -171,8 +182,12 @@ class Clients:
             retry = partial(self.connect, message)
             self.early.hold(request.clientID, len(message.payload), retry=retry, refuse=timed_out, is_close=True)
 
-    def register_known(self, client: Client, done: Done) -> None:
-        """Register a connection that another cluster group has accepted, in place of any with the same client ID."""
+    def register_known(self, client: Client, done: Done, *, may_predate_restore: bool) -> None:
+        """Register a connection that another cluster group has accepted, in place of any with the same client ID.
+
+        If this cluster group may have lost subscriptions of that connection, its first ping closes it, unless its
+        connect request arrives first. That request precedes all its subscribe requests and pings (O786).
+        """
         client_id = client.client_id
         assert client_id not in self.connecting
         self.connecting[client_id] = b""
@@ -181,6 +196,8 @@ class Clients:
             del self.connecting[client_id]
             if not isinstance(result, Refusal) and self.unapplied.client(client_id) is not None:
                 self.unapplied.unconfirmed.add(client_id)
+                if may_predate_restore or client_id in self.unproven:
+                    self.unapplied.suspect.add(client_id)
                 self.note_heard(client_id)
                 self.prober.start(client_id)
                 if self.early is not None:
@@ -286,6 +303,9 @@ class Clients:
         if not conn_id:
             return
         client = self.unapplied.client_of_connection(conn_id)
+        if client is not None and client.client_id in self.unapplied.suspect:
+            self.departures.begin(client.client_id, lambda _result: None)
+            client = None
         if client is None:
 
             def refuse() -> None:
@@ -306,7 +326,9 @@ class Clients:
             self._refuse_connect(reply, responses.NOT_LEADER, ConnectRequest())
         self._probing.clear()
 
-    def _probed(self, old: Client, request: ConnectRequest, reply: bytes, *, is_answered: bool) -> None:
+    def _probed(
+        self, old: Client, request: ConnectRequest, reply: bytes, read_ns: int | None, *, is_answered: bool
+    ) -> None:
         """Refuse the connect if the current owner of the client ID replied, and otherwise replace that client (B50)."""
         del self._probing[old.client_id]
         self.unapplied.contested.discard(old.client_id)
@@ -320,10 +342,15 @@ class Clients:
             return
         if self.unapplied.client(old.client_id) is old:
             self.departures.begin(old.client_id, lambda _result: None)
-        self._register(request, reply, "Replaced old client")
+        self._register(request, reply, read_ns, "Replaced old client")
 
-    def _register(self, request: ConnectRequest, reply: bytes, log_text: str = "Connected") -> None:
-        """Propose the registration of a client. `log_text` describes the event in the debug log."""
+    def _register(
+        self, request: ConnectRequest, reply: bytes, read_ns: int | None, log_text: str = "Connected"
+    ) -> None:
+        """Propose the registration of a client. `log_text` describes the event in the debug log.
+
+        `read_ns` is the value for `Unapplied.accepted_ns`. It is None for a replayed request, whose age is unknown.
+        """
         assert request.clientID in self.connecting
         assert request.clientID not in self._probing
         operation = ConnectClient(
@@ -339,11 +366,13 @@ class Clients:
             if self.is_closed(_digest(request), request.clientID):  # recorded while it waited for the close
                 del self.connecting[request.clientID]
             else:
-                self.batches.add(operation, lambda result: self._registered(request, reply, result, log_text))
+                self.batches.add(operation, lambda result: self._registered(request, reply, result, read_ns, log_text))
 
         self.departures.connect_after_close(request.clientID, propose)
 
-    def _registered(self, request: ConnectRequest, reply: bytes, result: Result, log_text: str) -> None:
+    def _registered(
+        self, request: ConnectRequest, reply: bytes, result: Result, read_ns: int | None, log_text: str
+    ) -> None:
         """Reply to a connect request, once Raft has applied or refused the client's registration (B42, B43)."""
         self.connecting.pop(request.clientID, None)
         if result == refusals.DUPLICATE_CLIENT_ID:
@@ -356,6 +385,8 @@ class Clients:
             return
         if self.unapplied.client(request.clientID) is not None:  # otherwise it is already closing or closed
             self.prober.start(request.clientID)
+            if read_ns is not None:
+                self.unapplied.accepted_ns[request.clientID] = read_ns
         logger.debug("[Client:%s] %s (Inbox=%s)", request.clientID, log_text, request.heartbeatInbox)
         self._accept(request, reply)
         if self.early is not None:
@@ -379,10 +410,16 @@ class Clients:
             response.pingMaxOut = request.pingMaxOut
         self.outbox.send(reply, response.SerializeToString())
 
-    def note_heard(self, client_id: str) -> None:
-        """Note that the registered connection with this client ID is alive now."""
+    def note_heard(self, client_id: str, *, is_assumed: bool = False) -> None:
+        """Note that the registered connection with this client ID is alive now, or only that it is assumed to be."""
         if self.early is not None and self.unapplied.client(client_id) is not None:
             self.unapplied.heard_ns[client_id] = self.requests.shell.monotonic_ns()
+            if not is_assumed:
+                self.unproven.pop(client_id, None)
+                return
+            self.unproven[client_id] = None
+            if len(self.unproven) > UNPROVEN_MAX:
+                self.unproven.popitem(last=False)
 
     def _note_answered(self, client_id: str, reply: bytes) -> None:
         """Note that this leader has answered a connect request, so that it is not replayed as a missed one.

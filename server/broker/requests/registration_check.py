@@ -4,6 +4,9 @@ A server can miss a client's close and connect requests while another server ans
 only the client ID, so its subscription would then belong to the earlier connection, and end silently with that one.
 The request therefore waits until the registered connection has answered a heartbeat. Meanwhile, a cluster group asks
 the others for the client's current connection.
+
+A server that does not know a connection fails its pings, which is how the client learns of lost subscriptions. A lookup
+therefore never registers a connection whose subscriptions this cluster group may have lost (O786).
 """
 
 from contextlib import suppress
@@ -37,6 +40,8 @@ LOOKUP_DELAY_S: Final = 0.2
 
 LOOKUP_TIMEOUT_S: Final = 4.0
 
+AGE_MAX_DIGITS: Final = 20
+
 LOOKUPS_MAX: Final = 1000
 """Maximum number of lookups that are started within `LOOKUP_DELAY_S`."""
 
@@ -50,7 +55,8 @@ class RegistrationCheck:
     _probes: Probes
     _merge: ClientMerge
     subject_prefix: str
-    """The beginning of the subject of a lookup. The name of the cluster group that asks follows it."""
+    """The beginning of the subject of a lookup. The name of the cluster group that asks follows it, and, if that one
+    has ever been restored, a token with the milliseconds since then. Only a younger connection is then returned."""
     group: str
     """The name of this cluster group. Without one, there is nobody to ask."""
     _probing: set[int] = field(default_factory=set)
@@ -71,7 +77,9 @@ class RegistrationCheck:
         if client.number not in self._probing:
             self._probing.add(client.number)
             is_doubted |= clients.prober.heartbeats.is_failing(client.client_id)
-            timer = None if is_doubted else shell.set_timeout(SILENCE_S, partial(self._confirmed, client))
+            timer = (
+                None if is_doubted else shell.set_timeout(SILENCE_S, partial(self._confirmed, client, is_assumed=True))
+            )
 
             def replied(answer: bytes | None) -> None:
                 self._probing.discard(client.number)
@@ -83,11 +91,11 @@ class RegistrationCheck:
             clients.requests.send(client.heartbeat_inbox, b"", clients.prober.timeout_s, replied)
         return False
 
-    def _confirmed(self, client: Client) -> None:
+    def _confirmed(self, client: Client, *, is_assumed: bool = False) -> None:
         clients = self._clients
         self._probing.discard(client.number)
         if clients.unapplied.client(client.client_id) is client:
-            clients.note_heard(client.client_id)
+            clients.note_heard(client.client_id, is_assumed=is_assumed)
             if client.client_id not in clients.connecting:
                 self._early.registered(client.client_id, client.conn_id)
 
@@ -103,13 +111,18 @@ class RegistrationCheck:
         self._wanted.discard(key)
         if self._early.is_wanted(key):
             question = pb.Client(client_id=key) if isinstance(key, str) else pb.Client(conn_id=key)
-            subject = self.subject_prefix + self.group
+            subject, state = self.subject_prefix + self.group, self._clients.unapplied.state
+            if state.is_restored:
+                subject += ".0"
+            elif state.reopened_ns:
+                subject += f".{max(self._early.shell.wall_ns() - state.reopened_ns, 0) // 1_000_000}"
             self._clients.requests.send(subject, question.SerializeToString(), LOOKUP_TIMEOUT_S, self._found)
 
     def _found(self, answer: bytes | None) -> None:
         with suppress(DecodeError):
             client = subscribers.decode_client(0, answer or b"")
-            if names.is_client_id(client.client_id) and names.is_inbox(client.heartbeat_inbox):
+            is_valid = names.is_client_id(client.client_id) and names.is_inbox(client.heartbeat_inbox)
+            if is_valid and client.client_id not in self._clients.unproven:
                 self._merge.settle(client, lambda _result: None)
 
     def answer(self, message: Message) -> None:
@@ -122,7 +135,10 @@ class RegistrationCheck:
         client = clients.unapplied.client(question.client_id) or clients.unapplied.client_of_connection(
             question.conn_id
         )
-        if client is None or not message.reply or message.subject == (self.subject_prefix + self.group).encode():
+        group, _, age_max_ms = message.subject.removeprefix(self.subject_prefix.encode()).partition(b".")
+        if client is None or not message.reply or group == self.group.encode():
+            return
+        if age_max_ms and not self._is_younger(client, age_max_ms):
             return
 
         def replied(answer: bytes | None) -> None:
@@ -130,3 +146,9 @@ class RegistrationCheck:
                 clients.outbox.send(message.reply, subscribers.encode_client(client))
 
         clients.requests.send(client.heartbeat_inbox, b"", LOOKUP_TIMEOUT_S, replied)
+
+    def _is_younger(self, client: Client, age_ms: bytes) -> bool:
+        accepted_ns = self._clients.unapplied.accepted_ns.get(client.client_id)
+        if accepted_ns is None or not age_ms.isdigit() or len(age_ms) > AGE_MAX_DIGITS:
+            return False
+        return self._early.shell.monotonic_ns() - accepted_ns < int(age_ms) * 1_000_000

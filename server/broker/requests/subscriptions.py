@@ -2,8 +2,8 @@
 
 import logging
 from bisect import bisect_left
-from collections.abc import Callable, Generator
-from dataclasses import dataclass
+from collections.abc import Callable, Generator, Iterator
+from dataclasses import dataclass, field
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -13,6 +13,7 @@ from server.broker.ingest.batches import Batches
 from server.broker.ingest.core import Core
 from server.broker.ingest.live_channel import LiveChannel
 from server.broker.requests import subscription_log
+from server.broker.requests.abandoned import AbandonedInboxes
 from server.broker.requests.channels import Channels
 from server.broker.requests.partition import CLOSE, SUBSCRIBE, UNSUBSCRIBE, ChannelRequest, Partition
 from server.broker.requests.refusal_log import RefusedRequests
@@ -64,6 +65,7 @@ class Subscriptions:
     ack_inbox_prefix: str = ""
     """The prefix of the subjects to which subscribers send acks, `_INBOX.<token>` (B17). The token is a part of the
     replicated state, so the prefix is the same under every leader."""
+    _abandoned: AbandonedInboxes = field(default_factory=AbandonedInboxes)
 
     # ---- subscribe
 
@@ -84,11 +86,8 @@ class Subscriptions:
 
     def _subscribe(self, message: Message) -> None:
         request = _validated(message.payload, self.store.state)
-        channel_request = ChannelRequest(SUBSCRIBE, message.reply, message.payload)
-        if self.partition is not None:
-            if not self.partition.handles_locally(request.subject, channel_request):
-                return
-            self.partition.connect_if_missed(request.clientID)
+        if not self._handles(message, request):
+            return
         is_contested = self.partition is not None and request.clientID in self.unapplied.contested
         client = self.unapplied.client(request.clientID)
         is_identified = self.partition is not None and self.partition.was_registered
@@ -135,6 +134,18 @@ class Subscriptions:
             if max_subs and not self.unapplied.can_add_subscription(channel.channel_id, max_subs):
                 raise RequestError(responses.TOO_MANY_SUBSCRIPTIONS, field="subject", value=channel.name)
         self._register(request, message, channel, durable)
+
+    def _handles(self, message: Message, request: SubscriptionRequest) -> bool:
+        """Return whether this server handles a subscribe request. Raises RequestError if its client has given it up."""
+        if self.partition is None:
+            return True
+        channel_request = ChannelRequest(SUBSCRIBE, message.reply, message.payload)
+        if not self.partition.handles_locally(request.subject, channel_request):
+            return False
+        if self._abandoned.has(request.clientID, request.inbox):
+            raise RequestError(responses.INVALID_SUBSCRIPTION_REQUEST, field="inbox", value=request.inbox)
+        self.partition.connect_if_missed(request.clientID)
+        return True
 
     def _with_fixed_start(self, message: Message, request: SubscriptionRequest) -> Message:
         """Return a request that starts where `request` would start now, although later publishes overtake it (B126)."""
@@ -279,8 +290,14 @@ class Subscriptions:
         except DecodeError:
             raise RequestError(responses.INVALID_UNSUBSCRIBE, field="payload", value=message.payload[:64]) from None
         channel_request = ChannelRequest(kind, message.reply, message.payload)
-        if self.partition is not None and not self.partition.handles_locally(request.subject, channel_request):
-            return None
+        if self.partition is not None:
+            is_local = self.partition.handles_locally(request.subject, channel_request)
+            if kind == CLOSE and not message.reply:
+                self._abandoned.add(request.clientID, request.inbox)
+                # A move need not decide which copy of this request counts.
+                is_local = self.partition.has(request.subject) and self.channels.get(request.subject) is not None
+            if not is_local:
+                return None
         channel = self.channels.get(request.subject)
         if channel is None:
             raise RequestError(responses.UNKNOWN_CHANNEL, field="subject", value=request.subject)
@@ -294,6 +311,14 @@ class Subscriptions:
         if found.client_id != request.clientID:
             raise RequestError(responses.UNKNOWN_CLIENT_ID, field="clientID", value=request.clientID)
         return found
+
+    def close_abandoned(self, channel_id: int) -> Iterator[None]:
+        """Close the subscriptions of an adopted channel that their clients gave up while it was moving (O787)."""
+        for one in self.unapplied.known_in(channel_id):
+            is_abandoned = one is not None and self._abandoned.has(one.client_id, one.inbox)
+            if one is not None and is_abandoned and self._by_ack_inbox(channel_id, one.ack_inbox) is one:
+                self._end(one, CloseSubscription(one.subscription_id), lambda _result: None)
+            yield
 
     def _by_ack_inbox(self, channel_id: int, ack_inbox: str) -> AnySubscription | None:
         """Return the subscription with this ack inbox if it is online or being registered, and is not ending."""

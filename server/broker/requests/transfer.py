@@ -268,4 +268,5 @@ class ChannelTransfer:
         live = self._channels.open(channel.name)
         self._ack_sids.pop(channel.name, None)
         yield from self._engine.attach_channel(channel, live, self._subscriptions.unapplied.is_ending)
+        yield from self._subscriptions.close_abandoned(channel.channel_id)
         self._note_messages(channel.channel_id)

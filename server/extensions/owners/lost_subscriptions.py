@@ -1,8 +1,8 @@
-"""Closes, in all cluster groups, the connections whose subscriptions one of them may have lost (O785).
+"""Closes the connections whose subscriptions a partitioned server may have lost (O785).
 
-A client learns of the loss only from a failed ping. Every cluster group answers pings, and some client libraries use
-only the first reply, so all of them must close the connection. Connections are named by their digests, so a late or
-repeated report cannot affect a later connection.
+A client learns of the loss only from a failed ping. One server's error is enough for the client libraries, but cluster
+groups all close the connection, because the one that has lost the subscriptions may be down. Connections are named by
+their digests, so a late or repeated report cannot affect a later connection.
 """
 
 import logging
@@ -11,8 +11,8 @@ from itertools import islice
 
 from server.broker.requests.client_merge import DIGESTS_PER_ENTRY
 from server.extensions.owners.owners_pb2 import Report
-from server.extensions.port import BrokerPort
-from store.entries.operations import RecordClosedConnections
+from server.extensions.port import BrokerPort, Extension
+from store.entries.operations import ConfirmRestore, RecordClosedConnections
 from store.machine.closed_connections import DIGEST_BYTES
 
 logger = logging.getLogger(__name__)
@@ -25,16 +25,21 @@ class LostSubscriptions:
         self._port, self._state, self._send = port, port.store.state, send
         self._losses: set[str] = set()
         self._digests: set[bytes] = set()
+        self._data_ids: dict[str, str] = {}
+        """The first data ID that this leader has seen of each other cluster group."""
         self._is_started = False
+
+    def note_data(self, group: str, data_id: str) -> None:
+        """Close all connections if a cluster group has started again without its data, which it cannot know itself."""
+        if self._data_ids.setdefault(group, data_id) != data_id:
+            self.close_all(data_id)
 
     def close_all(self, loss: str) -> None:
         """Close all registered connections everywhere, unless that has been done for the token `loss`."""
         if loss not in self._losses:
             self._losses.add(loss)
             digests = [client.digest for client in self._state.clients.values()]
-            logger.warning(
-                "Closing all clients, because a cluster group has lost subscriptions: count=%d", len(digests)
-            )
+            logger.warning("Closing all clients, because a server has lost subscriptions: count=%d", len(digests))
             self.close_everywhere(digests)
 
     def close_everywhere(self, digests: list[bytes]) -> None:
@@ -73,3 +78,18 @@ class LostSubscriptions:
         remaining, size = iter(digests), max(1, min(DIGESTS_PER_ENTRY, self._port.max_payload // 2 // DIGEST_BYTES))
         while page := b"".join(islice(remaining, size)):
             yield page
+
+
+class StandaloneRestore(Extension):
+    """Closes the connections in the backup of a restored partitioned server that is not a cluster group."""
+
+    def __init__(self, port: BrokerPort) -> None:
+        self._port, self._lost = port, LostSubscriptions(port, lambda _report: None)
+
+    async def prepare(self) -> None:
+        if self._port.store.state.is_restored:
+            self._lost.close_all("restore")
+            await self._port.commit(ConfirmRestore(self._port.shell.wall_ns()))
+
+    def start(self) -> Iterator[None]:
+        return self._lost.start()

@@ -43,17 +43,19 @@ class Query(_message.Message):
     def __init__(self, offset: _Optional[int] = ..., channel: _Optional[str] = ..., loss: _Optional[str] = ...) -> None: ...
 
 class Report(_message.Message):
-    __slots__ = ("group", "claims", "has_more", "wants_reports", "leadership", "closed")
+    __slots__ = ("group", "claims", "has_more", "wants_reports", "leadership", "closed", "data_id")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     CLAIMS_FIELD_NUMBER: _ClassVar[int]
     HAS_MORE_FIELD_NUMBER: _ClassVar[int]
     WANTS_REPORTS_FIELD_NUMBER: _ClassVar[int]
     LEADERSHIP_FIELD_NUMBER: _ClassVar[int]
     CLOSED_FIELD_NUMBER: _ClassVar[int]
+    DATA_ID_FIELD_NUMBER: _ClassVar[int]
     group: str
     claims: _containers.RepeatedCompositeFieldContainer[Claim]
     has_more: bool
     wants_reports: bool
     leadership: str
     closed: bytes
-    def __init__(self, group: _Optional[str] = ..., claims: _Optional[_Iterable[_Union[Claim, _Mapping]]] = ..., has_more: _Optional[bool] = ..., wants_reports: _Optional[bool] = ..., leadership: _Optional[str] = ..., closed: _Optional[bytes] = ...) -> None: ...
+    data_id: str
+    def __init__(self, group: _Optional[str] = ..., claims: _Optional[_Iterable[_Union[Claim, _Mapping]]] = ..., has_more: _Optional[bool] = ..., wants_reports: _Optional[bool] = ..., leadership: _Optional[str] = ..., closed: _Optional[bytes] = ..., data_id: _Optional[str] = ...) -> None: ...

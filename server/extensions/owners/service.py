@@ -115,7 +115,7 @@ class Owners(Extension):
             await self._accept_all(report.claims)
         if older := {CLUSTER_GROUP + name for name in self._heard_groups if name not in groups}:
             await self._accept_all(await self._claims_of(older))
-        await port.commit(ConfirmRestore())
+        await port.commit(ConfirmRestore(port.shell.wall_ns()))
         self._is_checking_restore = False
         logger.info("Checked the restored channels with the other cluster groups: count=%d", len(groups) + len(older))
 
@@ -159,7 +159,7 @@ class Owners(Extension):
     def _tick(self) -> None:
         self.port.shell.call_later(REPORT_INTERVAL_S, self._tick)
         if self.state.is_restored:  # the feature level was not in effect
-            self.port.propose(ConfirmRestore())
+            self.port.propose(ConfirmRestore(self.port.shell.wall_ns()))
         self.report()
 
     def report(self) -> None:
@@ -191,6 +191,7 @@ class Owners(Extension):
         return self.view.claim(name, is_owned=self.port.serves(name))
 
     def _send(self, report: Report) -> None:
+        report.data_id = self.state.ack_inbox_token
         self.port.send(owners_subject(self.port.options.cluster_id, EVERYONE), report.SerializeToString())
 
     def _answer(self, message: Message) -> None:
@@ -211,10 +212,12 @@ class Owners(Extension):
         with suppress(DecodeError):
             report = Report.FromString(message.payload)
             if report.group != self.group:
+                self._lost.note_data(report.group, report.data_id)
                 for claim in report.claims:
                     self._accept(claim)
                 self._lost.close_here(closed_connections.split(report.closed))
                 if report.wants_reports:
+                    self._send(Report(group=self.group))  # for its data ID, even if no channel has moved
                     self._lost.repeat()
                     self.report()
 

@@ -189,7 +189,7 @@ class Components:
         self.registrations: RegistrationCheck | None = None
         if self.partition is not None:
             self.partition.connect_if_missed = self.clients.connect_if_missed
-            merge = ClientMerge(state, shell, self.clients, records_rivals=False)
+            merge = ClientMerge(state, shell, self.clients, is_move=False)
             self.registrations = RegistrationCheck(
                 self.clients, self.partition.early, probes, merge,
                 f"{PREFIX}.{options.cluster_id}.clients.", options.cluster_group,

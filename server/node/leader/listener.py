@@ -71,7 +71,7 @@ class Listener:
         for one in components.served:
             handlers |= {one.close: clients.close, f"{one.connect}.pings": clients.ping}
         if (registrations := components.registrations) is not None and registrations.group:
-            handlers[f"{registrations.subject_prefix}*"] = registrations.answer
+            handlers[f"{registrations.subject_prefix}>"] = registrations.answer
         handlers |= dict.fromkeys((one.connect for one in components.served), clients.connect)
         sids = {one: self.listen(one, handler, only_new=one in only_new) for one, handler in handlers.items()}
         self.connect_sid = sids[subjects.connect]

@@ -155,7 +155,7 @@ class RandomLog:
             )
         if random.random() < 0.2:
             owner = RecordOwner(random.choice(CHANNELS), random.choice(["here", "there"]), random.randint(1, 5), "here")
-            return random.choice([owner, owner, ConfirmRestore()])
+            return random.choice([owner, owner, ConfirmRestore(1)])
         if random.random() < 0.3:
             return OfferChannel(random.choice([*state.channels_by_id, 99]), random.choice(["there", ""]))
         if random.random() < 0.5:

@@ -54,7 +54,7 @@ kinds = {
     OfferChannel: st.builds(OfferChannel, u64, text, u64),
     ReleaseChannel: st.builds(ReleaseChannel, u64, text, u64),
     RecordOwner: st.builds(RecordOwner, text, text, u64, text),
-    ConfirmRestore: st.builds(ConfirmRestore),
+    ConfirmRestore: st.builds(ConfirmRestore, st.integers(0, 2**63 - 1)),
     AdoptChannel: st.builds(AdoptChannel, u64, text, u64, st.binary(max_size=5), u64),
     Expire: st.builds(Expire, u64, u64),
     SetExtensionState: st.builds(SetExtensionState, u64, text, st.binary(max_size=5), u64),

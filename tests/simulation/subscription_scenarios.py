@@ -1,0 +1,305 @@
+"""Scripted situations in which a partitioned server and a client disagree about whether a subscription exists."""
+
+import asyncio
+from collections.abc import Callable
+from copy import deepcopy
+
+from server.protocol import stan_pb2 as pb
+from store.machine.owners import mark_restored
+from tests.support.history import Kind
+
+from .checks import Checks
+from .client import PING_S, SUBJECTS, Client, Subscription
+from .group import Group
+from .scenarios import Scenario, scenario
+from .violation import ViolationError
+
+
+class _Subscriber(Client):
+    """A client that, like the client libraries, gives up its connection if any reply to a ping is an error."""
+
+    is_told = False
+
+    async def _ping(self, inbox: str) -> None:
+        def replied(_reply: str, payload: bytes) -> None:
+            self.is_told |= bool(payload) and inbox == self._heartbeats
+
+        replies = self.listen(replied)
+        await asyncio.sleep(PING_S)
+        while inbox == self._heartbeats and not self.is_told:
+            self.send(SUBJECTS.ping, replies, pb.Ping(connID=inbox.encode()).SerializeToString())
+            await asyncio.sleep(PING_S)
+
+    def subscribe(self) -> None:
+        """Subscribe to a channel of the first cluster group."""
+        self.recording = self.world.record("a", Kind.PLAIN)
+        self.recording.is_abandoned = True
+        if not self.world.do(Subscription(self, self.recording).open()):
+            raise ViolationError("O786", f"the subscription of {self.name} was refused")
+
+
+def _connected(world: Scenario, name: str) -> _Subscriber:
+    client = _Subscriber(world, name)
+    world.do(client.connect())
+    return client
+
+
+def _expect(world: Scenario, *, told: _Subscriber, served: _Subscriber) -> None:
+    world.wait(PING_S + 2.0)
+    served.publish("a")
+    world.wait(1.0)
+    if not told.is_told:
+        raise ViolationError("O786", f"the pings of {told.name} succeed, and it has received {told.recording.seen}")
+    if served.is_told or not served.recording.seen:
+        raise ViolationError("O786", f"{served.name} has lost nothing, but is not served")
+
+
+def _back_up(world: Scenario, group: Group) -> Callable[[], None]:
+    """Back up a single node. The returned function kills the node and starts it from the backup."""
+    (host,) = group.hosts.values()
+    world.settle(lambda: "" if group.is_converged() else "the store was not written")
+    journal, log = deepcopy(host.journal), group.checks.log[:]
+
+    def restore() -> None:
+        host.process.kill()
+        host.journal = group.journals[host.member] = journal
+        group.checks = Checks(group)
+        group.checks.log = log
+        group.rewind(host, len(log))
+        group.start(host)
+        world.until(lambda: host.process.data, "the store was not opened")
+        mark_restored(host.process.store.state)
+        world.until(lambda: host.process.is_up and host.process.serves_clients, "the restored node does not serve")
+
+    return restore
+
+
+def _missed_by_the_first_group(world: Scenario, name: str) -> _Subscriber:
+    heal = world.network.cut([("c0", "eu1")])
+    client = _connected(world, name)
+    heal()
+    return client
+
+
+def _subscription_of_a_replaced_connection(world: Scenario) -> tuple[_Subscriber, _Subscriber]:
+    """Have a subscription accepted for a client's earlier connection. Return that client, and one that was only busy.
+
+    The first cluster group misses the reconnect without noticing, and has nobody to ask when the client subscribes.
+    """
+    world.form()
+    client, busy = _connected(world, "me"), _connected(world, "busy")
+    world.network.subscribe(busy, 0, "_INBOX.me.>")  # a wildcard subscriber suppresses "no responders"
+    world.wait(0.1)
+    heal = world.network.cut([("c0", "eu1")])
+    world.do(client.close())
+    world.do(client.connect())
+    world.wait(1.0)
+    heal()
+    heal = world.part("eu1", ["us1"])
+    client.subscribe()
+    world.time.later(0.0001, setattr, busy, "is_blocked", True)
+    world.time.later(0.8, busy.unblock)
+    busy.subscribe()
+    heal()
+    return client, busy
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def lookup_after_a_misplaced_subscription(world: Scenario) -> None:
+    """The client's first ping must not replace the connection that has its subscription, and succeed (O786)."""
+    client, busy = _subscription_of_a_replaced_connection(world)
+    _expect(world, told=client, served=busy)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def move_after_a_misplaced_subscription(world: Scenario) -> None:
+    """A move replaces the connection that has the client's subscription, before the client pings (O786)."""
+    client, busy = _subscription_of_a_replaced_connection(world)
+    busy.publish("b")
+    world.wait(0.1)
+    world.do(busy.command("change.channels.move", channel="b", to="eu"))
+    _expect(world, told=client, served=busy)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def closed_for_missed_heartbeats_by_one_group(world: Scenario) -> None:
+    """The other cluster group still has the client, but the first must not register it again (O790)."""
+    world.form()
+    client, leader = _connected(world, "me"), world.serving()
+    client.subscribe()
+    heal = world.network.cut([("c0", "eu1")])
+    leader.loop.call_soon(leader._source.router.leadership.components.departures.time_out, "me")
+    world.wait(1.0)
+    heal()
+    (later := _connected(world, "later")).subscribe()
+    _expect(world, told=client, served=later)
+
+
+def _restore_while_the_other_group_is_down(world: Scenario) -> _Subscriber:
+    """Return a subscriber that only the second cluster group knows afterwards, and that has not pinged yet."""
+    world.form()
+    restore, other = _back_up(world, world.group), world.groups[1]
+    (client := _connected(world, "me")).subscribe()
+    client.publish("b")
+    world.wait(0.2)
+    client.is_blocked = True
+    other.leader().kill()
+    restore()
+    world.form()
+    return client
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def lookup_after_a_restore(world: Scenario) -> None:
+    """A restored cluster group learns of a connection from the other only if it is newer than the restore (O786)."""
+    client = _restore_while_the_other_group_is_down(world)
+    client.unblock()
+    (later := _missed_by_the_first_group(world, "later")).subscribe()
+    _expect(world, told=client, served=later)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def move_after_a_restore(world: Scenario) -> None:
+    """A move registers a connection from before the restore, whose ping must still fail (O786)."""
+    client = _restore_while_the_other_group_is_down(world)
+    (later := _connected(world, "later")).subscribe()
+    world.do(later.command("change.channels.move", channel="b", to="eu"))
+    world.until(lambda: world.counts["moves"], "the channel did not move")
+    client.unblock()
+    _expect(world, told=client, served=later)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def group_without_its_data(world: Scenario) -> None:
+    """The cluster group takes itself for a new one, which would learn of all connections from the other (O785)."""
+    world.form()
+    (client := _connected(world, "me")).subscribe()
+    world.serving().kill()
+    world.groups[0] = Group(world, "eu", 1)
+    world.form()
+    (later := _connected(world, "later")).subscribe()
+    _expect(world, told=client, served=later)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def new_group_beside_connected_clients(world: Scenario) -> None:
+    """A cluster group that starts for the first time has lost nothing, and closes nobody (O794)."""
+    other = world.groups[1]
+    other.start(other.hosts["us1"])
+    world.settle(lambda: "" if other.is_converged() else "the cluster group did not start")
+    client = _connected(world, "me")
+    world.form()
+    world.wait(PING_S + 2.0)
+    client.subscribe()
+    client.publish("a")
+    world.wait(PING_S + 2.0)
+    if client.is_told or not client.recording.seen:
+        raise ViolationError("O794", "the client is not served")
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def restore_of_a_standalone_partition(world: Scenario) -> None:
+    """The backup has the connection but not its subscription. A restart, in contrast, closes nobody (O785)."""
+    for group in world.groups:
+        group.options_of = lambda host, of=group.options_of: of(host).model_copy(update={"cluster": None})
+    world.form()
+    client = _connected(world, "me")
+    restore = _back_up(world, world.group)
+    client.subscribe()
+    restore()
+    (later := _connected(world, "later")).subscribe()
+    world.serving().stop()
+    world.until(lambda: not world.hosts["eu1"].process, "the server did not stop")
+    world.form()
+    _expect(world, told=client, served=later)
+
+
+# ---- subscribe requests that time out
+
+
+def _abandon(world: Scenario, client: Client, between: Callable[[], object]) -> None:
+    """Ask to join a queue group, call `between`, and give up as stan.go does."""
+    inbox = f"_INBOX.ghost.{next(world.numbers)}"
+    request = pb.SubscriptionRequest(
+        clientID=client.name, subject="a", qGroup="q", inbox=inbox, maxInFlight=10, ackWaitInSecs=30
+    )
+    client.send(SUBJECTS.subscribe, f"{inbox}.reply", request.SerializeToString())
+    between()
+    close = pb.UnsubscribeRequest(clientID=client.name, subject="a", inbox=inbox)
+    client.send(SUBJECTS.close_subscription, "", close.SerializeToString())
+
+
+def _expect_no_ghost(world: Scenario) -> None:
+    world.wait(6.0)
+    world.form()
+    if ghosts := [one.inbox for group in world.groups for one in group.leader().store.state.subscriptions.values()]:
+        raise ViolationError("O787", f"the queue members {ghosts} remain")
+
+
+def _client_with_a_channel(world: Scenario) -> Client:
+    world.form()
+    client = _connected(world, "me")
+    client.publish("a")
+    world.wait(1.5)
+    return client
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def close_of_a_waiting_subscribe_request(world: Scenario) -> None:
+    """A stalled route delivers both requests at once, and the first waits for a heartbeat (O787)."""
+    client = _client_with_a_channel(world)
+    _abandon(world, client, lambda: None)
+    _expect_no_ghost(world)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def abandoned_subscriptions_during_a_move(world: Scenario) -> None:
+    """Requests are given up at every step of a move, and reach the recipient before the donor forwards them (O787)."""
+    client = _client_with_a_channel(world)
+    world.network.slow("eu1", "us1", 0.1)
+    world.do(client.command("change.channels.move", channel="a", to="us"))
+    for _ in range(30):
+        _abandon(world, client, lambda: world.wait(0.04))
+    _expect_no_ghost(world)
+
+
+@scenario(node_counts=(3, 1), weather="rough")
+def abandoned_subscription_after_a_failover(world: Scenario) -> None:
+    """The leader dies when it has committed the subscription. Its successor closes it by its inbox (B100)."""
+    client = _client_with_a_channel(world)
+
+    def fail_over() -> None:
+        leader = world.serving()
+        world.until(lambda: leader.store.state.subscriptions, "the subscription was not committed")
+        leader.kill()
+        world.until(lambda: world.leader() and world.leader().serves_clients, "nobody else leads")
+
+    _abandon(world, client, fail_over)
+    _expect_no_ghost(world)
+
+
+def _abandon_without_the_donor(world: Scenario, is_due: Callable[[], object]) -> None:
+    """The donor accepts the subscription. The close reaches only the recipient, which has fenced the client."""
+    client = _client_with_a_channel(world)
+
+    def move() -> None:
+        world.wait(0.1)
+        world.do(client.command("change.channels.move", channel="a", to="us"))
+        world.network.cut([("c0", "eu1")])
+        world.network.slow("us1", "c0", 3.0)  # the close precedes the client's answer to the recipient's heartbeat
+        world.until(is_due, "the channel did not move")
+
+    _abandon(world, client, move)
+    _expect_no_ghost(world)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def unforwarded_close_before_the_adoption(world: Scenario) -> None:
+    """The recipient receives the close before it has the subscription (O787)."""
+    _abandon_without_the_donor(world, lambda: world.serving().store.state.homes)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def unforwarded_close_after_the_adoption(world: Scenario) -> None:
+    """The recipient serves the close although it ignores the client's other direct requests (O787)."""
+    _abandon_without_the_donor(world, lambda: "a" not in world.serving().store.state.channels)
