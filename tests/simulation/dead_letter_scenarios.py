@@ -1,7 +1,6 @@
 """Scripted situations in which delivery counts, dead letters and replayed messages cross cluster groups."""
 
 from collections.abc import Callable
-from dataclasses import replace
 
 from server.extensions.outbox.sender import IDLE_S
 from server.protocol import responses
@@ -9,7 +8,6 @@ from server.protocol.stan_pb2 import MsgProto
 from store.machine.state import State
 from tests.support.history import Kind, Received, Recording
 
-from .checks import Checks
 from .client import SUBJECTS, Client, Subscription, unique_id
 from .scenarios import Scenario, scenario
 from .violation import ViolationError
@@ -218,24 +216,6 @@ def copy_through_an_outbox(world: Scenario) -> None:
 # ---- restores, deletions and assignments
 
 
-def _back_up(world: Scenario, index: int) -> Callable[[], None]:
-    """Back up a cluster group with one node, and return a function that restores it."""
-    group = world.groups[index]
-    world.until(group.is_converged, f"{group.name} did not come to rest")
-    host, applied = group.leader().host, list(group.checks.log)
-    log = replace(host.journal.log, entries=list(host.journal.log.entries))
-
-    def restore() -> None:
-        host.process.kill()
-        host.journal.log, group.checks = replace(log, entries=list(log.entries)), Checks(group)
-        group.checks.log = list(applied)
-        group.rewind(host, len(applied))
-        group.start(host)
-        world.until(lambda: group.leader() and group.leader().serves_clients, f"{group.name} has no leader")
-
-    return restore
-
-
 class _Copies:
     """Copies single messages from `b`, in the second cluster group, to a channel of the first."""
 
@@ -281,7 +261,7 @@ def restores_of_an_outbox(world: Scenario) -> None:
     copies = _Copies(world)
     heal = world.network.cut([("us1", "eu1")])
     copies.send(2)
-    restore_older = _back_up(world, 1)
+    restore_older = world.back_up(world.groups[1], is_marked=False)
     heal()
     _crash(world, 1)
     copies.send(3)
@@ -290,7 +270,7 @@ def restores_of_an_outbox(world: Scenario) -> None:
     copies.expect(1, 2, 3)
     heal = world.network.cut([("us1", "eu1")])
     copies.send(4)
-    restore_newer = _back_up(world, 1)
+    restore_newer = world.back_up(world.groups[1], is_marked=False)
     restore_older()
     heal()
     copies.send(5)  # it has the same sequence in the outbox as 4
@@ -304,12 +284,12 @@ def restores_of_a_target(world: Scenario) -> None:
     """A restored target loses what it stored after the backup, and receives what is still in an outbox once (O796)."""
     copies = _Copies(world)
     heal = copies.send_unconfirmed(2)
-    restore_sender = _back_up(world, 1)
+    restore_sender = world.back_up(world.groups[1], is_marked=False)
     heal()
     _crash(world, 1)
     copies.send(3)
     copies.expect(1, 2, 3)
-    restore_target = _back_up(world, 0)
+    restore_target = world.back_up(world.groups[0], is_marked=False)
     copies.send(4)
     copies.expect(1, 2, 3, 4)
     heal = copies.send_unconfirmed(5)
@@ -375,7 +355,7 @@ def _give_up_after_a_restore(world: Scenario) -> None:
     world.do(Subscription(worker, world.record("scratch", Kind.DURABLE, ack_wait_s=1)).open())
     client.publish("scratch", is_poison=True)
     world.wait(0.1)
-    restore = _back_up(world, 0)
+    restore = world.back_up(world.groups[0], is_marked=False)
     world.until(lambda: _last_seq(world, index, "dead.scratch"), "there is no dead letter")
     restore()
     before = _last_seq(world, index, "dead.scratch")

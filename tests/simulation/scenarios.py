@@ -4,6 +4,7 @@ Each must pass normally, and fail when its defect is planted.
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final, Self
 
 from raft.consensus.sender import WINDOW_BYTES
@@ -13,7 +14,10 @@ from raft.membership import Configuration
 from raft.messages import Message, PreVoteResponse
 from store.entries import entry
 from store.entries.operations import CloseClient
+from store.machine.owners import mark_restored
 
+from .checks import Checks
+from .group import Group
 from .host import Host, Process
 from .network import NetworkFaults
 from .profile import Profile
@@ -73,6 +77,28 @@ class Scenario(Simulation):
         """Partition a node from others. Call the returned function to heal the partition."""
         pairs = [(node_id, other) for other in others]
         return self.network.cut(pairs + [pair[::-1] for pair in pairs] * both_ways)
+
+    def back_up(self, group: Group, *, is_marked: bool = True) -> Callable[[], None]:
+        """Back up a cluster group of one node. The returned function kills the node and starts it from the backup.
+
+        Without `is_marked`, the node does not know that it was restored, as after a copy of its directory.
+        """
+        (host,) = group.hosts.values()
+        self.until(group.is_converged, f"{group.name} did not come to rest")
+        log, applied = replace(host.journal.log, entries=list(host.journal.log.entries)), list(group.checks.log)
+
+        def restore() -> None:
+            host.process.kill()
+            host.journal.log, group.checks = replace(log, entries=list(log.entries)), Checks(group)
+            group.checks.log = list(applied)
+            group.rewind(host, len(applied))
+            group.start(host)
+            if is_marked:
+                self.until(lambda: host.process.data, "the store was not opened")
+                mark_restored(host.process.store.state)
+            self.until(lambda: group.leader() and group.leader().serves_clients, f"{group.name} has no leader")
+
+        return restore
 
     def propose(self, process: Process, count: int, size: int = 50) -> None:
         """Propose distinct entries that the store refuses, so that they pass the broker by."""

@@ -2,13 +2,10 @@
 
 import asyncio
 from collections.abc import Callable
-from copy import deepcopy
 
 from server.protocol import stan_pb2 as pb
-from store.machine.owners import mark_restored
 from tests.support.history import Kind
 
-from .checks import Checks
 from .client import PING_S, SUBJECTS, Client, Subscription
 from .group import Group
 from .scenarios import Scenario, scenario
@@ -52,26 +49,6 @@ def _expect(world: Scenario, *, told: _Subscriber, served: _Subscriber) -> None:
         raise ViolationError("O786", f"the pings of {told.name} succeed, and it has received {told.recording.seen}")
     if served.is_told or not served.recording.seen:
         raise ViolationError("O786", f"{served.name} has lost nothing, but is not served")
-
-
-def _back_up(world: Scenario, group: Group) -> Callable[[], None]:
-    """Back up a single node. The returned function kills the node and starts it from the backup."""
-    (host,) = group.hosts.values()
-    world.settle(lambda: "" if group.is_converged() else "the store was not written")
-    journal, log = deepcopy(host.journal), group.checks.log[:]
-
-    def restore() -> None:
-        host.process.kill()
-        host.journal = group.journals[host.member] = journal
-        group.checks = Checks(group)
-        group.checks.log = log
-        group.rewind(host, len(log))
-        group.start(host)
-        world.until(lambda: host.process.data, "the store was not opened")
-        mark_restored(host.process.store.state)
-        world.until(lambda: host.process.is_up and host.process.serves_clients, "the restored node does not serve")
-
-    return restore
 
 
 def _missed_by_the_first_group(world: Scenario, name: str) -> _Subscriber:
@@ -138,7 +115,7 @@ def closed_for_missed_heartbeats_by_one_group(world: Scenario) -> None:
 def _restore_while_the_other_group_is_down(world: Scenario) -> _Subscriber:
     """Return a subscriber that only the second cluster group knows afterwards, and that has not pinged yet."""
     world.form()
-    restore, other = _back_up(world, world.group), world.groups[1]
+    restore, other = world.back_up(world.group), world.groups[1]
     (client := _connected(world, "me")).subscribe()
     client.publish("b")
     world.wait(0.2)
@@ -204,7 +181,7 @@ def restore_of_a_standalone_partition(world: Scenario) -> None:
         group.options_of = lambda host, of=group.options_of: of(host).model_copy(update={"cluster": None})
     world.form()
     client = _connected(world, "me")
-    restore = _back_up(world, world.group)
+    restore = world.back_up(world.group)
     client.subscribe()
     restore()
     (later := _connected(world, "later")).subscribe()
