@@ -7,13 +7,18 @@ import struct
 import sys
 from array import array
 from collections.abc import Iterable, Sequence
-from itertools import accumulate, pairwise
 from typing import Final
 
 import google_crc32c
 
+from store.compiled import IS_COMPILED
 from store.entries import message
 from store.errors import CorruptionError
+
+if IS_COMPILED:
+    from store.entries._packing import content_bytes, pack, unpack
+else:
+    from store.entries.packing import content_bytes, pack, unpack
 
 HEADER: Final = struct.Struct("<II")
 LENGTH_BYTES: Final = 4
@@ -29,18 +34,14 @@ def encode(messages: Sequence[bytes]) -> bytes:
 def encode_parts(messages: Sequence[bytes]) -> tuple[bytes, bytes]:
     """Encode a block as (header and lengths, messages). This saves a copy if the caller joins buffers anyway."""
     assert messages
-    lengths = array(LENGTH_CODE, map(len, messages))
-    if not _IS_LITTLE_ENDIAN:
-        lengths.byteswap()
-    table, content = lengths.tobytes(), b"".join(messages)
+    table, content = pack(messages)
     return _header_and_lengths(len(messages), table, content), content
 
 
 def split(block: bytes | memoryview) -> list[bytes]:
     """Return the messages of a block that has already been verified."""
-    data = bytes(block)  # copies only if `block` is a memoryview
-    ends = list(accumulate(lengths(data), initial=_messages_offset(count(data))))
-    return [data[begin:end] for begin, end in pairwise(ends)]
+    view, begin = memoryview(block), _messages_offset(count(block))
+    return unpack(view[HEADER.size : begin], view[begin:])
 
 
 def count(block: bytes | memoryview) -> int:
@@ -105,7 +106,7 @@ def verify(block: bytes | memoryview) -> tuple[int, int]:
     if not number or size < _messages_offset(number):
         raise CorruptionError("block", f"lengths of {number} messages, at least 1", f"{size} bytes")
     begin = _messages_offset(number)
-    expected = begin + sum(lengths(block))
+    expected = begin + content_bytes(memoryview(block)[HEADER.size : begin])
     if expected != size:
         raise CorruptionError("block", f"{expected} bytes", f"{size}")
     return number, size - begin

@@ -1,0 +1,23 @@
+"""Decides whether this process runs the compiled inner loops or their Python implementations.
+
+Each C file `_<name>.c` has a Python module `<name>.py` beside it with the same functions, which is its reference and
+its fallback. The build compiles either all C files or none, so one of them stands for all.
+"""
+
+import os
+from importlib import import_module
+from typing import Final
+
+PURE_PYTHON_VARIABLE: Final = "STAN_PURE_PYTHON"
+"""The environment variable that forces the Python implementations, if it is neither empty nor 0."""
+
+
+def _is_built() -> bool:
+    try:
+        import_module("store.entries._packing")
+    except ImportError:
+        return False
+    return True
+
+
+IS_COMPILED: Final = os.environ.get(PURE_PYTHON_VARIABLE, "") in {"", "0"} and _is_built()
