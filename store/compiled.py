@@ -6,13 +6,18 @@ its fallback. The build compiles either all C files or none, so one of them stan
 
 import os
 from importlib import import_module
+from pathlib import Path
 from typing import Final
+
+from store import build_record
 
 PURE_PYTHON_VARIABLE: Final = "STAN_PURE_PYTHON"
 """The environment variable that forces the Python implementations, if it is neither empty nor 0."""
 
 
 def _is_built() -> bool:
+    if not build_record.is_current(Path(__file__).parents[1]):
+        return False
     try:
         import_module("store.entries._packing")
     except ImportError:

@@ -1,0 +1,36 @@
+"""Records which C sources the compiled modules were built from, so that a stale or incomplete build is never loaded.
+
+The build (tools/c_modules.py) removes the record before it compiles, and writes it after the last module is in place.
+It runs this file outside the package, so only the standard library may be imported here.
+"""
+
+import zlib
+from collections.abc import Sequence
+from importlib.machinery import EXTENSION_SUFFIXES
+from pathlib import Path
+from typing import Final
+
+SUFFIX: Final = EXTENSION_SUFFIXES[0]
+"""The suffix of compiled modules. It names the Python version and platform, so builds for several can coexist."""
+
+RECORD: Final = f"store/built{SUFFIX}.txt"
+"""The path of the record, relative to the directory that contains the packages."""
+
+
+def describe(root: Path, sources: Sequence[str]) -> str:
+    """Return the record for these sources: one line with the checksum and the relative path of each."""
+    return "".join(f"{zlib.crc32((root / source).read_bytes()):08x} {source}\n" for source in sources)
+
+
+def is_current(root: Path, sources: Sequence[str] = ()) -> bool:
+    """Whether the last build for this interpreter was completed, and none of its sources has changed since.
+
+    `sources` defaults to those in the record, because searching the packages would slow down every start.
+    """
+    try:
+        record = (root / RECORD).read_text(encoding="utf-8", errors="replace")
+        sources = sources or [line.partition(" ")[2] for line in record.splitlines()]
+        modules = [(root / source).with_suffix(SUFFIX) for source in sources if source.endswith(".c")]
+        return bool(modules) and all(map(Path.exists, modules)) and record == describe(root, sources)
+    except (OSError, ValueError):
+        return False
