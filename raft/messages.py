@@ -16,7 +16,7 @@ SNAPSHOT_KEY_MAX_BYTES: Final = 64 * 1024
 """The maximum length of a snapshot's encryption key, in bytes."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class AppendEntries:
     """The leader's entries that follow the entry (`previous_index`, `previous_term`) (Raft paper, section 5.3).
 
@@ -31,7 +31,7 @@ class AppendEntries:
     entries: list[LogEntry]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class AppendResponse:
     """A follower's response to `AppendEntries` or `SnapshotOffer`.
 

@@ -97,7 +97,7 @@ class Admission:
 
     def _has_unseen_members(self) -> bool:
         configuration = self.core.configuration
-        return configuration is not None and any(not member.incarnation for member in configuration.members)
+        return configuration is not None and "" in [member.incarnation for member in configuration.members]
 
     def targets(self) -> list[str]:
         """Return the IDs of the non-members that the leader must keep contacting: learners and nodes being added."""

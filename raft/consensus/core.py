@@ -230,8 +230,8 @@ class RaftCore:
 
     def flush(self) -> None:
         """Send newly proposed entries to the followers."""
-        if self.sender is not None:
-            self.sender.send(is_heartbeat=False)
+        if (sender := self.sender) is not None:
+            sender.send(is_heartbeat=False)
 
     @property
     def is_alone(self) -> bool:
@@ -387,7 +387,7 @@ class RaftCore:
         committed = max(self.consensus.commit_index, self.consensus.applied_index)
         # A log that can be neither applied nor trimmed must not grow without bound (R20).
         is_stuck = self._log.bytes_in_memory > UNAPPLIED_MAX_BYTES and not self._ports.may_apply()
-        if message.entries and (is_stuck or not self.claim_space(sum(len(one.command) for one in message.entries))):
+        if message.entries and (is_stuck or not self.claim_space(sum([len(one.command) for one in message.entries]))):
             self.consensus.heartbeat(member, message.term)
             # Applying the entries that the log already has may free disk space.
             sent = [
@@ -432,7 +432,8 @@ class RaftCore:
         progress = sender.answered(member, message)
         if progress is None:
             return
-        if self.configuration is not None and member in self.configuration.members:
+        configuration = self._configurations.current
+        if configuration is not None and member in configuration.members:
             self.consensus.acknowledged(member, progress.match_index)
         sender.send_to(member)
 

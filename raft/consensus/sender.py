@@ -202,7 +202,7 @@ class LogSender:
     def send_to(self, member: Member) -> None:
         """Send one follower, if reachable, the entries that it lacks, up to the limit on unacknowledged appends."""
         progress = self._progress.get(member)
-        if progress is not None and self._is_up(member):
+        if progress is not None and progress.next_index <= self._log[-1].index and self._is_up(member):
             self._send_to(progress, self._clock(), is_heartbeat=False)
 
     def answered(self, member: Member, answer: AppendResponse) -> MemberProgress | None:
@@ -250,7 +250,7 @@ class LogSender:
         last = log[-1].index
         if progress.next_index > last and not is_heartbeat:
             return
-        first = log[0].index
+        first = log.first_index
         base = log[1] if len(log) > 1 and log[1].command == BASE_COMMAND else log[0]
         if progress.next_index <= base.index:
             if is_heartbeat:
@@ -260,10 +260,10 @@ class LogSender:
         if is_heartbeat and progress.in_flight and now - progress.heard_s > IN_FLIGHT_TIMEOUT_S:
             progress.probe()
         must_send = is_heartbeat
-        while must_send or (progress.next_index <= last and progress.can_send):
+        while (has_entries := progress.next_index <= last and progress.can_send) or must_send:
             previous = log[progress.next_index - 1 - first]
             entries: list[LogEntry] = []
-            if progress.next_index <= last and progress.can_send:
+            if has_entries:
                 entries, size = self._entries_from(progress.next_index - first)
                 progress.next_index = entries[-1].index + 1
                 progress.in_flight.append((self._round + 1, size))

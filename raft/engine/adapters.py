@@ -1,7 +1,7 @@
 """This project's implementations of PySyncObj's node, transport and poller."""
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Self
 from zlib import crc32
 
 from pysyncobj.node import Node
@@ -12,17 +12,22 @@ from raft.membership import Member
 from .ports import StockMessage
 
 
-class PeerNode(Node):  # type: ignore[misc]  # pysyncobj has no types
-    """A peer as PySyncObj sees it. Its hash is deterministic, so sets have the same order in every process."""
+class PeerNode(Node, int):  # type: ignore[misc]  # pysyncobj has no types
+    """A peer as PySyncObj sees it. Its hash is deterministic, so sets have the same order in every process.
+
+    The class derives from `int` only to store that hash: the library looks peers up many times in each tick, and a
+    `__hash__` method written in Python would run for every lookup.
+    """
+
+    __hash__ = int.__hash__
+
+    def __new__(cls, key: str, _member: Member | None = None) -> Self:
+        return int.__new__(cls, crc32(key.encode()) or 1)  # a peer must not be false
 
     def __init__(self, key: str, member: Member | None = None) -> None:
         super().__init__(key)
         self.member = member
         """The cluster member, or None for the two local peers below."""
-        self._hash = crc32(key.encode())
-
-    def __hash__(self) -> int:
-        return self._hash
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, PeerNode) and bool(self._id == other._id)

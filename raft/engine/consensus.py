@@ -7,6 +7,7 @@ one thread. An election starts only through `elect`, so that a pre-vote can run 
 import logging
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final, cast
 
 from pysyncobj import FAIL_REASON, syncobj
@@ -65,6 +66,9 @@ class Consensus:
         self._random = random
         self._ports = ports
         self._nodes: dict[Member, PeerNode] = {}
+        self.role = Role.FOLLOWER
+        self.is_leader = False
+        """Whether this node has the leader role. It may serve only after it has applied the entry at `noop_index`."""
         self._round = 0
         self._is_forced = False
         self._transport = PortTransport(self._send)
@@ -74,18 +78,15 @@ class Consensus:
         # PySyncObj logs a critical error when an append repeats applied entries, although nothing is truncated.
         logging.getLogger(syncobj.__name__).disabled = True
         self._kernel = Kernel(
-            me=self._node(me), transport=self._transport, log=log, store=store, ports=ports, clock=clock, timing=timing
+            me=self._node(me),
+            transport=self._transport,
+            log=log,
+            store=store,
+            ports=replace(ports, role_changed=self._role_changed),
+            clock=clock,
+            timing=timing,
         )
         self._kernel.continue_after(store.last_applied()[0])
-
-    @property
-    def role(self) -> Role:
-        return self._kernel.role
-
-    @property
-    def is_leader(self) -> bool:
-        """Whether this node has the leader role. It may serve only after it has applied the entry at `noop_index`."""
-        return self._kernel.role is Role.LEADER
 
     @property
     def term(self) -> int:
@@ -123,12 +124,12 @@ class Consensus:
     @property
     def has_committed_unapplied(self) -> bool:
         """Whether the next tick has entries to apply."""
-        return self._kernel.raftCommitIndex > self._kernel.raftLastApplied and self._ports.may_apply()
+        return self._kernel.has_committed_unapplied()
 
     @property
     def can_advance(self) -> bool:
         """Whether the next tick has entries to commit or to apply."""
-        return self._kernel.is_tick_useful() or self.has_committed_unapplied
+        return self._kernel.is_tick_useful() or self._kernel.has_committed_unapplied()
 
     @property
     def is_taking_over(self) -> bool:
@@ -230,7 +231,7 @@ class Consensus:
 
     def raise_commit(self, index: int) -> None:
         """Raise the commit index to at least `index`, which must not be beyond the end of the log."""
-        assert index <= self.last_index
+        assert index <= self._log[-1].index
         self._kernel.raise_commit(index)
 
     def installed(self, index: int) -> None:
@@ -238,6 +239,10 @@ class Consensus:
         self._kernel.continue_after(index)
 
     # Calls to and from PySyncObj.
+
+    def _role_changed(self, old: Role, new: Role) -> None:
+        self.role, self.is_leader = new, new is Role.LEADER
+        self._ports.role_changed(old, new)
 
     def _receive(self, member: Member, message: StockMessage) -> None:
         self._install_hooks()

@@ -11,7 +11,7 @@ Accessors are methods rather than properties, because `SyncObj.__init__` reads e
 
 import math
 from collections.abc import Iterable, Sequence
-from typing import Final, cast
+from typing import Final
 
 from pysyncobj import SyncObj, SyncObjConf
 
@@ -31,6 +31,8 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     """The PySyncObj instance of one node. Only `Consensus` uses it."""
 
     _SyncObj__otherNodes: set[PeerNode]
+    _SyncObj__raftCommitIndex: int
+    _SyncObj__raftLastApplied: int
     _SyncObj__raftElectionDeadline: float
     _SyncObj__newAppendEntriesTime: float
     _SyncObj__transferInProgress: bool
@@ -83,7 +85,7 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self.raise_commit(index)
 
     def raise_commit(self, index: int) -> None:
-        self._SyncObj__raftCommitIndex = max(index, self.raftCommitIndex)
+        self._SyncObj__raftCommitIndex = max(index, self._SyncObj__raftCommitIndex)
 
     def set_voters(self, voters: Iterable[PeerNode]) -> None:
         """Set the nodes that count towards quorums from now on. A new one has acknowledged nothing."""
@@ -107,9 +109,12 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
             self.acknowledged(OWN_JOURNAL, self._log.durable_index, math.inf)
         self.doTick()
 
+    def has_committed_unapplied(self) -> bool:
+        return self._SyncObj__raftCommitIndex > self._SyncObj__raftLastApplied and self._ports.may_apply()
+
     def is_tick_useful(self) -> bool:
         """Return whether this leader has enough new acknowledgements for a tick to commit something."""
-        committed: int = self.raftCommitIndex
+        committed = self._SyncObj__raftCommitIndex
         if self.role is not Role.LEADER or committed == self._log[-1].index:
             return False
         matches, nodes = self._SyncObj__raftMatchIndex, self._SyncObj__otherNodes
@@ -141,9 +146,10 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
 
     def _SyncObj__getEntries(self, first: int, count: int | None = None) -> Iterable[object]:  # noqa: N802
         """Read the log. Only the apply loop requests a counted range of committed entries, and it gets them lazily."""
-        if count is not None and first <= self.raftCommitIndex:
+        if count is not None and first <= self._SyncObj__raftCommitIndex:
             return feed(self._log, first, count, self._store, self._ports, self._clock)
-        return cast("Iterable[object]", super()._SyncObj__getEntries(first, count))
+        position = first - self._log.first_index
+        return [] if position < 0 else self._log[position : None if count is None else position + count]
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         """Send through `raft.consensus.sender`: the library's sender has no flow control, and pickles large entries."""

@@ -200,14 +200,18 @@ class JournalFiles:
         if self._cipher is not None:
             parts = encrypt_parts(parts, self._cipher)
             record_bytes = sum(map(len, parts))
-        if self._active.end and self._active.end + frame_size(record_bytes) > self._segment_bytes:
-            self.roll()
         active = self._active
+        if active.end and active.end + frame_size(record_bytes) > self._segment_bytes:
+            self.roll()
+            active = self._active
         if not active.end:
             parts = [encode_state(group.before), *parts]
         frame = encode_frame(parts, sequence=self._sequence + 1, previous=self._checksum, seed=self._seed)
-        with self._durably(active.file):
+        assert self._is_usable
+        try:  # `_durably` would cost six calls for each write
             _write_all(self._descriptor, frame.buffers, active.end)
+        except OSError as error:
+            raise self._failure(active.file, error) from error
         self._sequence, self._checksum = self._sequence + 1, frame.checksum
         active.end += frame.size
         self._size = max(self._size, active.end)
@@ -394,8 +398,11 @@ class JournalFiles:
         try:
             yield
         except OSError as error:
-            self._is_usable = False
-            raise SyncFailedError(file, str(error)) from error
+            raise self._failure(file, error) from error
+
+    def _failure(self, file: Path, error: OSError) -> SyncFailedError:
+        self._is_usable = False
+        return SyncFailedError(file, str(error))
 
 
 def _sync(file: Path) -> None:
@@ -409,11 +416,14 @@ def _sync(file: Path) -> None:
 def _write_all(descriptor: int, buffers: Sequence[bytes], offset: int) -> None:
     """Write all of `buffers` consecutively at `offset`, using as few system calls as possible."""
     rest: list[bytes | memoryview] = list(buffers)
-    while rest:
+    end = offset + sum(map(len, rest))
+    while True:
         written = write_at(descriptor, rest, offset)
         offset += written
+        if offset == end:
+            return
         done = 0
-        while done < len(rest) and written >= len(rest[done]):
+        while written >= len(rest[done]):
             written -= len(rest[done])
             done += 1
         del rest[:done]

@@ -13,9 +13,9 @@ Rules:
 Invariants: indexes are consecutive. `durable_index` never exceeds the last index, so a truncation can lower it.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple, SupportsIndex, overload
+from typing import Final, NamedTuple
 
 from raft.constants import ENTRY_MAX_BYTES
 from raft.errors import InvariantError
@@ -52,7 +52,7 @@ KEPT_ENTRIES_MIN: Final = 2
 """Minimum number of entries that a trim leaves, which equals the number of placeholders after a reset."""
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(slots=True, eq=False)
 class WriteGroup:
     """A batch of journal records that are written and fsynced together."""
 
@@ -75,19 +75,28 @@ class WriteGroup:
     """Whether the records include a reset, which discards the log and makes all earlier journal files obsolete."""
 
 
-class Log:
+class Log(list[LogEntry]):
     """The Raft log of one member. It is not thread-safe.
 
-    The first section implements PySyncObj's journal interface, which addresses entries by list position, not by index.
+    The log is a list of the entries in memory, because it is indexed many times for each entry. Position 0 is the
+    oldest entry. Only the methods defined here may change the list or the public attributes.
     """
 
     def __init__(self, entries: Sequence[LogEntry] = (), *, term: int = 0, voted_for: str | None = None) -> None:
         """Initialise the log with recovered state, all of which is durable. By default the log is empty."""
-        self._entries: list[LogEntry] = [LogEntry(*entry) for entry in entries]
-        self._bytes_in_memory = _memory(self._entries)
+        super().__init__(LogEntry(*entry) for entry in entries)
+        self.first_index = self[0].index if self else 1
+        """Index of the oldest entry in memory, or 1 if the log is empty."""
+        self.bytes_in_memory = _memory(self)
+        """Estimated memory used by the log's entries, in bytes."""
+        self.durable_index = self[-1].index if self else 0
+        """Index of the last entry known to be on stable storage, or 0 if there is none."""
+        self.lsn = 0
+        """Log sequence number: the count of records produced since startup."""
+        self.synced = 0
+        """Log sequence number up to which all records are on stable storage. It never exceeds `lsn`."""
         self._term = term
         self._voted_for = voted_for
-        self._durable_index = self._last_index()
 
         self._is_appending = False
         self._truncated_index: int | None = None  # lowest index truncated by the current append
@@ -95,30 +104,13 @@ class Log:
         self._restored_count = 0  # number of entries at the start of `_detached` that are back in the log
 
         self._pending: list[bytes] = []
-        self._lsn = self._synced = 0
         self._is_trimmed = False  # whether a trim has yet to be recorded
         self._is_reset = False  # whether the pending records include a reset
         self._taken: WriteGroup | None = None
         self._taken_index = 0  # last index of the write group in flight that has not been truncated
-        self._before = self._state()
+        self._before = StateRecord(term, voted_for, self.first_index, self.durable_index + 1)
 
-    # PySyncObj's journal interface.
-
-    def __len__(self) -> int:
-        return len(self._entries)
-
-    def __iter__(self) -> Iterator[LogEntry]:
-        return iter(self._entries)
-
-    @overload
-    def __getitem__(self, position: SupportsIndex) -> LogEntry: ...
-
-    @overload
-    def __getitem__(self, position: slice) -> list[LogEntry]: ...
-
-    def __getitem__(self, position: SupportsIndex | slice) -> LogEntry | list[LogEntry]:
-        """Return entries by list position, where 0 is the oldest entry in memory."""
-        return self._entries[position]
+    # PySyncObj's journal interface, which addresses entries by list position, not by index.
 
     def add(self, command: bytes, index: int, term: int) -> None:
         """Append one entry. `command` is referenced, not copied.
@@ -126,11 +118,10 @@ class Log:
         Raises InvariantError if the index leaves a gap, the term decreases, or the entry is too large. Callers must
         validate entries from other nodes first.
         """
-        entries = self._entries
         if self._detached and self._restore_if_same(index, term):
             return
-        if entries:
-            last = entries[-1]
+        if self:
+            last = self[-1]
             if index != last.index + 1 or term < last.term:
                 raise InvariantError(
                     f"cannot append entry {index} of term {term} after entry {last.index} of term {last.term}:"
@@ -140,11 +131,10 @@ class Log:
             raise InvariantError(f"cannot append entry {index} as the first entry of an empty log; allowed: 1")
         if len(command) > ENTRY_MAX_BYTES:
             raise InvariantError(f"entry {index} has {len(command)} bytes; allowed: at most {ENTRY_MAX_BYTES}")
-        entries.append(LogEntry(command, index, term))
-        self._bytes_in_memory += len(command) + ENTRY_OVERHEAD_BYTES
-        self._pending.append(encode_entry_header(command, index, term))
-        self._pending.append(command)
-        self._lsn += 1
+        self.append(LogEntry(command, index, term))
+        self.bytes_in_memory += len(command) + ENTRY_OVERHEAD_BYTES
+        self._pending += (encode_entry_header(command, index, term), command)
+        self.lsn += 1
 
     def deleteEntriesFrom(self, position: int) -> None:  # noqa: N802
         """Delete the entries from `position` onwards.
@@ -152,13 +142,11 @@ class Log:
         While an AppendEntries message is being handled they are only set aside, and are restored unless a new entry
         conflicts with them. A delayed or duplicate message therefore cannot delete acknowledged entries.
         """
-        if not 1 <= position <= len(self._entries):
-            raise InvariantError(
-                f"cannot truncate the log at list position {position}; allowed: 1 to {len(self._entries)}"
-            )
+        if not 1 <= position <= len(self):
+            raise InvariantError(f"cannot truncate the log at list position {position}; allowed: 1 to {len(self)}")
         assert not self._detached
-        tail = self._entries[position:]
-        del self._entries[position:]
+        tail = self[position:]
+        del self[position:]
         if self._is_appending:
             self._detached, self._restored_count = tail, 0
         elif tail:
@@ -216,7 +204,7 @@ class Log:
         assert self._is_appending
         self._is_appending = False
         if self._detached:
-            self._entries += self._detached[self._restored_count :]
+            self.extend(self._detached[self._restored_count :])
             self._detached = []
         return self._truncated_index
 
@@ -229,7 +217,7 @@ class Log:
         """
         held = self._detached[self._restored_count]
         if held.index == index and held.term == term:
-            self._entries.append(held)
+            self.append(held)
             self._restored_count += 1
             if self._restored_count == len(self._detached):
                 self._detached = []
@@ -241,8 +229,8 @@ class Log:
     def _truncated(self, tail: list[LogEntry]) -> None:
         index = tail[0].index
         self._truncated_index = index
-        self._bytes_in_memory -= _memory(tail)
-        self._durable_index = min(self._durable_index, index - 1)
+        self.bytes_in_memory -= _memory(tail)
+        self.durable_index = min(self.durable_index, index - 1)
         self._taken_index = min(self._taken_index, index - 1)
         self._emit(encode_truncate(index))
 
@@ -259,9 +247,10 @@ class Log:
                 f"cannot reset the log to entry {index} of term {term}, preceded by term {prev_term}:"
                 " the index must be positive, and terms must not be negative or decrease"
             )
-        self._entries = [LogEntry(BASE_COMMAND, index - 1, prev_term), LogEntry(BASE_COMMAND, index, term)]
-        self._bytes_in_memory = _memory(self._entries)
-        self._durable_index = self._taken_index = 0
+        self[:] = [LogEntry(BASE_COMMAND, index - 1, prev_term), LogEntry(BASE_COMMAND, index, term)]
+        self.first_index = index - 1
+        self.bytes_in_memory = _memory(self)
+        self.durable_index = self._taken_index = 0
         self._is_reset, self._is_trimmed = True, False
         self._emit(encode_reset(index, term, prev_term))
 
@@ -271,12 +260,11 @@ class Log:
         The trim is recorded with the next batch of journal records. It does not cause a write by itself.
         """
         assert not self._is_appending
-        if not self._entries:
-            return
-        count = min(index - self._entries[0].index, len(self._entries) - KEPT_ENTRIES_MIN)
+        count = min(index - self.first_index, len(self) - KEPT_ENTRIES_MIN)
         if count > 0:
-            self._bytes_in_memory -= _memory(self._entries[:count])
-            del self._entries[:count]
+            self.bytes_in_memory -= _memory(self[:count])
+            del self[:count]
+            self.first_index += count
             self._is_trimmed = True
 
     def record_trim(self) -> None:
@@ -288,35 +276,7 @@ class Log:
             self._emit(encode_trim(self.first_index))
             self._is_trimmed = False
 
-    @property
-    def first_index(self) -> int:
-        """Index of the oldest entry in memory, or 1 if the log is empty."""
-        return self._entries[0].index if self._entries else 1
-
-    @property
-    def bytes_in_memory(self) -> int:
-        """Estimated memory used by the log's entries, in bytes."""
-        return self._bytes_in_memory
-
     # Durability.
-
-    @property
-    def lsn(self) -> int:
-        """Log sequence number: the count of records produced since startup.
-
-        The log's current state is durable once `synced` reaches this value.
-        """
-        return self._lsn
-
-    @property
-    def synced(self) -> int:
-        """Log sequence number up to which all records are on stable storage."""
-        return self._synced
-
-    @property
-    def durable_index(self) -> int:
-        """Index of the last entry known to be on stable storage, or 0 if there is none."""
-        return self._durable_index
 
     @property
     def is_dirty(self) -> bool:
@@ -334,17 +294,18 @@ class Log:
             return None
         self.record_trim()
         parts, self._pending = self._pending, []
+        last_index = self[-1].index if self else 0
         group = WriteGroup(
             parts=parts,
             record_bytes=sum(map(len, parts)),
-            lsn=self._lsn,
+            lsn=self.lsn,
             before=self._before,
             first_index=self.first_index,
-            last_index=self._last_index(),
+            last_index=last_index,
             is_reset=self._is_reset,
         )
-        self._before = self._state()
-        self._taken, self._taken_index = group, group.last_index
+        self._before = StateRecord(self._term, self._voted_for, self.first_index, last_index + 1)
+        self._taken, self._taken_index = group, last_index
         self._is_reset = False
         return group
 
@@ -352,19 +313,13 @@ class Log:
         """Record that `group`, the batch of records most recently returned by `take`, is on stable storage."""
         assert group is self._taken
         self._taken = None
-        self._synced = group.lsn
-        self._durable_index = max(self._durable_index, self._taken_index)
+        self.synced = group.lsn
+        self.durable_index = max(self.durable_index, self._taken_index)
 
     def _emit(self, record: bytes) -> None:
         self._pending.append(record)
-        self._lsn += 1
-
-    def _last_index(self) -> int:
-        return self._entries[-1].index if self._entries else 0
-
-    def _state(self) -> StateRecord:
-        return StateRecord(self._term, self._voted_for, self.first_index, self._last_index() + 1)
+        self.lsn += 1
 
 
 def _memory(entries: Sequence[LogEntry]) -> int:
-    return sum(len(command) for command, _, _ in entries) + ENTRY_OVERHEAD_BYTES * len(entries)
+    return sum([len(command) for command, _, _ in entries]) + ENTRY_OVERHEAD_BYTES * len(entries)

@@ -94,7 +94,7 @@ class TrimRecord:
     index: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class StateRecord:
     """The first record of each journal file (segment), which summarises the Raft state left by all earlier files.
 

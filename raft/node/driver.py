@@ -10,6 +10,7 @@ followers' disks work in parallel with this one.
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Iterable
 
 from raft.consensus.core import RaftCore
@@ -64,6 +65,8 @@ class Driver:
         self._is_writing = False
         self._step_is_due = False
         self._tick_is_due = False
+        self._is_about_to_flush = False
+        """Whether `write` follows in this call, so that buffered messages need no step of their own."""
         self._idle = asyncio.Event()
         self._idle.set()
         self.is_closed = False
@@ -125,24 +128,36 @@ class Driver:
             self._step_is_due = True
             self._loop.call_soon(self._step)
 
+    def flush_soon(self) -> None:
+        """Make sure that a message that was just buffered is sent by the end of the next loop iteration."""
+        if not self._is_about_to_flush:
+            self.step_soon()
+
+    def replicate(self) -> None:
+        """Send newly proposed entries to the followers, and start writing them to the journal."""
+        self._is_about_to_flush = True
+        self._core.flush()
+        self.write()
+
     def set_timer(self) -> None:
         """Set the timer to the earliest deadline of the core, the links and the snapshot transfers."""
         if self.is_closed:
             return
-        deadlines = [self._core.next_deadline_s]
+        deadline = self._core.next_deadline_s
         if self._peers is not None:
-            deadlines.append(self._peers.next_deadline())
+            deadline = min(deadline, self._peers.next_deadline())
         if self._exchange is not None:
-            deadlines.append(self._exchange.next_deadline())
-        deadline = min(deadlines)
-        self._wakeup.set(None if deadline == float("inf") else deadline)
+            deadline = min(deadline, self._exchange.next_deadline())
+        self._wakeup.set(None if deadline == math.inf else deadline)
 
     def write(self) -> None:
         """Send the buffered messages, then start writing pending journal records unless a write is in progress."""
+        self._is_about_to_flush = False
         if self.is_closed:
             return
-        self.flush_links()
-        group = None if self._is_writing else self._log.take()
+        if self._peers is not None:
+            self.flush_links()
+        group = None if self._is_writing or self._log.synced == self._log.lsn else self._log.take()
         if group is not None:
             self._is_writing = True
             self.writes += 1
@@ -155,6 +170,7 @@ class Driver:
         """After a batch of journal records is fsynced, send the messages that waited, then commit and apply."""
         self._is_writing = False
         self._log.done(group)
+        self._is_about_to_flush = True
         self._outbox.flush()
         self.write()  # the disk writes the next records while these are applied
         if self._consensus.can_advance:
@@ -168,7 +184,8 @@ class Driver:
             return
         if self._tick_is_due:
             self.tick()
-        self.write()
+        else:
+            self.write()
 
     def _on_timer(self) -> None:
         now = self._loop.time()

@@ -82,8 +82,7 @@ class LeaderRole:
             raise NotLeaderError(None if self.is_stopped or leader is None else leader.node_id)
         index = self._consensus.last_index + 1
         self._consensus.propose(parts, self._proposals.add(index, self._consensus.term, done, encoded_from))
-        self._core.flush()
-        self._driver.write()
+        self._driver.replicate()
         return index
 
     def response_received(self) -> None:
@@ -91,7 +90,8 @@ class LeaderRole:
         if not self._consensus.is_leader:
             return
         self._lease.answered()
-        self._request_takeover()
+        if self._transfer is not None:
+            self._request_takeover()
         self.advance_admission_if_busy()
 
     def advance_admission_if_busy(self) -> None:

@@ -53,9 +53,8 @@ class LeaseKeeper:
         """
         return not self._is_serving and self._loop.time() > self._ended_s + DRAIN_S
 
-    @property
     def is_confirmed(self) -> bool:
-        """Whether the lease is valid now, so that no other node can have been elected. The check is cheap."""
+        """Return whether the lease is valid now, so that no other node can have been elected."""
         return not self.is_suspended and self._loop.time() < self._until_s
 
     def begin(self) -> None:

@@ -94,7 +94,7 @@ class RaftNode:
             log=log,
             clock=self._loop.time,
             timing=self._timing,
-            queued=lambda: self._driver.step_soon(),  # noqa: PLW0108  built below
+            queued=lambda: self._driver.flush_soon(),  # noqa: PLW0108  built below
         )
         self._core = RaftCore(
             me=member,
@@ -102,7 +102,7 @@ class RaftNode:
             store=state_machine,
             ports=CorePorts(
                 send=self._messenger.send,
-                is_up=self._messenger.is_up,
+                is_up=self._messenger.is_up if self._peers is None else self._peers.is_up,
                 encoded_from=self._proposals.encoded_from,
                 applied=self._applied,
                 may_apply=lambda: not (self._missing_up_to or state_machine.is_full() or self._driver.is_closed),
@@ -121,6 +121,8 @@ class RaftNode:
             align_journal(log, *state_machine.last_applied(), can_fetch=False)
         self._consensus = self._core.consensus
         self._lease = LeaseKeeper(self._core, self._loop, self._timing, events.suspended, events.resumed)
+        self.check_lease = self._lease.is_confirmed
+        """Returns `is_confirmed` in a single call, for callers that check the lease several times for each entry."""
         self._exchange: SnapshotExchange | None = None
         if snapshots is not None:
             self._exchange = SnapshotExchange(
@@ -185,7 +187,7 @@ class RaftNode:
     @property
     def is_confirmed(self) -> bool:
         """Whether this leader's lease is valid, so that no other node can have been elected (B401). Cheap to read."""
-        return self._lease.is_confirmed
+        return self._lease.is_confirmed()
 
     @property
     def leader(self) -> Member | None:
@@ -378,8 +380,12 @@ class RaftNode:
 
     def _applied(self, entries: list[LogEntry]) -> None:
         index = entries[-1].index
-        self._trailing.applied(index, len(entries), sum(len(command) for command, _, _ in entries))
-        if any(command[:1] == CONFIGURATION for command, _, _ in entries):
+        size, has_configuration = 0, False
+        for command, _, _ in entries:
+            size += len(command)
+            has_configuration |= command[:1] == CONFIGURATION
+        self._trailing.applied(index, len(entries), size)
+        if has_configuration:
             self._leader_role.advance_admission()
         self._leader_role.begin_if_ready(index)
 

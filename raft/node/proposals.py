@@ -13,7 +13,7 @@ from typing import TypeAlias
 from raft.engine import SUCCESS, ResultCallback
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Applied:
     """The outcome of an entry that was committed and applied. `result` is the state machine's result for it."""
 

@@ -73,10 +73,10 @@ class FrameKind(IntEnum):
     DATA = 2
 
 
-_KINDS: Final = frozenset(FrameKind)
+_KINDS: Final = {kind.value: kind for kind in FrameKind}
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class Header:
     """The header of a frame: its sender, its destination, and its position among the frames of the link.
 
@@ -96,7 +96,7 @@ class Header:
     fragment_count: int = 1
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Frame:
     """A decoded frame from another node: its header, and a body that is a status or a fragment of a message."""
 
@@ -258,11 +258,11 @@ def decode_frame(content: bytes | memoryview) -> Frame:
 
 def _checked(encoded: pb.FrameHeader) -> Header:
     """Validate the fields of a protobuf header and convert it to a `Header`. Raises WireError."""
-    if encoded.kind not in _KINDS:
+    kind = _KINDS.get(encoded.kind)
+    if kind is None:
         raise WireError(
             f"unknown kind {encoded.kind} of a frame; allowed: {', '.join(f'{kind:d}' for kind in FrameKind)}"
         )
-    kind = FrameKind(encoded.kind)
     source = _checked_source(encoded.source_node_id, encoded.source_incarnation)
     _checked_destination(encoded.destination_node_id)
     count = check_integer("fragment_count", encoded.fragment_count, 1, FRAGMENTS_MAX if kind is FrameKind.DATA else 1)

@@ -249,6 +249,9 @@ class Links:
         limit = self._body_limit(peer)
         if limit is None:
             return
+        if size <= limit:
+            self._send_frame(peer, FrameKind.DATA, [*map(bytes, parts)])
+            return
         count = -(-size // limit)
         for number, buffers in enumerate(split_fragments(parts, limit)):
             self._send_frame(peer, FrameKind.DATA, buffers, number=number, count=count)
@@ -305,7 +308,7 @@ class Links:
             self._hello_all()
 
     def next_deadline(self) -> float:
-        silences = (peer.heard_s + SILENCE_S for peer in self._peers.values() if peer.is_heard)
+        silences = [peer.heard_s + SILENCE_S for peer in self._peers.values() if peer.is_heard]
         return min((self._hello_s, *silences))
 
     # ---- receiving

@@ -32,7 +32,7 @@ class SyncedOutbox:
         """
         gate = lsn if isinstance(message, GATED) else 0
         waiting = self._waiting.get(member)
-        if waiting is None and gate <= self._synced():
+        if waiting is None and (not gate or gate <= self._synced()):
             self._send(member, message)
             return True
         if waiting is None:
@@ -42,6 +42,8 @@ class SyncedOutbox:
 
     def flush(self) -> None:
         """Send the queued messages whose records are now durable. Call this after each fsync of the journal."""
+        if not self._waiting:
+            return
         synced = self._synced()
         for member in list(self._waiting):
             waiting = self._waiting[member]

@@ -45,7 +45,7 @@ class AcceptedHello:
     is_gap: bool
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class FragmentResult:
     """The result of accepting a data frame.
 
@@ -143,7 +143,8 @@ class LinkSession:
         """Handle the first fragment of a message, which may be its only one."""
         is_unfinished = self._fragment_count > 0
         dropped = DropReason.FRAGMENT if is_unfinished else None
-        self._discard_fragments()
+        if is_unfinished:
+            self._discard_fragments()
         self._is_gap_reported = False
         if header.fragment_count == 1:
             return FragmentResult(body, is_gap=is_gap or is_unfinished, dropped=dropped)

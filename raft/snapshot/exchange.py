@@ -88,8 +88,8 @@ class SnapshotExchange:
 
     def next_deadline(self) -> float:
         """Return the clock time at which `tick` must next be called, or infinity if nothing is scheduled."""
-        deadlines = (self.server.next_deadline(), self._puller.next_deadline())
-        return min((one for one in deadlines if one is not None), default=math.inf)
+        serving, pulling = self.server.next_deadline(), self._puller.next_deadline()
+        return min(math.inf if serving is None else serving, math.inf if pulling is None else pulling)
 
     def tick(self) -> None:
         """Retry chunk requests that have timed out, and remove an outgoing snapshot that is idle."""

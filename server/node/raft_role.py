@@ -184,7 +184,7 @@ class RaftRole:
         self._promotion = self._loop.create_task(self._promote(term))
 
     async def _promote(self, term: int) -> None:
-        store = self._data.store
+        store, ft_group, check_lease = self._data.store, self._ft_group, self.raft.check_lease
         try:
             self._space.leading()
             self._router.leadership = leadership = Leadership(
@@ -201,9 +201,7 @@ class RaftRole:
                     lobby=self._lobby,
                     missed=None if self._exchange is None else self._exchange.missed,
                     is_clustered=self._cluster is not None,
-                    is_confirmed=lambda: (
-                        self.raft.is_confirmed and (self._ft_group is None or self._ft_group.is_certain)
-                    ),
+                    is_confirmed=check_lease if ft_group is None else lambda: check_lease() and ft_group.is_certain,
                     wall_ns=now_ns,
                     monotonic_ns=monotonic_ns,
                     on_fatal=self.raft.fail,

@@ -61,7 +61,7 @@ class Defect:
 
 def _truncate_literally(log: Log, position: int) -> None:
     tail = log[position:]
-    del log._entries[position:]
+    del log[position:]
     if tail:
         told = log._truncated_index
         log._truncated(tail)
