@@ -165,7 +165,7 @@ class Store:
         except BaseException as error:
             self._broken = error
             raise
-        if not has_backlog:
+        if not has_backlog and self._writer.is_idle:
             self._submit_changes()
         return results
 

@@ -67,6 +67,8 @@ class FeatureLevel:
 
         If the level is not in effect, return a text that says what it is waiting for.
         """
+        if level == 1:
+            return ""  # every node has this level, and every entry with messages claims it
         awaited = self.awaited(level)
         if not awaited:
             self._claimed = max(self._claimed, level)

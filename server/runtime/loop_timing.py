@@ -5,6 +5,7 @@ nodes' replies within its lease. Work that grows with the number of channels, su
 in time slices (`server/runtime/time_slices.py`).
 """
 
+import asyncio
 import logging
 import selectors
 import time
@@ -40,6 +41,12 @@ BLOCKED_TEXT: Final = "The event loop was blocked by a long computation"
 """The start of the log line for an iteration that used too much CPU time, which is a bug. Tests fail on this line."""
 
 STALLED_TEXT: Final = "The event loop stalled while waiting for the CPU or the disk"
+
+
+class EventLoop(asyncio.SelectorEventLoop):
+    """The server's event loop. Its clock is read about 20 times for each log entry, so it has no Python wrapper."""
+
+    time = staticmethod(time.monotonic)
 
 
 class TimedSelector(selectors.DefaultSelector):

@@ -23,7 +23,10 @@ def run_slice(steps: Iterator[object], monotonic_ns: Callable[[], int], slice_ns
     The slice lasts for `TIME_SLICE_NS` or `slice_ns`, whichever is longer.
     """
     pause_ns = monotonic_ns() + max(TIME_SLICE_NS, slice_ns)
-    return not any(monotonic_ns() >= pause_ns for _ in steps)
+    for _ in steps:  # noqa: SIM110  a generator expression would add a call to each step
+        if monotonic_ns() >= pause_ns:
+            return False
+    return True
 
 
 def clear_in_steps(mapping: MutableMapping[Any, Any]) -> Iterator[None]:

@@ -102,9 +102,9 @@ def verify(block: bytes | memoryview) -> tuple[int, int]:
     found = google_crc32c.value(bytes(memoryview(block)[HEADER.size :]))  # the library accepts only bytes
     if found != checksum:
         raise CorruptionError("block", f"checksum {checksum:08x}", f"{found:08x}")
-    if not number or size < _messages_offset(number):
-        raise CorruptionError("block", f"lengths of {number} messages, at least 1", f"{size} bytes")
     begin = _messages_offset(number)
+    if not number or size < begin:
+        raise CorruptionError("block", f"lengths of {number} messages, at least 1", f"{size} bytes")
     expected = begin + sum(lengths(block))
     if expected != size:
         raise CorruptionError("block", f"{expected} bytes", f"{size}")

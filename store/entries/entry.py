@@ -24,7 +24,7 @@ from store.errors import EntryError, FormatVersionError
 PREFIX: Final = struct.Struct("<I")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Entry:
     """A decoded Raft log entry: a batch of operations, and the messages that they append to channels.
 

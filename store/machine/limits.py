@@ -20,10 +20,10 @@ from store.machine.state import Channel, HeadLengths, Refusal, Result, State
 
 def enforce(state: State, channel: Channel, reader: BlockReader) -> None:
     """Remove the oldest messages until the channel is within its count and size limits. Cheap if it already is."""
-    limits = channel.limits
-    excess_count = channel.count - limits.max_msgs if limits.max_msgs else 0
+    limits, count = channel.limits, channel.count
+    excess_count = count - limits.max_msgs if limits.max_msgs else 0
     excess_bytes = channel.counted_bytes - limits.max_bytes if limits.max_bytes else 0
-    if (excess_count > 0 or excess_bytes > 0) and channel.count > 1:
+    if (excess_count > 0 or excess_bytes > 0) and count > 1:
         _remove(channel, excess_count, excess_bytes, channel.last_seq - 1, reader)
         _record_trim(state, channel)
 

@@ -331,6 +331,8 @@ class Engine:
         They cover the `max_count` subscriptions and queue groups that have waited longest. Queue groups that are losing
         a member are always included, in addition to that count.
         """
+        if not self.has_progress:
+            return []
         scheduler = self.context.scheduler
         if not self._reporting:
             self._reporting = list(scheduler.changed.values())[::-1]

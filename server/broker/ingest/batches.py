@@ -70,7 +70,7 @@ class PendingOperation:
     """The monotonic time in seconds after which the operation is dropped instead of proposed."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class EntryBatch:
     """The messages and operations that become one Raft log entry.
 
@@ -212,7 +212,7 @@ class Batches:
     @property
     def waiting_bytes(self) -> int:
         """The approximate size of the backlog: client input that is not yet in a log entry."""
-        return self._open_bytes + sum(batch.size for batch in self._full)
+        return self._open_bytes + (sum(batch.size for batch in self._full) if self._full else 0)
 
     def waiting(self, channel: LiveChannel) -> Iterator[tuple[int, list[bytes]]]:
         """Yield (first sequence, messages) for each unproposed batch with messages of `channel`, newest first."""

@@ -48,8 +48,9 @@ class OpenBatch:
 
     def take(self) -> tuple[list[tuple[LiveChannel, int, list[bytes]]], list[bytes]]:
         """Empty the batch. Return a (channel, first sequence, encoded messages) tuple per channel, and the PubAcks."""
-        messages = [(one, one.seq + 1 - len(one.messages), one.messages) for one in self.channels]
+        messages = []
         for channel in self.channels:
+            messages.append((channel, channel.seq + 1 - len(channel.messages), channel.messages))
             channel.messages = []
         acks = self.acks
         self.channels = []

@@ -11,6 +11,7 @@ the other operations in order of arrival. Publishes and acks therefore take effe
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, cast
 
 from raft.constants import ENTRY_MAX_BYTES
@@ -63,11 +64,12 @@ class _Sealed:
     """A batch whose operations are in their final order, with the callbacks that wait for their results."""
 
     operations: list[Operation]
-    appends: list[tuple[int, LiveChannel, int, list[bytes]]]
-    """The blocks of messages to append, each as (index in `operations`, channel, first sequence, messages)."""
+    appends: list[tuple[int, LiveChannel, list[bytes]]]
+    """The blocks of messages to append, each as (index in `operations`, channel, messages)."""
+    blocks: list[bytes]
+    """Byte strings that concatenate to the encoded blocks."""
     waiters: list[tuple[int, Done]]
     batch: AppliedBatch
-    timestamp_ns: int
 
 
 @dataclass(slots=True)
@@ -136,10 +138,10 @@ class Proposer:
         if refusal := self.batches.claim_level(max([one.level for one in sealed.operations])):
             self._fail(InvariantError(f"an entry would have stopped a cluster member: {refusal}"))
             return
-        parts = self._encode(sealed)
+        parts = entry.encode(sealed.operations, sealed.blocks, self.shell.wall_ns())
         self._in_flight = True
         try:
-            self.propose(parts, lambda outcome: self._finished(sealed, outcome), sealed.operations)
+            self.propose(parts, partial(self._finished, sealed), sealed.operations)
         except NotLeaderError:
             self._in_flight = False
             self.on_lost()
@@ -180,12 +182,19 @@ class Proposer:
         """Put the operations of `batch` in their final order, adding the latest delivery and ack positions."""
         operations: list[Operation] = [*batch.creations]
         waiters: list[tuple[int, Done]] = []
-        appends: list[tuple[int, LiveChannel, int, list[bytes]]] = []
+        appends: list[tuple[int, LiveChannel, list[bytes]]] = []
+        encoded: list[bytes] = []
+        channels: list[LiveChannel] = []
         for channel, first_seq, messages in batch.messages:
+            channels.append(channel)
             seq = first_seq
             for run in split_blocks(messages):
-                appends.append((len(operations), channel, seq, run))
-                operations.append(Append(0, 0, 0, 0, 0))  # a placeholder until `_encode` has the block's size
+                appends.append((len(operations), channel, run))
+                head, content = blocks.encode_parts(run)
+                encoded += (head, content)
+                operations.append(
+                    Append(channel.channel_id, seq, len(run), len(head) + len(content), batch.timestamp_ns)
+                )
                 seq += len(run)
         progress: list[Progress | GroupProgress] = []
         if self.batches.includes_progress(batch):
@@ -193,15 +202,14 @@ class Proposer:
             operations += progress
             if progress:
                 self.batches.want_progress()
-        for operation, done in self._drop_expired(batch.operations):
+        for operation, done in self._drop_expired(batch.operations) if batch.operations else ():
             if done is not None:
                 waiters.append((len(operations), done))
             operations.append(operation)
             if isinstance(operation, (Progress, GroupProgress)):
                 progress.append(operation)
-        channels = [channel for channel, _, _ in batch.messages]
         applied = AppliedBatch(creations=batch.creations, channels=channels, acks=batch.acks, progress=progress)
-        return _Sealed(operations, appends, waiters, applied, batch.timestamp_ns)
+        return _Sealed(operations, appends, encoded, waiters, applied)
 
     def _drop_expired(self, operations: list[PendingOperation]) -> list[tuple[Operation, Done | None]]:
         """Refuse the operations whose deadline has passed (B81), and return the others with their callbacks."""
@@ -210,19 +218,6 @@ class Proposer:
             if one.deadline < now and one.done is not None:
                 one.done(Refusal(responses.WAITED_TOO_LONG))
         return [(one.operation, one.done) for one in operations if one.deadline >= now]
-
-    def _encode(self, sealed: _Sealed) -> list[bytes]:
-        """Serialize the batch as a log entry, and return its parts.
-
-        An Append operation includes the encoded size of its block of messages, so it is only filled in here.
-        """
-        encoded: list[bytes] = []
-        for index, channel, first_seq, messages in sealed.appends:
-            parts = blocks.encode_parts(messages)
-            encoded += parts
-            size = len(parts[0]) + len(parts[1])
-            sealed.operations[index] = Append(channel.channel_id, first_seq, len(messages), size, sealed.timestamp_ns)
-        return entry.encode(sealed.operations, encoded, self.shell.wall_ns())
 
     # ---- results
 
@@ -239,13 +234,14 @@ class Proposer:
         if violation is not None:
             self._fail(InvariantError(violation))
             return
-        for index, _, _, messages in sealed.appends:
+        for index, _, messages in sealed.appends:
             cast("Block", results[index]).messages = messages
         if len(sealed.batch.channels) < LARGE_ENTRY_CHANNELS:
             self.kick()
         else:
             self.shell.finish_soon()
-        self.on_created(sealed.batch.creations, results[: len(sealed.batch.creations)])
+        if sealed.batch.creations:
+            self.on_created(sealed.batch.creations, results[: len(sealed.batch.creations)])
         for index, done in sealed.waiters:
             done(results[index])
         self.on_applied(sealed.batch)
@@ -271,7 +267,7 @@ def _invariant_violation(sealed: _Sealed, results: list[Result]) -> str | None:
     Only a bug in this server can cause such a refusal, and it would lose messages or acks. The exception is the
     position of a subscription that has since been removed, whose refusal is harmless.
     """
-    for index, channel, _, _ in sealed.appends:
+    for index, channel, _ in sealed.appends:
         if not isinstance(results[index], Block):
             return f"a block was refused: channel={channel.name} result={results[index]}"
     for operation, result in zip(sealed.operations, results, strict=True):
