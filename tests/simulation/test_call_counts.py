@@ -1,0 +1,71 @@
+"""Limits the fixed cost of a log entry, which is most of the cost of a synchronous publish.
+
+The cost is measured in Python calls, because their number does not depend on the machine or its load. The counts omit
+what the simulation replaces: the event loop, sockets and the journal's files.
+"""
+
+import asyncio
+import sys
+from collections import Counter
+from collections.abc import Callable
+from types import FrameType
+
+import pytest
+
+from tests.simulation.client import Client
+from tests.simulation.profile import Profile
+from tests.simulation.scenarios import Scenario
+
+COUNTED_PACKAGES = ("server.", "raft.", "store.", "pysyncobj.")
+
+COMPREHENSIONS = ("<listcomp>", "<setcomp>", "<dictcomp>")
+"""These are calls only before Python 3.12, and are not counted."""
+
+PUBLISHES = 16
+
+
+def count_calls(work: Callable[[], object]) -> Counter[str]:
+    """Return the number of Python calls that each node makes during `work`, without those made by the checks."""
+    counts: Counter[str] = Counter()
+    check: FrameType | None = None
+
+    def profile(frame: FrameType, event: str, _argument: object) -> None:
+        nonlocal check
+        if event == "return" and frame is check:
+            check = None
+        elif event == "call" and check is None:
+            module = frame.f_globals.get("__name__", "")
+            if module == "tests.simulation.checks":
+                check = frame
+            elif module.startswith(COUNTED_PACKAGES) and frame.f_code.co_name not in COMPREHENSIONS:
+                process = getattr(asyncio._get_running_loop(), "owner", None)
+                if process is not None:
+                    counts[process.host.node_id] += 1
+
+    previous = sys.getprofile()
+    sys.setprofile(profile)
+    try:
+        work()
+    finally:
+        sys.setprofile(previous)
+    return counts
+
+
+@pytest.mark.parametrize(("node_count", "leader_max", "follower_max"), [(1, 234, 0), (3, 438, 222)])
+def test_calls_per_synchronous_publish(node_count: int, leader_max: int, follower_max: int) -> None:
+    """The limits are about 5% above the counts. The third lowest sample has no heartbeat or store transaction."""
+    with Scenario(0, Profile(node_counts=(node_count,), write_s=1.0)) as world:
+        leader_id = world.begin().host.node_id
+        client = Client(world, "me")
+        world.do(client.connect())
+
+        def publish() -> None:
+            client.publish("a")
+            world.until(lambda: not client.open, "no PubAck")
+            world.wait(0.003)  # for the response of the slower follower
+
+        publish()
+        samples = [count_calls(publish) for _ in range(PUBLISHES)]
+        for node_id in world.hosts:
+            calls = sorted(sample[node_id] for sample in samples)[2]
+            assert 0 < calls <= (leader_max if node_id == leader_id else follower_max), node_id
