@@ -19,11 +19,13 @@ def digest(store: Store) -> str:
         seq = channel.first_seq
         while seq <= channel.last_seq:
             first, messages = store.read_messages(channel, seq, READ_MAX_COUNT, READ_MAX_BYTES)
-            assert first == seq
+            if first != seq:  # placeholders for messages that the donor removed before they were copied
+                assert channel.name in store.state.arriving
+                content.update(f"lost {seq} to {first}".encode())
             for message in messages:
                 content.update(len(message).to_bytes(4))
                 content.update(message)
-            seq += len(messages)
+            seq = first + len(messages)
     return content.hexdigest()
 
 
