@@ -28,7 +28,7 @@ a memory mapping of its own. A block with a single message may be larger.
 BLOCK_SMALL_BYTES: Final = 8 * 1024
 """The size in bytes below which new messages are merged into a channel's last stored block of messages.
 
-If that block is larger, they start a new one.
+If that block is larger, or the new messages are, they start a new one.
 """
 
 TAIL_MAX_BYTES: Final = 64 * 1024 * 1024
@@ -47,11 +47,24 @@ A leader stops proposing before this limit. On followers and during replay, appl
 """
 
 WRITE_PAUSE_S: Final = 0.02
-"""The pause between two of the store's write transactions to LMDB or SQL, in seconds.
+"""The shortest pause between two of the store's write transactions to LMDB or SQL, in seconds.
 
 The pause makes transactions fewer and larger. That is faster (measured), because each transaction has to release and
 reacquire the GIL.
 """
+
+WRITE_DELAY_S: Final = 0.23
+"""How much longer the pause between two LMDB transactions lasts unless a write is requested, in seconds.
+
+A transaction rewrites the record and often the last block of each channel that it touches, so its cost depends more on
+the number of channels than on the number of messages. The journal holds the entries in the meantime.
+"""
+
+WRITE_DUE_BYTES: Final = 8 * 1024 * 1024
+"""The size of the unwritten messages at which a write is requested. It bounds memory use and replay after a crash."""
+
+WRITE_DUE_BLOCKS: Final = 16 * 1024
+"""The number of unwritten blocks at which a write is requested, because small blocks cost more than their size."""
 
 WAIT_MAX_S: Final = 20.0
 """The longest time that the state machine waits for an unreachable database, in seconds.
@@ -79,4 +92,5 @@ FILE_MESSAGE_OVERHEAD: Final = 40
 """Bytes of overhead that the FILE store counts per message against max_bytes, like the original Go server (O511)."""
 
 assert BLOCK_SMALL_BYTES < BLOCK_MAX_BYTES
+assert WRITE_DUE_BYTES < TAIL_MAX_BYTES
 assert SPLIT_MAX_BYTES <= TAIL_MAX_BYTES <= PENDING_MAX_BYTES

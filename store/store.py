@@ -2,8 +2,9 @@
 
 An entry is normally durable in the journal (the Raft log on disk) before it is applied, so applying an entry does not
 wait for the disk unless the store `is_full`. One transaction is written at a time, and it records the last applied
-entry. Changes made in the meantime go into the next transaction. After an error in applying or writing, nothing more is
-written, because stopping is safer than persisting a wrong state.
+entry. Changes made in the meantime go into the next transaction. LMDB transactions are delayed to make them larger,
+unless something needs a write (see `write_soon`). After an error in applying or writing, nothing more is written,
+because stopping is safer than persisting a wrong state.
 
 Without a journal, an entry is durable only once the store has written it. The entries of each loop iteration are then
 written as one transaction without a pause, and messages are hidden from subscribers until they are durable. The
@@ -22,7 +23,14 @@ from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Protocol, cast
 
-from store.constants import PENDING_MAX_BYTES, TAIL_MAX_BYTES, WAIT_MAX_S
+from store.constants import (
+    PENDING_MAX_BYTES,
+    TAIL_MAX_BYTES,
+    WAIT_MAX_S,
+    WRITE_DELAY_S,
+    WRITE_DUE_BLOCKS,
+    WRITE_DUE_BYTES,
+)
 from store.encryption.operator_key import OperatorKey
 from store.entries.entry import decode, decode_own
 from store.entries.operations import Operation
@@ -108,6 +116,7 @@ class Store:
         self.is_commit_point = is_commit_point
         self._tail_max_bytes = tail_max_bytes
         self._pending_max_bytes = pending_max_bytes
+        self._due_bytes = min(WRITE_DUE_BYTES, pending_max_bytes // 2)
         self._directory = directory
         self._callbacks = callbacks
         self._is_failure_reported = False
@@ -128,7 +137,10 @@ class Store:
         self._backend = backend
         self._reading = ChannelReader(backend)
         guard = None if self._directory is None else self._directory.guard
-        self._writer = Writer(backend.place, self._wake, has_pause=not self.is_commit_point, guard=guard)
+        delay_s = WRITE_DELAY_S if isinstance(backend, LmdbBackend) else 0.0
+        self._writer = Writer(
+            backend.place, self._wake, has_pause=not self.is_commit_point, delay_s=delay_s, guard=guard
+        )
         self._hidden: deque[Block] = deque()
 
     # ---- the Raft state machine interface
@@ -185,6 +197,14 @@ class Store:
         if self.is_commit_point:
             self._hide(results)
         self.state.tail.evict(self._durable_index)
+        changes = self.state.changes
+        if (
+            changes.block_bytes >= self._due_bytes
+            or changes.block_count >= WRITE_DUE_BLOCKS
+            or changes.is_cluster_changed  # snapshots need the members, and older releases must see the feature level
+            or changes.deleted
+        ):
+            self._writer.hurry()
         return results
 
     def _hide(self, results: Sequence[Result]) -> None:
@@ -246,13 +266,14 @@ class Store:
         """
         assert isinstance(self._backend, LmdbBackend)
         self._backend.compact(reserve_bytes, step_bytes)
-        self._wake()
+        self.resume_work()
 
     def resume_work(self) -> None:
         """Start a backend transaction if removed messages are still waiting to be written to archive files.
 
         Archiving only happens during transactions, so it would otherwise wait for the next log entry.
         """
+        self.write_soon()
         self._wake()
 
     # ---- reading
@@ -346,6 +367,14 @@ class Store:
 
     # ---- background writes
 
+    def write_soon(self) -> None:
+        """Request that the applied entries be written without the usual delay. Does not block.
+
+        The store does so itself when many messages are unwritten, a channel is deleted or a cluster-wide field changes,
+        and while it compacts or archives.
+        """
+        self._writer.hurry()
+
     def flush(self) -> None:
         """Block until all applied entries are durable. Raises WriteError."""
         self._check_usable()
@@ -393,9 +422,10 @@ class Store:
     def _collect_part(self) -> bool:
         """Encode part of a large backlog of state changes for the next transaction. Return whether there was a backlog.
 
-        The rest is encoded in later callbacks, which keeps the event loop responsive.
+        The rest is encoded in later callbacks, which keeps the event loop responsive. Nothing is encoded before the
+        writer is idle, because the records of busy channels would change again.
         """
-        has_backlog = self._backend.collect_part(self.state)
+        has_backlog = self._writer.is_idle and self._backend.collect_part(self.state)
         if has_backlog and not self._is_collecting:
             self._is_collecting = True
             self._wake()
@@ -432,6 +462,8 @@ class Store:
             self._durable_index = transaction.index
             self.state.tail.evict(transaction.index)
             self._reveal_durable()
+            if self._backend.has_background_work:
+                self._writer.hurry()
         if self._writer.failure is not None and self._broken is None:
             self._broken = self._writer.failure
             logger.critical("the store cannot be written: %s", self._broken)

@@ -23,6 +23,8 @@ else:
 HEADER: Final = struct.Struct("<II")
 LENGTH_BYTES: Final = 4
 LENGTH_CODE: Final = "I"
+_VIEW_MIN_BYTES: Final = 2048
+"""The size below which copying a slice is cheaper than creating a memoryview of it."""
 _IS_LITTLE_ENDIAN: Final = sys.byteorder == "little"
 assert array(LENGTH_CODE).itemsize == LENGTH_BYTES
 
@@ -62,8 +64,8 @@ def is_lost(block: bytes | memoryview) -> bool:
 
     A block never mixes placeholders with real messages, so only the first message is checked.
     """
-    begin = _messages_offset(count(block))
-    return message.is_lost(block[begin : begin + 1])
+    begin: int = HEADER.size + LENGTH_BYTES * HEADER.unpack_from(block)[0]
+    return begin < len(block) and block[begin] == message.TIMESTAMP_TAG  # as in `message.is_lost`
 
 
 def message_bytes(block: bytes | memoryview) -> int:
@@ -78,17 +80,14 @@ def encoded_bytes(message_count: int, messages_size: int) -> int:
 
 def merge(blocks: Iterable[bytes | memoryview]) -> bytes:
     """Concatenate the messages of blocks that have already been verified into a single block."""
-    total = 0
-    tables: list[memoryview] = []
-    messages: list[memoryview] = []
+    tables: list[bytes | memoryview] = []
+    messages: list[bytes | memoryview] = []
     for block in blocks:
-        number = count(block)
-        total += number
-        view = memoryview(block)
-        tables.append(view[HEADER.size : _messages_offset(number)])
-        messages.append(view[_messages_offset(number) :])
-    content = b"".join(messages)
-    return _header_and_lengths(total, b"".join(tables), content) + content
+        begin = HEADER.size + LENGTH_BYTES * HEADER.unpack_from(block)[0]
+        tables.append(block[HEADER.size : begin])
+        messages.append(block[begin:] if len(block) < _VIEW_MIN_BYTES else memoryview(block)[begin:])
+    table, content = b"".join(tables), b"".join(messages)
+    return _header_and_lengths(len(table) // LENGTH_BYTES, table, content) + content
 
 
 def verify(block: bytes | memoryview) -> tuple[int, int]:

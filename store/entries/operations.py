@@ -175,7 +175,7 @@ class ConfirmRestore:
     """The leader's wall clock."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # not frozen, because that would triple the cost of creating one
 class Append:
     """Add one block of `count` published messages to a channel, starting at sequence `first_seq`.
 

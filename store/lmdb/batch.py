@@ -110,10 +110,11 @@ class Collector:
         changed_channels = [number for (number,) in map(layout.ID_KEY.unpack, encoded[layout.CHANNELS])]
         ends = {} if archived is None else _ends(state, {*changed_channels, *archived}, changes.deleted)
         blocks: dict[int, list[Stored]] = {}
-        for created in changes.blocks:
-            channel = channels.get(created.channel_id)
-            if (channel is not None and created.last_seq >= channel.first_seq) or created.channel_id in ends:
-                blocks.setdefault(created.channel_id, []).append((created.first_seq, created.data))
+        for number, appended in changes.blocks.items():
+            if number in ends:
+                blocks[number] = appended
+            elif number in channels and (retained := changes.retained_blocks(channels[number])):
+                blocks[number] = retained
         return Batch(
             index=index,
             term=term,
@@ -199,18 +200,18 @@ def runs(blocks: Iterable[Stored]) -> Iterator[Run]:
     merged with ordinary blocks, because readers decide from a block's first message whether to skip it.
     """
     run: list[bytes | memoryview] = []
-    run_first_seq = run_count = run_bytes = 0
+    run_first_seq = run_bytes = 0
+    is_run_lost = False
+    header_bytes = block.HEADER.size
     for first_seq, data in blocks:
-        count = block.count(data)
-        size = block.message_bytes(data)
-        is_full = block.encoded_bytes(run_count + count, run_bytes + size) > BLOCK_MAX_BYTES
-        if run and (is_full or block.is_lost(data) != block.is_lost(run[0])):
+        size = len(data) - header_bytes  # a merged block has one header, and everything else of its parts
+        is_lost = block.is_lost(data)
+        if run and (run_bytes + size > BLOCK_MAX_BYTES or is_lost != is_run_lost):
             yield run_first_seq, run
             run = []
         if not run:
-            run_first_seq, run_count, run_bytes = first_seq, 0, 0
+            run_first_seq, run_bytes, is_run_lost = first_seq, header_bytes, is_lost
         run.append(data)
-        run_count += count
         run_bytes += size
     if run:
         yield run_first_seq, run

@@ -59,7 +59,8 @@ def _write(environment: Environment, batch: Batch, archiver: "Archiver | None") 
                     transaction.put(key, record, db=databases[name])
         values: list[tuple[bytes, bytes | memoryview]] = []
         for channel_id, blocks in batch.blocks.items():
-            previous = _small_predecessor(messages, channel_id, blocks[0][0], environment.keyring)
+            is_small = sum([len(data) for _, data in blocks]) < BLOCK_SMALL_BYTES
+            previous = _small_predecessor(messages, channel_id, blocks[0][0], environment.keyring) if is_small else []
             for first_seq, run in runs(previous + blocks):
                 key = layout.MESSAGE_KEY.pack(channel_id, first_seq)
                 data = run[0] if len(run) == 1 else block.merge(run)

@@ -135,7 +135,7 @@ class Messages(Part):
         *("tail", "head", "hidden"),
     )
     indexes = ("channels", "channels_by_id", "tail")
-    changes = ("channels", "deleted", "trimmed", "blocks", "block_bytes")
+    changes = ("channels", "deleted", "trimmed", "blocks", "block_count", "block_bytes")
 
     def mark(self, state: State, channel: Channel) -> None:
         state.changes.channels.add(channel.channel_id)

@@ -17,49 +17,47 @@ A view keeps the whole entry in memory. Smaller blocks are therefore copied, so 
 recent blocks also bounds its real memory use.
 """
 
+_HEADER_BYTES: Final = block.HEADER.size
+
 
 def append(
-    state: State, operation: Append, data: memoryview, index: int, reader: BlockReader, *, is_own: bool = False
+    state: State, operation: Append, data: bytes | memoryview, index: int, reader: BlockReader, *, is_own: bool = False
 ) -> Result:
     """Append a block to a channel, enforce the channel's limits, and return the new Block.
 
-    `is_own` means that this process has just encoded the block, so verification is skipped.
+    `is_own` means that this process has just encoded the block, so verification is skipped. This function runs once
+    for each channel of each entry, so it avoids calls.
 
     Raises:
         CorruptionError, InvariantError: the block is damaged or does not match the operation.
     """
-    channel = state.channels_by_id.get(operation.channel_id)
+    channel_id, first_seq, count, size = operation.channel_id, operation.first_seq, operation.count, operation.size
+    channel = state.channels_by_id.get(channel_id)
     if channel is None:
         return refusals.UNKNOWN_CHANNEL
-    if operation.first_seq != channel.last_seq + 1:
-        return Refusal(f"block begins with {operation.first_seq}, the channel ends with {channel.last_seq}")
-    created = Block(
-        channel_id=operation.channel_id,
-        first_seq=operation.first_seq,
-        count=operation.count,
-        size=operation.size,
-        data=data if data.nbytes * KEPT_SHARE >= memoryview(data.obj).nbytes else bytes(data),
-        messages=None,
-        index=index,
-    )
-    if is_own:
-        size = operation.size - block.encoded_bytes(operation.count, 0)
-    else:
-        count, size = block.verify(data)
-        if count != operation.count:
-            raise InvariantError(
-                f"entry {index}, channel {channel.name}: block has {count} messages, "
-                f"but its operation specifies {operation.count}"
-            )
-    channel.last_seq = created.last_seq
-    channel.total_bytes += size
-    channel.last_timestamp_ns = max(channel.last_timestamp_ns, operation.last_timestamp_ns)
+    if first_seq != channel.last_seq + 1:
+        return Refusal(f"block begins with {first_seq}, the channel ends with {channel.last_seq}")
+    if isinstance(data, memoryview) and size * KEPT_SHARE < memoryview(data.obj).nbytes:
+        data = data.tobytes()
+    if not is_own and (found := block.verify(data)[0]) != count:
+        raise InvariantError(
+            f"entry {index}, channel {channel.name}: block has {found} messages, but its operation specifies {count}"
+        )
+    created = Block(channel_id, first_seq, count, size, data, None, index)
+    channel.last_seq += count
+    channel.total_bytes += size - _HEADER_BYTES - block.LENGTH_BYTES * count
+    timestamp_ns = operation.last_timestamp_ns
+    if timestamp_ns > channel.last_timestamp_ns:  # noqa: PLR1730  `max` is slower
+        channel.last_timestamp_ns = timestamp_ns
     state.tail.add(channel.tail, created)
     changes = state.changes
-    if 0 < operation.last_timestamp_ns <= state.restored_ns:  # the clock is behind the restored backup
-        state.restored_ns, changes.is_cluster_changed = operation.last_timestamp_ns - 1, True
-    changes.channels.add(channel.channel_id)
-    changes.blocks.append(created)
-    changes.block_bytes += created.size
-    limits.enforce(state, channel, reader)
+    if 0 < timestamp_ns <= state.restored_ns:  # the clock is behind the restored backup
+        state.restored_ns, changes.is_cluster_changed = timestamp_ns - 1, True
+    changes.channels.add(channel_id)
+    changes.blocks.setdefault(channel_id, []).append((first_seq, data))
+    changes.block_count += 1
+    changes.block_bytes += size
+    bounds, held = channel.limits, channel.last_seq - channel.first_seq + 1
+    if 0 < bounds.max_msgs < held or 0 < bounds.max_bytes < channel.total_bytes + bounds.message_overhead * held:
+        limits.enforce(state, channel, reader)
     return created

@@ -4,7 +4,9 @@ Fields marked "Not persisted" and the lookup indexes of `State` are rebuilt from
 loaded.
 """
 
+from bisect import bisect_right
 from dataclasses import dataclass, field
+from operator import itemgetter
 
 from store.entries.holders import Holders
 from store.entries.operations import Limits, Subscribe
@@ -280,8 +282,19 @@ class Changes:
 
     A queue group shares its ID with the subscription that created it. Such an ID refers to the queue group.
     """
-    blocks: list[Block] = field(default_factory=list)
+    blocks: dict[int, list[tuple[int, bytes | memoryview]]] = field(default_factory=dict)
+    """The appended blocks by channel ID, oldest first, each as its first sequence and its encoded data."""
+    block_count: int = 0
     block_bytes: int = 0
+
+    def retained_blocks(self, channel: Channel) -> list[tuple[int, bytes | memoryview]]:
+        """Return the items of `blocks` for `channel`, without those whose messages have all been removed."""
+        blocks = self.blocks[channel.channel_id]
+        if channel.first_seq > channel.last_seq:
+            return []
+        if channel.first_seq <= blocks[0][0]:
+            return blocks
+        return blocks[bisect_right(blocks, channel.first_seq, key=itemgetter(0)) - 1 :]
 
     @property
     def record_count(self) -> int:

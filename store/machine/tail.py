@@ -64,6 +64,15 @@ class ChannelTail:
         self._blocks.append(block)
         self._first_seqs.append(block.first_seq)
 
+    def discard_oldest(self) -> None:
+        """Remove the oldest block, which must exist. This is a faster form of `remove_oldest`."""
+        start = self._start
+        if start >= COMPACT_MIN and start * 2 >= len(self._blocks):
+            self.remove_oldest()
+        else:
+            self._blocks[start] = _REMOVED
+            self._start = start + 1
+
     def oldest(self) -> Block | None:
         return self._blocks[self._start] if self._start < len(self._blocks) else None
 
@@ -114,13 +123,14 @@ class Tail:
         self._split_bytes = 0
 
     def add(self, tail: ChannelTail, block: Block) -> None:
-        block.number = self._next_number
-        self._next_number += 1
-        self._blocks[block.number] = (block, tail)
+        block.number = number = self._next_number
+        self._next_number = number + 1
+        self._blocks[number] = (block, tail)
         tail.append(block)
-        self.used_bytes += block.size + BLOCK_OVERHEAD_BYTES
+        size = block.size + BLOCK_OVERHEAD_BYTES
+        self.used_bytes += size
         self._split.append(block)
-        self._split_bytes += block.size + BLOCK_OVERHEAD_BYTES
+        self._split_bytes += size
         while self._split_bytes > SPLIT_MAX_BYTES:
             older = self._split.popleft()
             older.messages = None
@@ -149,9 +159,10 @@ class Tail:
         Blocks from log entries up to `durable_index` are on disk.
         """
         while self.used_bytes > self.max_bytes:
-            block, tail = next(iter(self._blocks.values()))
+            number, (block, tail) = self._blocks.popitem(last=False)
             if block.index > durable_index:
+                self._blocks[number] = (block, tail)
+                self._blocks.move_to_end(number, last=False)
                 return
-            del self._blocks[block.number]
-            tail.remove_oldest()
+            tail.discard_oldest()
             self.used_bytes -= block.size + BLOCK_OVERHEAD_BYTES

@@ -1,8 +1,9 @@
 """The background thread that commits transactions to the backend, one at a time.
 
-The thread pauses after each transaction so that changes accumulate, unless the owner is waiting for the result. It
-reports to the owner's thread by queueing an event and calling `wake`; the owner then calls `take_events`. After a
-failure, the thread writes nothing more.
+The thread pauses after each transaction so that changes accumulate. The pause has a fixed part, which is skipped only
+while the owner waits for the result, and an optional delay, which the owner can end with `hurry`. The thread reports to
+the owner's thread by queueing an event and calling `wake`; the owner then calls `take_events`. After a failure, the
+thread writes nothing more.
 """
 
 import threading
@@ -22,23 +23,31 @@ class Writer:
     """Owns the writer thread. If a write fails, `take_events` stores the error in `failure`."""
 
     def __init__(
-        self, place: str, wake: Callable[[], None], *, has_pause: bool = True, guard: Callable[[], None] | None = None
+        self,
+        place: str,
+        wake: Callable[[], None],
+        *,
+        has_pause: bool = True,
+        delay_s: float = 0.0,
+        guard: Callable[[], None] | None = None,
     ) -> None:
         """Start the thread.
 
-        `place` describes the backend in error messages. `guard` is called before each transaction, and raises if
-        writing is no longer allowed.
+        `place` describes the backend in error messages. `delay_s` extends the pause after each transaction. `guard` is
+        called before each transaction, and raises if writing is no longer allowed.
         """
         self.failure: WriteError | None = None
         self._place = place
         self._wake = wake
         self._has_pause = has_pause
+        self._delay_s = delay_s
         self._guard = guard
         self._transactions: SimpleQueue[Transaction | None] = SimpleQueue()
         self._events: deque[Transaction | WriteError | None] = deque()
         self._new_event = threading.Condition()
         self._is_busy = False
         self._skip_pause = threading.Event()
+        self._skip_delay = threading.Event()
         self._thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
         self._thread.start()
 
@@ -51,7 +60,14 @@ class Writer:
         """Pass `transaction` to the writer thread, which must be idle."""
         assert self.is_idle
         self._is_busy = True
+        if self._skip_delay.is_set():
+            self._skip_delay.clear()
         self._transactions.put(transaction)
+
+    def hurry(self) -> None:
+        """Skip the delay before the next transaction. Does not block."""
+        if not self._skip_delay.is_set():
+            self._skip_delay.set()
 
     def take_events(self) -> list[Transaction]:
         """Return the transactions committed since the last call, and update `failure` and `is_idle`."""
@@ -71,6 +87,7 @@ class Writer:
 
         Meanwhile the thread skips its usual pause between transactions.
         """
+        self.hurry()
         self._skip_pause.set()
         with self._new_event:
             has_event = bool(self._new_event.wait_for(lambda: self._events, timeout_s))
@@ -79,6 +96,7 @@ class Writer:
 
     def stop(self) -> None:
         """Stop the thread, waiting for it to finish the current transaction."""
+        self.hurry()
         self._skip_pause.set()
         self._transactions.put(None)
         self._thread.join()
@@ -95,6 +113,7 @@ class Writer:
             if self._has_pause:
                 self._post_events(transaction)
                 self._skip_pause.wait(WRITE_PAUSE_S)
+                self._skip_delay.wait(self._delay_s)
                 self._post_events(None)
             else:
                 self._post_events(transaction, None)

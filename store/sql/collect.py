@@ -173,12 +173,13 @@ class Tables:
         for number in changes.trimmed & channels.keys():
             before, self.first_seqs[number] = self.first_seqs[number], channels[number].first_seq
             batch.trimmed.append((number, before, channels[number].first_seq))
-        for created in changes.blocks:
-            channel = channels.get(created.channel_id)
-            if channel is not None and created.last_seq >= channel.first_seq:
-                first_live_seq = max(created.first_seq, channel.first_seq)
-                batch.messages.append(MessageRun(created.channel_id, created.first_seq, first_live_seq, created.data))
-                batch.last_timestamps[created.channel_id] = (channel.last_seq, channel.last_timestamp_ns)
+        for number in changes.blocks:
+            channel = channels.get(number)
+            if channel is None:
+                continue
+            for first_seq, data in changes.retained_blocks(channel):
+                batch.messages.append(MessageRun(number, first_seq, max(first_seq, channel.first_seq), data))
+                batch.last_timestamps[number] = (channel.last_seq, channel.last_timestamp_ns)
 
     def _collect_clients(self, batch: RowBatch, changes: Changes) -> None:
         for number, client in changes.clients.items():

@@ -126,6 +126,9 @@ class StoreWriter:
             world = self._process.world
             world.time.later(world.pace.write_s * world.random.uniform(0.2, 3.0), self._written, transaction)
 
+    def hurry(self) -> None:
+        """Do nothing: the random time of a transaction stands for the pause as well."""
+
     def _written(self, transaction: Transaction) -> None:
         if transaction is self._transaction and not self._process.loop.is_dead:
             self.wait()

@@ -277,6 +277,7 @@ class Mirror:
         """Wait until the store has the feature level on disk, so that a release that ignores offsets refuses it."""
         store = self._port.store
         index, _ = store.last_applied()
+        store.write_soon()
         while store.durable_index() < index:  # noqa: ASYNC110  an offset rarely changes
             await asyncio.sleep(POLL_INTERVAL_S)
 

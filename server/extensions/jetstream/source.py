@@ -415,6 +415,7 @@ class Source:
         store = self.port.store
         await self._apply(SetExtensionState(self.port.check_append(self.name, "", b""), POSITION_KEY, b""))
         index, _ = store.last_applied()
+        store.write_soon()
         while store.durable_index() < index:  # noqa: ASYNC110  it happens once in the life of a cluster
             await asyncio.sleep(DURABLE_POLL_S)
 

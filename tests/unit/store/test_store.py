@@ -1,6 +1,7 @@
 """The store: applying entries, asynchronous writes, reads that span memory and disk, failures, and closing."""
 
 import threading
+import time
 from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
@@ -8,7 +9,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from store.constants import SPLIT_MAX_BYTES
+from store.constants import SPLIT_MAX_BYTES, WRITE_PAUSE_S
 from store.entries import entry
 from store.entries.operations import (
     BeginLeadership,
@@ -97,6 +98,36 @@ def test_one_transaction_at_a_time_takes_all_that_waits(place):
             store.apply([no_op(index)])
         host.run_until(lambda: store.durable_index() == 49)
         assert host.durable == [1, 49]
+
+
+@pytest.mark.timeout(120)
+def test_writes_are_delayed_until_something_needs_one(tmp_path, monkeypatch):
+    """The delay never ends by itself here, so each transaction after the first shows that it was requested."""
+    monkeypatch.setattr("store.store.WRITE_DELAY_S", 3600)
+    monkeypatch.setattr("store.store.WRITE_DUE_BYTES", 10_000)
+    monkeypatch.setattr("store.store.WRITE_DUE_BLOCKS", 10)
+    with opened(tmp_path) as (store, host):
+        setup(store, CreateChannel(2, "bar", UNLIMITED))
+        host.run_until(lambda: host.durable == [1])
+        for request in (
+            store.write_soon,
+            lambda: fill(store, 1, size=10_000),
+            lambda: fill(store, 9, per_block=1),
+            lambda: store.apply([log_entry(store.last_applied()[0] + 1, [DeleteChannel(2)])]),
+            lambda: store.apply([configuration(store.last_applied()[0] + 1, b"members")]),
+            store.flush,
+        ):
+            fill(store, 1)
+            time.sleep(2 * WRITE_PAUSE_S)
+            host.run_ready()
+            assert store.durable_index() == store.last_applied()[0] - 1
+            request()
+            host.run_until(lambda: store.durable_index() == store.last_applied()[0])
+        store.compact(0, 1)
+        host.run_until(lambda: not store.space().is_compacting)
+        fill(store, 1)
+    with opened(tmp_path) as (reopened, _):
+        assert reopened.last_applied() == store.last_applied()
 
 
 def test_much_is_collected_in_turns(tmp_path):

@@ -68,6 +68,13 @@ def test_small_last_block_is_extended(written):
     assert all(BLOCK_SMALL_BYTES <= size < 2 * BLOCK_SMALL_BYTES for _, _, size in found[:-1])
 
 
+def test_small_last_block_is_not_rewritten_for_a_large_one(written):
+    for first_seq, count in ((1, 1), (2, BLOCK_SMALL_BYTES // 300)):
+        written.publish(1, messages(first_seq, count, size=300))
+        written.write()
+    assert [first_seq for first_seq, _, _ in written.blocks()] == [1, 2]
+
+
 def test_merged_blocks_keep_their_bound(written):
     """Peers are merged up to the largest block only."""
     for seq in range(1, 12):
