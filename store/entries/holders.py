@@ -144,13 +144,16 @@ class Holders:
 
     def append(self, slots: "array[int]") -> None:
         """Record that the messages after `last` were sent, each to the queue member whose number is next in `slots`."""
-        done = 0
-        while done < len(slots):
-            number, index = divmod(self.last + 1, PAGE)
-            part = slots[done : done + PAGE - index]
-            self._page(number)[index : index + len(part)] = part
-            done += len(part)
-            self.last += len(part)
+        number, index = divmod(self.last + 1, PAGE)
+        end = index + len(slots)
+        self.last += len(slots)
+        if index < end <= PAGE:
+            self._page(number)[index:end] = slots
+        elif slots:
+            self._page(number)[index:] = slots[: PAGE - index]
+            for later, start in enumerate(range(PAGE - index, len(slots), PAGE), number + 1):
+                part = slots[start : start + PAGE]
+                self._page(later)[: len(part)] = part
 
     def _page(self, number: int) -> "array[int]":
         """Return page `number` for modification: the array of which queue member has each of PAGE consecutive messages.

@@ -116,11 +116,6 @@ class Dispatcher(ABC):
         """The sequence of the last delivered message that the Raft log has recorded. Actual delivery may be ahead."""
 
     @property
-    def suspect_to(self) -> int:
-        """The highest sequence that an earlier leader may have delivered without recording it in the log (B394)."""
-        return self.record.suspect_to
-
-    @property
     def counts(self) -> dict[int, int]:
         """The redelivery counts of pending messages, by sequence (B271)."""
         return self.window.counts
@@ -405,7 +400,7 @@ class Dispatcher(ABC):
         """Send consecutive new messages, skipping oversized ones. Return their size in bytes."""
         context = self.context
         sendable = messages
-        if first <= self.suspect_to:
+        if first <= self.record.suspect_to:
             sendable = self._mark_suspects(first, messages)
         size = sum(map(len, sendable))
         if size > context.max_payload and max(map(len, sendable)) > context.max_payload:
@@ -418,7 +413,7 @@ class Dispatcher(ABC):
 
     def _mark_suspects(self, first: int, messages: list[bytes]) -> list[bytes]:
         """Set the redelivered flag on the messages that an earlier leader may already have sent (B394)."""
-        marked = min(len(messages), self.suspect_to - first + 1)
+        marked = min(len(messages), self.record.suspect_to - first + 1)
         self.counts.update(dict.fromkeys(range(first, first + marked), 1))
         return [redelivered(message, 1) for message in messages[:marked]] + messages[marked:]
 

@@ -297,17 +297,22 @@ class Engine:
     def deliver_channel(self, channel_id: int) -> Iterator[None]:
         """Deliver a channel's newly applied messages to its subscribers, before the PubAcks are sent (B212).
 
-        The generator yields between steps so that other work can run. If a subscription or queue group has more than
-        STEP_MAX_BYTES to receive, the scheduler sends the rest later.
+        The generator yields between steps so that other work can run, but not after the last one. If a subscription or
+        queue group has more than STEP_MAX_BYTES to receive, the scheduler sends the rest later.
         """
+        is_first = True
         for dispatcher in tuple(self._by_channel.get(channel_id, {}).values()):
             budget = STEP_MAX_BYTES
-            while self._is_current(dispatcher):
+            while budget > 0:
+                if not is_first:
+                    yield
+                    if not self._is_current(dispatcher):
+                        break
+                is_first = False
                 size = dispatcher.deliver()
-                budget -= size
-                yield
-                if not size or budget <= 0 or dispatcher.next_seq > dispatcher.channel.deliverable_seq:
+                if not size or dispatcher.next_seq > dispatcher.channel.deliverable_seq:
                     break
+                budget -= size
 
     def take_acks(self, touched: list[AckWindow]) -> None:
         """React to newly received acks: schedule their replication, and further deliveries (B232, B249).
@@ -316,14 +321,16 @@ class Engine:
         """
         scheduler, subscribers = self.context.scheduler, self.context.probes.subscribers
         now_ns = self.context.monotonic_ns()
+        acked: dict[int, Dispatcher] = {}
         for window in touched:
-            window.trim()
-            if window.subscription_id in self._by_subscription:
-                _, dispatcher = self._by_subscription[window.subscription_id]
+            if (known := self._by_subscription.get(window.subscription_id)) is not None:
+                dispatcher = known[1]
                 dispatcher.acked(subscribers[window.subscription_id], now_ns)
-                scheduler.note_change(dispatcher)
-                if dispatcher.next_seq <= dispatcher.channel.deliverable_seq:
-                    scheduler.wake_acked(dispatcher)
+                acked[dispatcher.key] = dispatcher
+        scheduler.changed.update(acked)
+        for dispatcher in acked.values():
+            if dispatcher.next_seq <= dispatcher.channel.deliverable_seq:
+                scheduler.wake_acked(dispatcher)
 
     def take_progress(self, max_count: int) -> list[AnyProgress]:
         """Return operations that record new deliveries and acks, to be replicated in the next Raft log entry.

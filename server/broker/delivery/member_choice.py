@@ -10,7 +10,7 @@ Members with free capacity are kept in a heap, so a choice does not examine the 
 from collections import OrderedDict
 from collections.abc import Iterable, MutableMapping
 from dataclasses import dataclass, field
-from heapq import heapify, heappop, heappush
+from heapq import heapify, heappop, heappush, heapreplace
 from typing import Final, Generic, TypeVar
 
 from store.entries.holders import SLOT_MAX
@@ -20,6 +20,16 @@ FAILING_LEVEL: Final = 2**32
 real count, as MaxInflight is an int32."""
 
 NO_KEY: Final = -1
+
+LEVEL_SHIFT: Final = 80
+RANK_SHIFT: Final = 16
+"""The bit positions of the pending count and the rank in `Candidate.key`."""
+
+ROUNDS_MIN: Final = 4
+"""The number of messages per queue member above which it is faster to assign whole rounds than single messages."""
+
+STALE_MIN: Final = 32
+"""The number of stale entries that the heap may hold however small the queue group is."""
 
 
 @dataclass(slots=True, eq=False)
@@ -71,14 +81,14 @@ class MemberChoice(Generic[C]):
         """Add a queue member at the end of the round-robin order."""
         self.members[member.slot] = member
         self._rank = member.rank = self._rank + 1
-        self._update(member)
+        self._update([member.slot])
 
     def set_failing(self, member: C, *, is_failing: bool) -> None:
         """Record whether the member's client misses heartbeats. Such members are chosen last."""
         if member.is_failing != is_failing:
             self._capacity[member.is_failing] -= member.capacity
             member.capacity, member.is_failing = 0, is_failing
-            self._update(member)
+            self._update([member.slot])
 
     def remove(self, slot: int) -> None:
         """Stop choosing the queue member with the number `slot` as a recipient of messages."""
@@ -89,7 +99,8 @@ class MemberChoice(Generic[C]):
 
     def capacity(self) -> int:
         """Return how many new messages the queue members can accept now: 0 if all are at MaxInflight (B307)."""
-        self._refresh()
+        if self._changed:
+            self._refresh()
         return self._capacity[False] or self._capacity[True]
 
     def distribute(self, count: int) -> list[C]:
@@ -97,23 +108,51 @@ class MemberChoice(Generic[C]):
 
         `count` must not exceed `capacity()`, the number of messages that the members can accept now.
         """
-        self._refresh()
+        if self._changed:
+            self._refresh()
         assert count <= (self._capacity[False] or self._capacity[True])
+        members, held, left = self.members, self._held, count
         chosen: list[C] = []
-        while wanted := count - len(chosen):
-            ready, lead = self._take_equals(wanted)
-            # Several rounds can be assigned at once if a round preserves the order, by moving all members or none.
-            if len(ready) == len(self.members) or ready[0].slot != next(iter(self.members)):
-                rounds = max(min(wanted // len(ready), lead, *[one.capacity for one in ready]), 1)
+        while left > ROUNDS_MIN * len(members):
+            chosen += self._assign_rounds(left)
+            left = count - len(chosen)
+        heap = self._heap
+        while left:  # this does the work of `_best`, `_rotate` and `_update`, which are too slow to call per message
+            key = heap[0]
+            slot = key & SLOT_MAX
+            one = members.get(slot)
+            if one is None or one.key != key:
+                heappop(heap)
+                continue
+            if next(iter(members)) == slot:
+                members.move_to_end(slot)
+                self._rank = one.rank = self._rank + 1
+            level = held[slot] = held[slot] + 1
+            self._capacity[one.is_failing] -= 1
+            one.capacity -= 1
+            if one.capacity:
+                one.key = (FAILING_LEVEL if one.is_failing else level) << LEVEL_SHIFT | one.rank << RANK_SHIFT | slot
+                heapreplace(heap, one.key)
             else:
-                rounds = 1
-                for one in ready:
-                    self._rotate(one)
-            for one in ready:
-                self._held[one.slot] += rounds
-                self._update(one)
-            chosen += ready * rounds
+                one.key = NO_KEY
+            chosen.append(one)
+            left -= 1
         return chosen
+
+    def _assign_rounds(self, limit: int) -> list[C]:
+        """Assign at most `limit` messages to the least loaded queue members, the same number to each."""
+        ready, lead = self._take_equals(limit)
+        # Several rounds can be assigned at once if a round preserves the order, by moving all members or none.
+        if len(ready) == len(self.members) or ready[0].slot != next(iter(self.members)):
+            rounds = max(min(limit // len(ready), lead, *[one.capacity for one in ready]), 1)
+        else:
+            rounds = 1
+            for one in ready:
+                self._rotate(one)
+        for one in ready:
+            self._held[one.slot] += rounds
+        self._update([one.slot for one in ready])
+        return ready * rounds
 
     def redistribute(self, slots: Iterable[int]) -> list[C]:
         """Choose a queue member for each message to redeliver, and update the members' pending counts.
@@ -132,9 +171,7 @@ class MemberChoice(Generic[C]):
             self._rotate(one)
             held[slot] -= 1
             held[one.slot] += 1
-            self._update(one)
-            if slot != one.slot and slot in members:
-                self._update(members[slot])
+            self._update({slot, one.slot})
             chosen.append(one)
         return chosen
 
@@ -171,27 +208,29 @@ class MemberChoice(Generic[C]):
             self.members.move_to_end(member.slot)
             self._rank = member.rank = self._rank + 1
 
-    def _update(self, member: C) -> None:
-        """Recompute how many more messages a queue member can accept, and its position in the heap."""
-        held = self._held[member.slot]
-        capacity = member.max_in_flight - held
-        if capacity <= 0:
-            self._capacity[member.is_failing] -= member.capacity
-            member.capacity, member.key = 0, NO_KEY
-            return
-        self._capacity[member.is_failing] += capacity - member.capacity
-        member.capacity = capacity
-        member.key = (FAILING_LEVEL if member.is_failing else held) << 80 | member.rank << 16 | member.slot
-        heappush(self._heap, member.key)
-
     def _refresh(self) -> None:
-        """Update the members whose pending counts have changed, and rebuild the heap if most entries are stale."""
-        members = self.members
-        if self._changed:
-            for slot in self._changed:
-                if slot in members:
-                    self._update(members[slot])
-            self._changed.clear()
-        if len(self._heap) > 4 * len(members):
+        """Update the queue members whose pending counts other code has changed."""
+        self._update(self._changed)
+        self._changed.clear()
+
+    def _update(self, slots: Iterable[int]) -> None:
+        """Recompute how many more messages the queue members in `slots` can accept, and their positions in the heap.
+
+        Slots without a member are ignored. The heap is rebuilt if most of its entries are stale.
+        """
+        members, totals, heap = self.members, self._capacity, self._heap
+        for slot in slots:
+            if (one := members.get(slot)) is None:
+                continue
+            level = self._held[slot]
+            capacity = one.max_in_flight - level
+            if capacity > 0:
+                one.key = (FAILING_LEVEL if one.is_failing else level) << LEVEL_SHIFT | one.rank << RANK_SHIFT | slot
+                heappush(heap, one.key)
+            else:
+                capacity, one.key = 0, NO_KEY
+            totals[one.is_failing] += capacity - one.capacity
+            one.capacity = capacity
+        if len(heap) > 4 * len(members) + STALE_MIN:
             self._heap = [one.key for one in members.values() if one.capacity]
             heapify(self._heap)

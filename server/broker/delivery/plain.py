@@ -128,7 +128,8 @@ class PlainDispatcher(Dispatcher):
         now_ns = context.monotonic_ns()
         self.schedule.sent(first, last, now_ns)
         context.probes.note_sent(self.subscriber, first, now_ns)
-        self.alarm.set(self.schedule.next_due_ns)
+        if now_ns + self.schedule.ack_wait_ns < self.alarm.due_ns:
+            self.alarm.set(self.schedule.next_due_ns)
         if context.trace is not None:
             context.trace.delivered(self.record, self.channel.name, range(first, last + 1), is_redelivery=False)
 
@@ -217,6 +218,7 @@ class PlainDispatcher(Dispatcher):
         window = self.window
         floor = window.floor - 1
         last_sent = window.next_seq - 1
+        window.trim()
         window.check()
         assert last_sent >= self.reported[0]
         assert floor >= self.reported[1]

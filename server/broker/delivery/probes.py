@@ -163,10 +163,13 @@ class Probes:
         subscriber.sent_ns = now_ns
         if subscriber.quiet_since_ns is None:
             subscriber.quiet_since_ns, subscriber.quiet_from_seq, subscriber.unbounced = now_ns, next_seq, 0
+            if now_ns < subscriber.quiet_tick_ns:
+                return
             if not self._quiet or self._quiet[-1][0] <= now_ns:
                 self._quiet.append((now_ns + TICK_NS, []))
                 self._alarm.set(now_ns + TICK_NS + QUIET_NS)
-            self._quiet[-1][1].append(subscriber)
+            subscriber.quiet_tick_ns, listed = self._quiet[-1]
+            listed.append(subscriber)
 
     def request_probe(self, subscriber: Subscriber) -> None:
         """Send the client a liveness probe unless one is outstanding. The dispatcher is notified of the outcome."""

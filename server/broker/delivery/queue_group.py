@@ -385,8 +385,7 @@ class QueueGroupDispatcher(Dispatcher):
 
     def send_new(self, first: int, messages: list[bytes]) -> None:
         """Choose a member for each new message (B305), and add the messages to the outbox in sequence order (B319)."""
-        context = self.context
-        schedule, holders = self._schedule, self.window.holders
+        context, schedule, holders = self.context, self._schedule, self.window.holders
         assert first == holders.last + 1
         chosen = self._choice.distribute(len(messages))
         delivery_frames_to([one.subscriber.frame_head for one in chosen], messages, context.outbox.parts)
@@ -394,13 +393,18 @@ class QueueGroupDispatcher(Dispatcher):
         holders.append(slots)
         now_ns = context.monotonic_ns()
         self._note_sent(chosen, first, now_ns)
-        schedule.forget_below(holders.floor + 1)
+        if holders.floor >= schedule.floor:
+            schedule.forget_below(holders.floor + 1)
         if len(self._ack_waits) == 1:
-            schedule.add(now_ns + chosen[0].ack_wait_ns, seqs, slots)
+            due_ns = now_ns + chosen[0].ack_wait_ns
+            schedule.add(due_ns, seqs, slots)
         else:
+            due_ns = now_ns
             schedule.add_each(zip(seqs, slots, [now_ns + one.ack_wait_ns for one in chosen], strict=True))
-        self.alarm.set(schedule.next_due_ns)
-        self._trace(chosen, seqs, is_redelivery=False)
+        if due_ns < self.alarm.due_ns:
+            self.alarm.set(schedule.next_due_ns)
+        if context.trace is not None:
+            self._trace(chosen, seqs, is_redelivery=False)
 
     def _note_sent(self, chosen: list[QueueMember], next_seq: int, now_ns: int) -> None:
         # Exact counts are slower, and are needed only when deliveries have a reply subject (`max_deliveries`).

@@ -45,12 +45,15 @@ class QueueGroupSchedule:
         "_latest_ns",
         "_number",
         "_valid_from",
+        "floor",
     )
 
     def __init__(self, holders: Holders) -> None:
         self._holders = holders
         self._entries: PrunedHeap[Entry] = PrunedHeap(partial(_is_pending, holders))
         self._number = 0
+        self.floor = 0
+        """The floor below which `forget_below` has nothing more to drop."""
         self._epoch = FIRST_EPOCH
         self._valid_from: dict[int, int] = {}
         """For each slot (queue member number) whose member has left, the epoch (schedule version) from which its
@@ -66,7 +69,8 @@ class QueueGroupSchedule:
     def add(self, due_ns: int, seqs: Sequence[int], slots: Sequence[int], epoch: int | None = None) -> None:
         """Schedule the ascending `seqs` for redelivery at `due_ns`. `slots` gives the queue member holding each."""
         self._number += 1
-        self._latest_ns = max(self._latest_ns, due_ns)
+        if due_ns > self._latest_ns:  # noqa: PLR1730  `max` is several times slower
+            self._latest_ns = due_ns
         self._entries.push((due_ns, seqs[0], self._number, self._epoch if epoch is None else epoch, seqs, slots))
 
     def add_each(self, deadlines: Iterable[Deadline], epoch: int | None = None) -> None:
@@ -139,6 +143,7 @@ class QueueGroupSchedule:
         for _ in range(RANGE_MAX):
             entry = self._entries.peek()
             if entry is None or entry[4][-1] >= floor:
+                self.floor = floor
                 return
             self._entries.pop()
 

@@ -170,17 +170,17 @@ class Schedule:
             count += 1
         if count:
             del self._entries[:count]
-        for _ in range(min(len(self._others), RANGE_MAX)):
-            if self._others[0].last >= floor:
-                break
+        left = RANGE_MAX
+        while self._others and self._others[0].last < floor and left:
             heappop(self._others)
+            left -= 1
 
     def prune(self, is_pending: Callable[[int, int], bool]) -> None:
         """Free memory by dropping the redelivery deadlines of message ranges that are fully acknowledged.
 
         To amortise the cost, this does nothing until the schedule has doubled in size since it was last pruned.
         """
-        if len(self) >= self._prune_at:
+        if len(self._entries) + len(self._others) >= self._prune_at:
             self._entries = [entry for entry in self._entries if is_pending(entry.first, entry.last)]
             self._others = [entry for entry in self._others if is_pending(entry.first, entry.last)]
             heapify(self._others)

@@ -86,6 +86,8 @@ class Subscriber:
 
     Deliveries from this sequence on may have been lost if the client turns out to be unreachable.
     """
+    quiet_tick_ns: int = LONG_AGO_NS
+    """The end of the latest interval in which the subscriber was listed for a liveness probe (see `Probes._quiet`)."""
     unbounced: int = 0
     """For a queue member, the number of deliveries since its last sign of life that NATS did not report as
     undeliverable.

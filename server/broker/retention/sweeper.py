@@ -76,8 +76,14 @@ class Sweeper:
 
     def note_messages(self, channel_id: int) -> None:
         """Record that the channel received messages: schedule their expiry and reset its inactivity timer (B338)."""
-        self._schedule_age(channel_id)
-        self.note_activity(channel_id)
+        channel = self.store.state.channels_by_id.get(channel_id)
+        if channel is None:
+            return
+        limits = self.limits_of(channel.name)
+        if limits.max_age_ns:
+            self._schedule_age(channel_id)
+        if limits.max_inactivity_ns:
+            self.note_activity(channel_id)
 
     def note_activity(self, channel_id: int) -> None:
         """Reset the channel's inactivity timer (B338, O509).
