@@ -42,6 +42,12 @@ class ChannelReader:
         assert max_count > 0
         first = max(seq, channel.first_seq)
         last = min(channel.last_seq, first + max_count - 1)
+        # Subscribers that are caught up ask for one recent block, which the leader still has as separate messages.
+        recent = channel.tail.find(first)
+        if recent is not None and recent.messages is not None and recent.size <= max_bytes:
+            start, end = first - recent.first_seq, last + 1 - recent.first_seq
+            if end <= recent.count and not is_lost(recent.messages[0]):
+                return first, recent.messages[start:end]
         found: list[bytes] = []
         position = first
         while position <= last:

@@ -110,33 +110,32 @@ class MemberChoice(Generic[C]):
         """
         if self._changed:
             self._refresh()
-        assert count <= (self._capacity[False] or self._capacity[True])
+        is_failing = not self._capacity[False]  # `capacity()` counts either healthy or failing members, never both
+        assert count <= self._capacity[is_failing]
         members, held, left = self.members, self._held, count
         chosen: list[C] = []
         while left > ROUNDS_MIN * len(members):
             chosen += self._assign_rounds(left)
             left = count - len(chosen)
-        heap = self._heap
-        while left:  # this does the work of `_best`, `_rotate` and `_update`, which are too slow to call per message
-            key = heap[0]
-            slot = key & SLOT_MAX
-            one = members.get(slot)
-            if one is None or one.key != key:
+        self._capacity[is_failing] -= left
+        heap, step = self._heap, 0 if is_failing else 1 << LEVEL_SHIFT
+        for _ in range(left):  # calls of `_best`, `_rotate` and `_update` would cost more than their work
+            while (one := members.get(slot := heap[0] & SLOT_MAX)) is None or one.key != heap[0]:
                 heappop(heap)
-                continue
+            key = one.key + step
             if next(iter(members)) == slot:
                 members.move_to_end(slot)
-                self._rank = one.rank = self._rank + 1
-            level = held[slot] = held[slot] + 1
-            self._capacity[one.is_failing] -= 1
+                self._rank = rank = self._rank + 1
+                key += (rank - one.rank) << RANK_SHIFT
+                one.rank = rank
+            held[slot] += 1
             one.capacity -= 1
             if one.capacity:
-                one.key = (FAILING_LEVEL if one.is_failing else level) << LEVEL_SHIFT | one.rank << RANK_SHIFT | slot
-                heapreplace(heap, one.key)
+                one.key = key
+                heapreplace(heap, key)
             else:
                 one.key = NO_KEY
             chosen.append(one)
-            left -= 1
         return chosen
 
     def _assign_rounds(self, limit: int) -> list[C]:
@@ -210,7 +209,11 @@ class MemberChoice(Generic[C]):
 
     def _refresh(self) -> None:
         """Update the queue members whose pending counts other code has changed."""
-        self._update(self._changed)
+        if 2 * len(self._changed) >= len(self.members):  # starting over costs less than skipping the stale entries
+            self._heap = []
+            self._update(self.members)
+        else:
+            self._update(self._changed)
         self._changed.clear()
 
     def _update(self, slots: Iterable[int]) -> None:

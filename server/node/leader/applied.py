@@ -86,8 +86,7 @@ class AppliedEntries:
                 self.sweeper.note_activity(operation.channel_id)
             for channel in batch.channels:
                 yield from self.engine.deliver_channel(channel.channel_id)
-                self.note_messages(channel.channel_id)
-                self._warn_of_limits(channel.channel_id)
+                self._note_appended(channel.channel_id)
                 yield
             if batch.progress:
                 self.engine.progress_applied(batch.progress)
@@ -99,18 +98,22 @@ class AppliedEntries:
         except Exception as error:  # noqa: BLE001  the scheduler would only log it, but publishers are waiting
             self.shell.on_fatal(error)
 
-    def _warn_of_limits(self, channel_id: int) -> None:
-        """Log a warning if the channel has started to lose messages to its limits.
+    def _note_appended(self, channel_id: int) -> None:
+        """Do what `note_messages` does, and log a warning if the channel has started to lose messages to its limits.
 
         The copy of another cluster group's channel starts at that channel's first sequence, which is not a loss.
         """
-        state, warnings = self.store.state, self.sweeper.limit_warnings
+        state, sweeper = self.store.state, self.sweeper
         channel = state.channels_by_id.get(channel_id)
         if channel is None:
             return
+        sweeper.note_messages(channel_id)
         if channel.name in state.arriving:
-            warnings.note_first_seq(channel)
-        elif (warning := warnings.appended(channel)) is not None:
+            sweeper.limit_warnings.note_first_seq(channel)
+            return
+        for observer in self.observers:
+            observer(channel_id)
+        if (warning := sweeper.limit_warnings.appended(channel)) is not None:
             logger.warning("%s", warning)
 
     def note_messages(self, channel_id: int) -> None:

@@ -57,7 +57,7 @@ class Group:
         return [one.slot for one in self.choice.distribute(count)]
 
 
-specs = st.tuples(st.integers(1, 12), st.integers(0, 14), st.sampled_from([False, False, True]))
+specs = st.tuples(st.integers(1, 12) | st.just(60), st.integers(0, 14), st.sampled_from([False, False, True]))
 steps = st.tuples(st.sampled_from(["new", "new", "again", "ack", "health", "leave", "join"]), st.integers(1, 40), specs)
 
 
