@@ -88,10 +88,15 @@ class Link(Connection):
         else:
             self._unsent.append((subject, reply, payload))
 
-    def reconnect(self, server: str = "") -> None:
-        """Restore the connection and its subscriptions, at the same NATS server or at `server`."""
-        self.server_changes += server not in ("", self.server)
-        self.is_up, self.server = True, server or self.server
+    def leave_for(self, server: str) -> None:
+        """Break the connection. Whatever is sent from now on goes through `server`, once `reconnect` is called."""
+        self.disconnect()
+        self.server_changes += server != self.server
+        self.server = server
+
+    def reconnect(self) -> None:
+        """Restore the connection and its subscriptions."""
+        self.is_up = True
         for sid, (inbox, _) in self._handlers.items():
             self.network.subscribe(self, sid, inbox)
         unsent, self._unsent = self._unsent, []
@@ -186,15 +191,24 @@ class Client(Link):
         return response is not None
 
     async def _ping(self, inbox: str) -> None:
+        """Like the client libraries, give up the connection if any reply to a ping is an error."""
+
+        def replied(_reply: str, payload: bytes) -> None:
+            if payload and inbox == self._heartbeats:
+                self._lost(pb.PingResponse.FromString(payload).error)
+            elif not payload:
+                self._confirmed_at = self.world.time.now
+
+        replies = self.listen(replied)
         await asyncio.sleep(PING_S)
         while inbox == self._heartbeats:
-            answer = await self.ask(SUBJECTS.ping, pb.Ping(connID=inbox.encode()).SerializeToString())
-            if answer and inbox == self._heartbeats:
-                self._refused(f"ping: {pb.PingResponse.FromString(answer).error}")
-                self.is_connected = False
-            elif answer is not None:
-                self._confirmed_at = self.world.time.now
+            self.send(SUBJECTS.ping, replies, pb.Ping(connID=inbox.encode()).SerializeToString())
             await asyncio.sleep(PING_S)
+        self.forget(replies)
+
+    def _lost(self, error: str) -> None:
+        self._refused(f"ping: {error}")
+        self.is_connected = False
 
     def publish(self, channel: str, padding: int = 0, *, is_poison: bool = False) -> str:
         """Send a message, and return its unique ID. Subscribers never ack a poison message."""

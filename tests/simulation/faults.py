@@ -356,9 +356,9 @@ class Faults:
         """Break a client's connection to NATS. It reconnects to any of the clients' servers."""
         link = self._random.choice(self._world.links)
         if link.is_up:
-            link.disconnect()
             server = f"c{self._random.randrange(len(self._profile.places))}"
-            self._disturb(f"{link.name} loses NATS, next is {server}", 1.0, partial(link.reconnect, server))
+            link.leave_for(link.server if link.is_blocked else server)  # what it has postponed must keep its order
+            self._disturb(f"{link.name} loses NATS, next is {link.server}", 1.0, link.reconnect)
 
     def block_client(self) -> None:
         """Block a client's event loop."""

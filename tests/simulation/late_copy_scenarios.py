@@ -27,8 +27,8 @@ def _move(world: Scenario, client: Client, to: str) -> None:
 def _change_server(world: Scenario, client: Client) -> None:
     """Let the client's next messages overtake those on the routes of its first server."""
     world.disturb(world.time.now, world.time.now + STALL_S)
-    client.disconnect()
-    client.reconnect("c1")
+    client.leave_for("c1")
+    client.reconnect()
 
 
 def _publish_until_all_has_arrived(world: Scenario, client: Client) -> None:

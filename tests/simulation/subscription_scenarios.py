@@ -1,6 +1,5 @@
 """Scripted situations in which a partitioned server and a client disagree about whether a subscription exists."""
 
-import asyncio
 from collections.abc import Callable
 
 from server.protocol import stan_pb2 as pb
@@ -13,19 +12,12 @@ from .violation import ViolationError
 
 
 class _Subscriber(Client):
-    """A client that, like the client libraries, gives up its connection if any reply to a ping is an error."""
+    """A client that records whether a ping has failed."""
 
     is_told = False
 
-    async def _ping(self, inbox: str) -> None:
-        def replied(_reply: str, payload: bytes) -> None:
-            self.is_told |= bool(payload) and inbox == self._heartbeats
-
-        replies = self.listen(replied)
-        await asyncio.sleep(PING_S)
-        while inbox == self._heartbeats and not self.is_told:
-            self.send(SUBJECTS.ping, replies, pb.Ping(connID=inbox.encode()).SerializeToString())
-            await asyncio.sleep(PING_S)
+    def _lost(self, error: str) -> None:
+        self.is_told = True
 
     def subscribe(self) -> None:
         """Subscribe to a channel of the first cluster group."""
