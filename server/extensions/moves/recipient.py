@@ -192,12 +192,12 @@ class Recipient(Side):
             await self.commit(operation)
         await self.until_done(transfer.merge_clients, content.clients)
         await self.until_done(transfer.adopt, channel, self.move.epoch, content.subscription_ids, content.subscriptions)
-        fence = self.port.store.state.next_client_number
         await self.port.shell.run_in_slices(transfer.unfreeze(channel))
         known = filter(None, map(self.port.store.state.subscriptions.get, channel.subscription_ids))
         self._durables = {one.ack_inbox.encode(): one for one in known if one.durable_name and not one.queue_group}
         logger.info('Channel "%s" has arrived from group "%s" and is now served here', name, self.peer)
-        incoming.open(content.session, fence)
+        # `incoming` has treated every client as fenced so far, including those that registered after the adoption.
+        incoming.open(content.session, fence=self.port.store.state.next_client_number)
         self.set_timer(RETRY_S)
         await self.cut_clients(message)
 

@@ -15,6 +15,7 @@ from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.protocol import Event
 from server.extensions.moves.service import Moves
 from server.extensions.moves.side import RETRY_S
+from server.node.leader.shell import LeaderShell
 from server.protocol.data_requests import MoveChannel
 from store.entries.operations import DeleteChannel, OfferChannel, ReleaseChannel
 from store.machine import channels
@@ -139,6 +140,28 @@ def test_the_fence_holds_until_the_marker_and_the_donor_stops_listening(groups: 
     groups.run(48)
     assert groups.eu.channel("foo").last_seq == 5
     assert f"_STAN.pub.{CLUSTER_ID}.foo" not in groups.us.nats.subjects.values()
+
+
+def test_a_client_connects_while_deliveries_are_resumed(groups: Groups, monkeypatch: pytest.MonkeyPatch) -> None:
+    """O770: both copies of its publish arrive between the adoption and the last time slice, and one is stored."""
+    run_in_slices, last_slice = LeaderShell.run_in_slices, groups.eu.loop.create_future()
+
+    async def pausing(self: LeaderShell, steps: Iterator[object]) -> None:
+        await run_in_slices(self, steps)
+        if self is groups.eu.leadership.shell and groups.eu.store.state.homes:
+            await last_slice
+
+    monkeypatch.setattr(LeaderShell, "run_in_slices", pausing)
+    groups.command()
+    groups.run()
+    for leader in (groups.us, groups.eu):
+        leader.feed(leader.client("new").publish_bytes("foo", guid="early"))
+    (forwarded,) = (one for one in groups.us.take() if one.subject.endswith(".foo"))
+    groups.eu.feed(groups.eu.message(forwarded.subject, forwarded.payload, forwarded.reply))
+    assert groups.eu.channel("foo").last_seq == 3
+    last_slice.set_result(None)
+    groups.run()
+    assert groups.eu.channel("foo").last_seq == 4
 
 
 def test_the_feature_level_is_checked_at_the_offer_and_the_adoption(groups: Groups) -> None:
