@@ -117,6 +117,7 @@ class NatsConnection:
         self._discovered: tuple[Address, ...] = ()
         self._subscriptions: dict[int, str] = {}
         self._only_new: set[int] = set()
+        self._has_warned_of_queues = False
         self._last_sid = 0
         self._answers_on = reply_probe_subject
         self._refused: dict[str, str] = {}
@@ -448,6 +449,16 @@ class NatsConnection:
 
     def _on_server_error(self, fault: control.ErrorLine) -> None:
         assert self._wire is not None
+        if fault.denies_new_queue:  # `sub_line` has also requested an ordinary subscription, which has its own errors
+            if not self._has_warned_of_queues:
+                self._has_warned_of_queues = True
+                logger.warning(
+                    'connection "%s" may not use a queue group on "%s": allow all queue names there, or a publish '
+                    "that a slow NATS route delays past a failover or a channel move can be stored twice",
+                    self.name,
+                    fault.subject,
+                )
+            return
         suppressed = self._admit(fault)
         if suppressed is not None:
             logger.error(

@@ -18,6 +18,7 @@ HARMLESS_ERRORS: Final = (
 """Prefixes of the errors after which the NATS server keeps the connection open (O244). Any other error closes it."""
 
 _QUOTED: Final = re.compile(r'"([^"]*)"')
+_ENDS_WITH_QUEUE: Final = re.compile(r' using queue "[^"]*"$')
 
 
 class Verb(Enum):
@@ -52,6 +53,11 @@ class ErrorLine:
         return self.text.lower().startswith(
             ("permissions violation for subscription", "maximum subscriptions exceeded")
         )
+
+    @property
+    def denies_new_queue(self) -> bool:
+        """Whether NATS refused to create a queue subscription. The error for a revoked one ends with its ID instead."""
+        return self.denies_subscription and _ENDS_WITH_QUEUE.search(self.text) is not None
 
     @property
     def denies_publish(self) -> bool:

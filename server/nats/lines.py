@@ -40,14 +40,15 @@ def hpub_head(subject: str | bytes, reply: str | bytes = b"") -> bytes:
 
 
 def sub_line(subject: str, sid: int, *, only_new: bool = False) -> bytes:
-    """Return the complete line that subscribes to `subject`. Raises SubjectError.
+    """Return the complete lines that subscribe to `subject`. Raises SubjectError.
 
     An ordinary subscription also receives older messages that are still on a route to its NATS server, drawn there by
     another subscription. With `only_new` it does not: it is the only member of a new queue group, and a routed message
-    names the queue groups that its first server knew of.
+    names the queue groups that its first server knew of. Permissions may deny queue groups, so a line for an ordinary
+    subscription follows. NATS ignores that line if the first has taken the ID.
     """
-    queue = secrets.token_urlsafe(_QUEUE_BYTES) if only_new else ""
-    return b"SUB %b%d\r\n" % (_arguments(subject, queue, numbers=1), sid)
+    queues = (secrets.token_urlsafe(_QUEUE_BYTES), "") if only_new else ("",)
+    return b"".join(b"SUB %b%d\r\n" % (_arguments(subject, queue, numbers=1), sid) for queue in queues)
 
 
 def pub_head_or_log(subject: str | bytes, reply: str | bytes = b"") -> bytes:

@@ -373,3 +373,22 @@ async def test_only_new_excludes_what_is_still_on_a_route() -> None:
             await until_routed("third")
     received = [(line.split()[1], payload) for line, payload in recorder.messages if payload]
     assert received == [(b"x.ordinary", b"old"), (b"x.new", b"new")]
+
+
+@pytest.mark.asyncio
+async def test_only_new_where_queue_groups_are_denied(caplog: pytest.LogCaptureFixture) -> None:
+    """B457: each subject gets one subscription, which is an ordinary one if necessary."""
+    permissions = 'subscribe { allow: [">", "listed workers"], deny: ["denied *"] }'
+    users = f"authorization {{ users: [ {{ user: u, password: p, permissions {{ {permissions} }} }} ] }}"
+    subjects = [b"listed", b"denied", b"free"]
+    with NatsProcess(configuration=users) as process:
+        recorder = Recorder(process.url, security=Security(login=Login(user="u", password="p")))
+        async with recorder as connection:
+            for subject in subjects:
+                connection.subscribe(subject.decode(), only_new=True)
+            connection.write([b"PUB %b 0\r\n\r\n" % subject for subject in subjects])
+            await connection.barrier()
+            assert not connection.refusal
+    assert [line.split()[1] for line, _ in recorder.messages] == subjects
+    (warning,) = (one for one in caplog.records if one.levelname in {"WARNING", "ERROR"})
+    assert 'may not use a queue group on "listed"' in warning.getMessage()

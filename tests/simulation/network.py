@@ -139,6 +139,8 @@ class Network:
 
     def subscribe(self, connection: Connection, sid: int, subject: str, queue: str = "") -> None:
         """Subscribe. Other servers route messages to the subscription once they have learned of it."""
+        if sid in connection.subjects:
+            return
         connection.subjects[sid] = subject
         self._by_subject[subject][connection, sid] = _Interest(
             connection, connection.server, sid, queue, self._announce(connection)

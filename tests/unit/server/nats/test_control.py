@@ -71,6 +71,13 @@ def test_error_is_harmless_or_ends_the_connection(line: bytes, fault: ErrorLine)
     assert control.fault(line) == fault
 
 
+def test_a_revoked_queue_subscription_is_not_a_denied_new_one() -> None:
+    """Only a new one is followed by an ordinary subscription. A revoked one must be retried."""
+    text = b'Permissions Violation for Subscription to "a" using queue "q"'
+    assert control.fault(b"-ERR '%b'" % text).denies_new_queue
+    assert not control.fault(b"-ERR '%b (sid \"1\")'" % text).denies_new_queue
+
+
 def test_kind_of_error_does_not_depend_on_the_subject() -> None:
     """Repeats are counted per kind: a subject chosen by a client must not fill the log."""
     first = control.fault(b"-ERR 'Permissions Violation for Publish to \"a\"'")
