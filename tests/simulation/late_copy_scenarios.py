@@ -55,18 +55,38 @@ def late_publish_at_the_next_leader(world: Scenario) -> None:
     _publish_until_all_has_arrived(world, client)
 
 
-@scenario(node_counts=(1, 1), weather="rough")
-def late_publish_after_the_cut(world: Scenario) -> None:
-    """The direct copies of forwarded publishes arrive after the marker, because the client changed servers (O770)."""
+def _overtake_forwarded_publishes(world: Scenario, channel: str) -> Client:
+    """Move a channel, and let the client's marker arrive before the direct copies of its forwarded publishes."""
     client, recipient = _client(world), world.groups[1].leader().store.state
+    client.publish(channel)
+    world.wait(0.1)
     world.network.slow("c0", "us1", STALL_S)
-    _move(world, client, "us")
+    world.do(client.command("change.channels.move", channel=channel, to="us"))
     world.until(lambda: recipient.homes, "the channel did not move")
-    for _ in range(40):  # enough for the parser to take them in bulk
-        client.publish("a")
+    for _ in range(40):
+        client.publish(channel)
     world.wait(0.005)
     _change_server(world, client)
-    _publish_until_all_has_arrived(world, client)
+    return client
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def late_publish_after_the_cut(world: Scenario) -> None:
+    """A client changes its NATS server during the cut (O770)."""
+    _publish_until_all_has_arrived(world, _overtake_forwarded_publishes(world, "a"))
+
+
+@scenario(node_counts=(1, 1), has_wildcard=True, weather="rough")
+def late_publish_to_a_recreated_channel(world: Scenario) -> None:
+    """The channel is deleted and created again before the late copies arrive (O770)."""
+    client = _overtake_forwarded_publishes(world, "other")
+    world.wait(2.5)
+    channels = world.groups[1].leader().store.state.channels
+    world.do(client.command("change.channels.delete", channel="other", id=channels["other"].channel_id))
+    client.publish("other")
+    world.wait(STALL_S)
+    if (found := channels["other"].count) != 1:
+        raise ViolationError("R2", f"the new channel has {found} messages instead of 1")
 
 
 @scenario(node_counts=(1, 1), has_wildcard=True, weather="rough")

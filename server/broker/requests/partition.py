@@ -133,9 +133,9 @@ class Partition:
         self.core.add_publish_sids([sid])
         self.core.channel_changed(channel)
 
-    def drop_settled(self, channel: LiveChannel, guids: set[bytes]) -> None:
+    def drop_settled(self, channel: str, guids: set[bytes]) -> None:
         """Drop each publish to an arriving channel whose guid is in `guids`, and remove that guid from the set."""
-        self._settled[channel.name] = channel.settled_guids = guids
+        self._settled[channel] = guids
 
     def has_arrived(self, channel: str) -> bool:
         """Return whether the channel has arrived under this leader, so that a request may have been served before."""
@@ -222,7 +222,7 @@ class Partition:
             self.core.ignore(line, name)
             return NO_CHANNEL
         try:
-            return self.gate.admit(message, line, payload, may_be_early=True, was_registered=self.was_registered)
+            channel = self.gate.admit(message, line, payload, may_be_early=True, was_registered=self.was_registered)
         except UnknownClientError:
             self.early.hold(
                 message.connID or message.clientID,
@@ -232,6 +232,9 @@ class Partition:
                 channel=name,
             )
             return NO_CHANNEL
+        if name in self._settled:  # set here, because the channel may have been deleted and created again
+            channel.settled_guids = self._settled[name]
+        return channel
 
     def _refuse(self, message: PubMsg, line: Line, payload: bytes) -> None:
         self.core.count_publish(payload)

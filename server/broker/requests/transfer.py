@@ -166,7 +166,7 @@ class ChannelTransfer:
 
     def drop_settled(self, name: str, guids: set[bytes]) -> None:
         """Drop each publish whose guid is in `guids` when it arrives, until the channel leaves."""
-        self._partition.drop_settled(self._channels.by_name[name], guids)
+        self._partition.drop_settled(name, guids)
 
     def listen_for_acks(self, name: str, subscriptions: bytes) -> None:
         """Receive the acks of serialized subscriptions. Inboxes that this broker created are already covered."""
