@@ -7,6 +7,7 @@ import struct
 import sys
 from array import array
 from collections.abc import Iterable, Sequence
+from functools import reduce
 from typing import Final
 
 import google_crc32c
@@ -23,21 +24,37 @@ else:
 HEADER: Final = struct.Struct("<II")
 LENGTH_BYTES: Final = 4
 LENGTH_CODE: Final = "I"
-_VIEW_MIN_BYTES: Final = 2048
-"""The size below which copying a slice is cheaper than creating a memoryview of it."""
+_UNCOPIED_MIN_BYTES: Final = 1024
+"""The size below which copying a byte string is cheaper than handling it separately or through a memoryview."""
 _IS_LITTLE_ENDIAN: Final = sys.byteorder == "little"
 assert array(LENGTH_CODE).itemsize == LENGTH_BYTES
+_checksum, _extend = google_crc32c.value, google_crc32c.extend
 
 
 def encode(messages: Sequence[bytes]) -> bytes:
-    return b"".join(encode_parts(messages))
+    parts: list[bytes] = []
+    encode_into(parts, messages)
+    return b"".join(parts)
 
 
-def encode_parts(messages: Sequence[bytes]) -> tuple[bytes, bytes]:
-    """Encode a block as (header and lengths, messages). This saves a copy if the caller joins buffers anyway."""
-    assert messages
-    table, content = pack(messages)
-    return _header_and_lengths(len(messages), table, content), content
+def encode_into(parts: list[bytes], messages: Sequence[bytes]) -> int:
+    """Append byte strings that concatenate to a block to `parts`, and return the size of the block.
+
+    Large messages are appended as they are, because the caller copies them anyway when it joins the parts.
+    """
+    number, first = len(messages), messages[0]
+    if number == 1:
+        table = len(first).to_bytes(LENGTH_BYTES, "little")
+        parts += (HEADER.pack(1, _extend(_checksum(table), first)) + table, first)
+        return HEADER.size + LENGTH_BYTES + len(first)
+    if len(first) < _UNCOPIED_MIN_BYTES:  # the first message stands for all, since either way gives the same block
+        table, content = pack(messages)
+        parts += (HEADER.pack(number, _extend(_checksum(table), content)) + table, content)
+        return HEADER.size + len(table) + len(content)
+    table = struct.pack(f"<{number}I", *map(len, messages))
+    parts.append(HEADER.pack(number, reduce(_extend, messages, _checksum(table))) + table)
+    parts += messages
+    return HEADER.size + len(table) + content_bytes(table)
 
 
 def split(block: bytes | memoryview) -> list[bytes]:
@@ -85,9 +102,9 @@ def merge(blocks: Iterable[bytes | memoryview]) -> bytes:
     for block in blocks:
         begin = HEADER.size + LENGTH_BYTES * HEADER.unpack_from(block)[0]
         tables.append(block[HEADER.size : begin])
-        messages.append(block[begin:] if len(block) < _VIEW_MIN_BYTES else memoryview(block)[begin:])
+        messages.append(block[begin:] if len(block) < _UNCOPIED_MIN_BYTES else memoryview(block)[begin:])
     table, content = b"".join(tables), b"".join(messages)
-    return _header_and_lengths(len(table) // LENGTH_BYTES, table, content) + content
+    return b"".join((HEADER.pack(len(table) // LENGTH_BYTES, _extend(_checksum(table), content)), table, content))
 
 
 def verify(block: bytes | memoryview) -> tuple[int, int]:
@@ -99,7 +116,7 @@ def verify(block: bytes | memoryview) -> tuple[int, int]:
     if size < HEADER.size:
         raise CorruptionError("block", f"at least {HEADER.size} bytes", f"{size}")
     number, checksum = HEADER.unpack_from(block)
-    found = google_crc32c.value(bytes(memoryview(block)[HEADER.size :]))  # the library accepts only bytes
+    found = _checksum(bytes(memoryview(block)[HEADER.size :]))  # the library accepts only bytes
     if found != checksum:
         raise CorruptionError("block", f"checksum {checksum:08x}", f"{found:08x}")
     begin = _messages_offset(number)
@@ -113,9 +130,3 @@ def verify(block: bytes | memoryview) -> tuple[int, int]:
 
 def _messages_offset(number: int) -> int:
     return HEADER.size + LENGTH_BYTES * number
-
-
-def _header_and_lengths(number: int, table: bytes, messages: bytes) -> bytes:
-    """Return the block header, including the checksum, followed by the length table."""
-    checksum = google_crc32c.extend(google_crc32c.value(table), messages)
-    return HEADER.pack(number, checksum) + table

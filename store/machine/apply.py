@@ -32,7 +32,7 @@ assert {*HANDLERS, Append} == set(get_args(Operation)), {*HANDLERS, Append} ^ se
 def apply_entry(state: State, entry: Entry, index: int, reader: BlockReader) -> list[Result]:
     """Apply the operations of `entry`, which has the log index `index`, and return one result per operation."""
     results: list[Result] = []
-    blocks = iter(entry.blocks)
+    blocks = iter(messages.blocks_to_keep(entry) if entry.blocks else ())
     for operation in entry.operations:
         if type(operation) is Append:
             results.append(messages.append(state, operation, next(blocks), index, reader, is_own=entry.is_own))

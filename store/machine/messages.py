@@ -3,6 +3,7 @@
 from typing import Final
 
 from store.entries import block
+from store.entries.entry import Entry
 from store.entries.operations import Append
 from store.errors import InvariantError
 from store.machine import limits, refusals
@@ -11,13 +12,26 @@ from store.machine.state import Refusal, Result, State
 from store.machine.tail import Block
 
 KEPT_SHARE: Final = 4
-"""A message block is kept as a memoryview of its log entry if it makes up at least 1/KEPT_SHARE of the entry.
+"""A channel's blocks are kept as memoryviews of their log entry if they make up at least 1/KEPT_SHARE of the entry.
 
-A view keeps the whole entry in memory. Smaller blocks are therefore copied, so that the size limit of the cache of
-recent blocks also bounds its real memory use.
+A view keeps the whole entry in memory. The blocks of other channels are therefore copied, so that the size limit of the
+cache of recent blocks also bounds its real memory use. See also `Tail.drop_before`.
 """
 
 _HEADER_BYTES: Final = block.HEADER.size
+
+
+def blocks_to_keep(entry: Entry) -> list[bytes | memoryview]:
+    """Return the blocks of `entry`, which must have some, each as a view or as a copy (see KEPT_SHARE)."""
+    appends = [one for one in entry.operations if type(one) is Append]
+    sizes: dict[int, int] = {}
+    for one in appends:
+        sizes[one.channel_id] = sizes.get(one.channel_id, 0) + one.size
+    least = memoryview(entry.blocks[0].obj).nbytes / KEPT_SHARE
+    return [
+        data if sizes[one.channel_id] >= least else data.tobytes()
+        for one, data in zip(appends, entry.blocks, strict=True)
+    ]
 
 
 def append(
@@ -37,8 +51,6 @@ def append(
         return refusals.UNKNOWN_CHANNEL
     if first_seq != channel.last_seq + 1:
         return Refusal(f"block begins with {first_seq}, the channel ends with {channel.last_seq}")
-    if isinstance(data, memoryview) and size * KEPT_SHARE < memoryview(data.obj).nbytes:
-        data = data.tobytes()
     if not is_own and (found := block.verify(data)[0]) != count:
         raise InvariantError(
             f"entry {index}, channel {channel.name}: block has {found} messages, but its operation specifies {count}"

@@ -88,6 +88,14 @@ class ChannelTail:
             self._blocks[begin : self._start] = [_REMOVED] * len(removed)
         return removed
 
+    def copy_oldest(self, index: int) -> None:
+        """Replace the data of the oldest blocks with copies, as long as they are views of the log entry `index`."""
+        for position in range(self._start, len(self._blocks)):
+            block = self._blocks[position]
+            if block.index != index or not isinstance(block.data, memoryview):
+                return
+            block.data = block.data.tobytes()
+
     def count_before(self, seq: int) -> int:
         """Return the number of this channel's cached message blocks that end before the sequence `seq`."""
         position = bisect_left(self._first_seqs, seq, self._start)  # only the preceding block can still contain `seq`
@@ -137,8 +145,14 @@ class Tail:
             self._split_bytes -= older.size + BLOCK_OVERHEAD_BYTES
 
     def drop_before(self, tail: ChannelTail, first_seq: int) -> None:
-        """Free the cached message blocks that end before `first_seq`, the channel's oldest remaining message."""
-        self._drop(tail.remove_oldest(tail.count_before(first_seq)))
+        """Free the cached message blocks that end before `first_seq`, the channel's oldest remaining message.
+
+        Remaining blocks that are views of the same log entry are copied, or they would keep the dropped ones in memory.
+        """
+        removed = tail.remove_oldest(tail.count_before(first_seq))
+        if removed:
+            self._drop(removed)
+            tail.copy_oldest(removed[-1].index)
 
     def drop_all(self, tail: ChannelTail) -> None:
         """Drop all blocks of a channel that is being deleted."""

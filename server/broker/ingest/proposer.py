@@ -190,11 +190,8 @@ class Proposer:
             seq = first_seq
             for run in split_blocks(messages):
                 appends.append((len(operations), channel, run))
-                head, content = blocks.encode_parts(run)
-                encoded += (head, content)
-                operations.append(
-                    Append(channel.channel_id, seq, len(run), len(head) + len(content), batch.timestamp_ns)
-                )
+                size = blocks.encode_into(encoded, run)
+                operations.append(Append(channel.channel_id, seq, len(run), size, batch.timestamp_ns))
                 seq += len(run)
         progress: list[Progress | GroupProgress] = []
         if self.batches.includes_progress(batch):
@@ -235,7 +232,7 @@ class Proposer:
             self._fail(InvariantError(violation))
             return
         for index, _, messages in sealed.appends:
-            cast("Block", results[index]).messages = messages
+            results[index].messages = messages  # type: ignore[union-attr]  # a Block, as checked above
         if len(sealed.batch.channels) < LARGE_ENTRY_CHANNELS:
             self.kick()
         else:
@@ -270,7 +267,8 @@ def _invariant_violation(sealed: _Sealed, results: list[Result]) -> str | None:
     for index, channel, _ in sealed.appends:
         if not isinstance(results[index], Block):
             return f"a block was refused: channel={channel.name} result={results[index]}"
-    for operation, result in zip(sealed.operations, results, strict=True):
+    first = sealed.appends[-1][0] + 1 if sealed.appends else 0  # progress follows the blocks
+    for operation, result in zip(sealed.operations[first:], results[first:], strict=True):
         if not isinstance(result, Refusal) or result == refusals.INVALID_SUBSCRIPTION:
             continue
         if isinstance(operation, Progress):

@@ -69,3 +69,15 @@ def test_right_checksum_of_a_wrong_body_is_found(body, count):
     """The checksum alone does not make a block."""
     with pytest.raises(CorruptionError, match="block is damaged"):
         block.verify(struct.pack("<II", count, google_crc32c.value(body)) + body)
+
+
+@pytest.mark.parametrize("sizes", [[0], [5000], [3, 5000], [5000, 3, 0, 2000]])
+def test_parts_make_the_same_block_whatever_the_sizes(sizes):
+    """Large messages become parts without being copied."""
+    content = [bytes([number]) * size for number, size in enumerate(sizes)]
+    parts = [b"earlier"]
+    size = block.encode_into(parts, content)
+    data = b"".join(parts[1:])
+    assert (size, block.verify(data), block.split(data)) == (len(data), (len(sizes), sum(sizes)), content)
+    assert block.merge([block.encode([one]) for one in content]) == data
+    assert sizes[0] < 5000 or parts[2] is content[0]

@@ -3,7 +3,7 @@
 import pytest
 
 from store.entries import block
-from store.entries.operations import Append, CreateChannel
+from store.entries.operations import Append, CreateChannel, Expire
 from store.errors import CorruptionError, InvariantError
 from store.machine.messages import KEPT_SHARE
 from store.machine.refusals import UNKNOWN_CHANNEL
@@ -79,3 +79,17 @@ def test_small_block_does_not_keep_a_large_entry():
     results = machine.apply(small[0], large[0], blocks=[small[1], large[1]])
     assert [type(result.data) for result in results] == [bytes, memoryview]
     assert [result.data for result in results] == [small[1], large[1]]
+
+
+def test_blocks_of_a_large_channel_are_views_until_some_are_removed():
+    """A channel's blocks count together. What a limit leaves of them no longer keeps the entry in memory."""
+    machine = Machine(*SETUP)
+    number = 2 * KEPT_SHARE
+    pairs = [append(1, seq, messages(seq, 1, size=100)) for seq in range(1, 2 * number + 1)]
+    for part in (pairs[:number], pairs[number:]):
+        machine.apply(*(operation for operation, _ in part), blocks=[data for _, data in part])
+    tail = machine.state.channels["foo"].tail
+    assert {type(one.data) for one in tail} == {memoryview}
+    machine.apply(Expire(1, number - 1))
+    assert [type(one.data) for one in tail] == [bytes] * 2 + [memoryview] * number
+    assert [one.data for one in tail] == [data for _, data in pairs[number - 2 :]]
