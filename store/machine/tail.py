@@ -32,8 +32,6 @@ class Block:
     """An optional cache of `data` split into messages. Any code that already has the messages may set it."""
     index: int
     """The index of the log entry that contains the block."""
-    number: int = 0
-    """The block's serial number among the in-memory blocks of all channels, in the order they were applied."""
 
     @property
     def last_seq(self) -> int:
@@ -120,20 +118,17 @@ class Tail:
     `used_bytes` is its memory use.
     """
 
-    __slots__ = ("_blocks", "_next_number", "_split", "_split_bytes", "max_bytes", "used_bytes")
+    __slots__ = ("_blocks", "_split", "_split_bytes", "max_bytes", "used_bytes")
 
     def __init__(self, max_bytes: int = TAIL_MAX_BYTES) -> None:
         self.max_bytes = max_bytes
         self.used_bytes = 0
-        self._blocks: OrderedDict[int, tuple[Block, ChannelTail]] = OrderedDict()
-        self._next_number = 1
+        self._blocks: OrderedDict[Block, ChannelTail] = OrderedDict()
         self._split: deque[Block] = deque()
         self._split_bytes = 0
 
     def add(self, tail: ChannelTail, block: Block) -> None:
-        block.number = number = self._next_number
-        self._next_number = number + 1
-        self._blocks[number] = (block, tail)
+        self._blocks[block] = tail
         tail.append(block)
         size = block.size + BLOCK_OVERHEAD_BYTES
         self.used_bytes += size
@@ -165,7 +160,7 @@ class Tail:
         """
         self.used_bytes -= sum([block.size for block in removed]) + BLOCK_OVERHEAD_BYTES * len(removed)
         for block in removed:
-            del self._blocks[block.number]
+            del self._blocks[block]
 
     def evict(self, durable_index: int) -> None:
         """Evict the oldest blocks until memory use is within `max_bytes`, keeping those that are not yet on disk.
@@ -173,10 +168,10 @@ class Tail:
         Blocks from log entries up to `durable_index` are on disk.
         """
         while self.used_bytes > self.max_bytes:
-            number, (block, tail) = self._blocks.popitem(last=False)
+            block, tail = self._blocks.popitem(last=False)
             if block.index > durable_index:
-                self._blocks[number] = (block, tail)
-                self._blocks.move_to_end(number, last=False)
+                self._blocks[block] = tail
+                self._blocks.move_to_end(block, last=False)
                 return
             tail.discard_oldest()
             self.used_bytes -= block.size + BLOCK_OVERHEAD_BYTES
