@@ -436,7 +436,6 @@ class Leader:
     def let_store_write(self) -> None:
         """Make all applied state durable. Until this call it is only in memory."""
         while self.store.durable_index() < self.store.last_applied()[0]:
-            self.store.write_soon()
             self.posted.get()()
         self.loop.run()
 
