@@ -10,8 +10,8 @@ The journal directory contains:
 
 Rules:
 
-- A frame is written with one write to a descriptor opened for synchronous I/O, so the write returns when the frame is
-  on stable storage. If the operator disables fsync (O418), it returns when the frame is in the page cache.
+- A frame is written to a descriptor opened for synchronous I/O, so the write returns when the frame is on stable
+  storage (see `appender`). If the operator disables fsync (O418), it returns when the frame is in the page cache.
 - Overwriting existing bytes is faster than extending a file (measured: 0.10 ms against 0.16 ms). The idle writer
   therefore preallocates zeros in small steps, and files are reused. A segment that is not preallocated simply grows, so
   neither the first start nor a rollover waits for preallocation.
@@ -26,7 +26,7 @@ Rules:
 import errno
 import logging
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,9 +34,10 @@ from typing import Final
 
 from raft.constants import BALLAST_BYTES, PREPARE_STEP_BYTES, SEGMENT_MIN_BYTES, SPARE_SEGMENTS_MAX
 from raft.errors import CorruptionError, SyncFailedError
-from store.files.system import open_file, read_at, sync_data, sync_directory, write_at
+from store.files.system import open_file, read_at, start_writeback, sync_data, sync_directory, write_at
 from store.files.volume import read_volume
 
+from .appender import Appender, write_all
 from .frame import encode_frame, frame_size, journal_seed, read_frame, reencode_frame
 from .identity import (
     IDENTITY_FILE,
@@ -168,14 +169,15 @@ class JournalFiles:
         It is false from `shrink`, which frees disk space, until the next segment is started. Otherwise a trickle of
         writes would use the freed space up again.
         """
+        self._appender = Appender(is_synced=is_synced)
         self._descriptor = open_file(self._active.file, os.O_RDWR, is_synced=is_synced)
         self._lock = lock
         try:
-            self._size = os.fstat(self._descriptor).st_size  # size of the active segment in bytes
-            if self._size > (needed := max(self._active.end, segment_bytes)):  # it was preallocated for a larger volume
+            needed = max(self._active.end, segment_bytes)
+            if os.fstat(self._descriptor).st_size > needed:  # it was preallocated for a larger volume
                 os.ftruncate(self._descriptor, needed)
-                self._size = needed
             self._rewrite_last_frame()
+            self._appender.start(self._descriptor, self._active.end)
             sync_directory(directory)
         except BaseException:
             os.close(self._descriptor)
@@ -209,12 +211,11 @@ class JournalFiles:
         frame = encode_frame(parts, sequence=self._sequence + 1, previous=self._checksum, seed=self._seed)
         assert self._is_usable
         try:  # `_durably` would cost six calls for each write
-            _write_all(self._descriptor, frame.buffers, active.end)
+            self._appender.append(frame.buffers, frame.size)
         except OSError as error:
             raise self._failure(active.file, error) from error
         self._sequence, self._checksum = self._sequence + 1, frame.checksum
         active.end += frame.size
-        self._size = max(self._size, active.end)
         if group.is_reset:
             for segment in self._segments:
                 segment.last_index = 0
@@ -298,11 +299,11 @@ class JournalFiles:
         """
         try:
             with self._durably(self._directory):
-                volume = read_volume(self._directory)
+                volume, size = read_volume(self._directory), os.fstat(self._descriptor).st_size
             if not may_preallocate(volume):
                 self._should_prepare = False
-            elif self._size < self._segment_bytes:
-                self._size = self._fill(self._active.file, self._descriptor, self._size)
+            elif size < self._segment_bytes:
+                self._fill(self._active.file, self._segment_bytes)
             else:
                 is_whole = self._is_growing and may_keep_spares(volume)
                 self._should_prepare = self._prepare_spare(self._segment_bytes if is_whole else BALLAST_BYTES)
@@ -334,7 +335,7 @@ class JournalFiles:
             if not self._is_synced:
                 self._unsynced.append(self._active.file)
             self._descriptor = open_file(file, os.O_RDWR, is_synced=self._is_synced)
-            self._size = os.fstat(self._descriptor).st_size
+            self._appender.start(self._descriptor, 0)
         self._segments.append(LiveSegment(number, file))
         self._should_prepare = self._is_growing = True
 
@@ -347,21 +348,21 @@ class JournalFiles:
         if not self._spares:
             with self._durably(self._directory):
                 self._spares.append(self._new_spare())
-        spare = self._spares[0]
-        with self._durably(spare):
-            descriptor = open_file(spare, os.O_WRONLY, is_synced=self._is_synced)
+        return self._fill(self._spares[0], wanted_bytes) < wanted_bytes
+
+    def _fill(self, file: Path, wanted_bytes: int) -> int:
+        """Append one chunk of zeros to a file if it is smaller than `wanted_bytes`, and return its new size."""
+        with self._durably(file):
+            descriptor = open_file(file, os.O_WRONLY, is_synced=self._is_synced)
             try:
                 size = os.fstat(descriptor).st_size
                 if size < wanted_bytes:
-                    size = self._fill(spare, descriptor, size)
+                    size += write_at(descriptor, [_ZEROS[: self._segment_bytes - size]], size)
+                    if self._appender.is_direct:  # writes through the page cache are faster if the zeros stay there
+                        start_writeback(descriptor, 0, 0)  # the file is clean, so this only evicts it from the cache
             finally:
                 os.close(descriptor)
-        return size < wanted_bytes
-
-    def _fill(self, file: Path, descriptor: int, size: int) -> int:
-        """Append one chunk of zeros to a file of `size` bytes to preallocate it, and return its new size."""
-        with self._durably(file):
-            return size + write_at(descriptor, [_ZEROS[: self._segment_bytes - size]], size)
+        return size
 
     def _new_spare(self) -> Path:
         file = _free_spare_file(self._directory)
@@ -389,7 +390,7 @@ class JournalFiles:
         active = self._active
         frame = read_frame(read_at(self._descriptor, active.end - active.last_frame, active.last_frame), 0, self._seed)
         if frame is not None:  # otherwise nothing has been written yet
-            _write_all(self._descriptor, [reencode_frame(frame)], active.last_frame)
+            write_all(self._descriptor, [reencode_frame(frame)], active.last_frame)
 
     @contextmanager
     def _durably(self, file: Path) -> Iterator[None]:
@@ -411,24 +412,6 @@ def _sync(file: Path) -> None:
         sync_data(descriptor)
     finally:
         os.close(descriptor)
-
-
-def _write_all(descriptor: int, buffers: Sequence[bytes], offset: int) -> None:
-    """Write all of `buffers` consecutively at `offset`, using as few system calls as possible."""
-    rest: list[bytes | memoryview] = list(buffers)
-    end = offset + sum(map(len, rest))
-    while True:
-        written = write_at(descriptor, rest, offset)
-        offset += written
-        if offset == end:
-            return
-        done = 0
-        while written >= len(rest[done]):
-            written -= len(rest[done])
-            done += 1
-        del rest[:done]
-        if written:
-            rest[0] = memoryview(rest[0])[written:]
 
 
 def _create_directory(directory: Path) -> None:

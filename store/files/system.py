@@ -65,6 +65,10 @@ if sys.platform == "win32":  # the functions are documented in the other branch,
     def start_writeback(descriptor: int, offset: int, length: int) -> None:
         """Start writing a range of the file to disk. This is a no-op on Windows."""
 
+    def set_direct(descriptor: int, *, is_direct: bool) -> bool:  # noqa: ARG001
+        """Turn direct I/O on or off. Not supported on Windows, so the result is always False."""
+        return False
+
     def punch_hole(descriptor: int, offset: int, length: int) -> bool:  # noqa: ARG001
         """Free the disk space of a range of the file. Not supported on Windows, so the result is always False."""
         return False
@@ -164,6 +168,17 @@ else:
         """Start writing a range of the file to disk, without waiting for the write to finish."""
         # DONTNEED starts writeback. It also evicts clean pages from the cache, but few in this range are clean.
         os.posix_fadvise(descriptor, offset, length, os.POSIX_FADV_DONTNEED)
+
+    def set_direct(descriptor: int, *, is_direct: bool) -> bool:
+        """Turn direct I/O, which bypasses the page cache, on or off. Return False if that is not supported."""
+        if sys.platform != "linux":
+            return False
+        try:
+            flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & ~os.O_DIRECT
+            fcntl.fcntl(descriptor, fcntl.F_SETFL, flags | (os.O_DIRECT if is_direct else 0))
+        except OSError:
+            return False
+        return True
 
     def punch_hole(descriptor: int, offset: int, length: int) -> bool:
         """Free the disk space of a range of the file, which then reads as zeros.

@@ -73,6 +73,7 @@ def test_refused_opening_leaves_the_lock(tmp_path):
             open_small(tmp_path, node_id="n2")
 
 
+@pytest.mark.usefixtures("unpadded")
 def test_group_too_large_for_the_rest_begins_a_segment(tmp_path):
     """Frames are never split over files."""
     journal = open_small(tmp_path)
@@ -84,6 +85,7 @@ def test_group_too_large_for_the_rest_begins_a_segment(tmp_path):
     assert segments(tmp_path)[0].stat().st_size == 7 * 512
 
 
+@pytest.mark.usefixtures("unpadded")
 def test_group_larger_than_a_segment(tmp_path):
     """It gets a file of its own size, which is not reused."""
     journal = open_small(tmp_path)
@@ -215,6 +217,7 @@ def test_operator_decides_whether_writes_wait_for_the_disk(tmp_path, monkeypatch
 class TestPreparation:
     """Zeros are written ahead: first in the active file, then in one spare."""
 
+    @pytest.mark.usefixtures("unpadded")
     def test_files_are_filled_in_steps(self, tmp_path):
         """Each step adds at most the step's size, until the active file and a spare are whole."""
         size = 2_500_000

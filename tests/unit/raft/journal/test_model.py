@@ -130,7 +130,7 @@ class JournalMachine(RuleBasedStateMachine):
         file, end = self.journal.files.position
         new = file.read_bytes()
         old = before.get(file.stat().st_ino, b"").ljust(len(new), b"\0")
-        sectors = sorted({at // FRAME_ALIGNMENT for at in range(end) if new[at] != old[at]})
+        sectors = sorted({at // FRAME_ALIGNMENT for at in range(len(new)) if new[at] != old[at]})
         order = data.draw(st.permutations(sectors) if len(sectors) < 9 else st.just(sectors), label="order")
         count = data.draw(st.integers(0, len(sectors)), label="whole sectors")
         torn = data.draw(st.integers(0, FRAME_ALIGNMENT), label="bytes of the next one")
@@ -142,7 +142,7 @@ class JournalMachine(RuleBasedStateMachine):
             at = sector * FRAME_ALIGNMENT
             image[at : at + size] = new[at : at + size]
         file.write_bytes(image)
-        missing = sum((one ^ other).bit_count() for one, other in zip(image, new, strict=True))
+        missing = sum((one ^ other).bit_count() for one, other in zip(image[:end], new[:end], strict=True))
         self.open_and_compare([held] if missing < 2 else [self.synced])  # one bit is put right
 
     def held(self) -> Held:

@@ -17,6 +17,8 @@ from raft.journal.record import (
 from raft.journal.recovery import JournalRecovery
 from tests.unit.raft.journal.journals import SEED, append, command, open_small, recover, segments, write
 
+pytestmark = pytest.mark.usefixtures("unpadded")
+
 SECTOR = FRAME_ALIGNMENT
 FIRST = Path("0000000000000001.segment")
 

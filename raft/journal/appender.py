@@ -1,0 +1,103 @@
+"""Appends frames to the journal's active segment, with direct I/O (O_DIRECT) where the file system allows it.
+
+The journal is read only at startup, so copying it into the page cache wastes CPU time and memory. Direct I/O needs
+aligned buffers, offsets and sizes, whereas frames are aligned to 512 bytes only. Each write therefore covers whole
+pages: it repeats the earlier bytes of its first page, and fills its last page with zeros.
+
+Rules:
+
+- The repeated bytes equal those on the disk, so a torn write leaves each of their sectors as it was, whether the sector
+  was written or not. The page cache rewrites whole pages in the same way.
+- Recovery and live readers treat the zeros after the last frame like preallocated space. The kernel drops the pages
+  that a reader has cached before a direct write to them returns.
+- Direct I/O is used only for synchronous writes. Without fsync (O418), the page cache is what makes writes fast.
+- If the file system refuses direct I/O, either for the file or for a write, the segment uses the page cache instead.
+"""
+
+import errno
+import mmap
+from collections.abc import Sequence
+from typing import Final
+
+from store.files.system import read_at, set_direct, write_at
+
+PAGE_BYTES: Final = 4096
+"""The alignment of direct writes. It suits disks with sectors of 512 and of 4096 bytes."""
+
+STAGING_BYTES: Final = 4 * 1024 * 1024
+"""The size of the aligned buffer, which occupies memory only as far as it is used. Larger frames take more writes."""
+
+_ZEROS: Final = bytes(PAGE_BYTES)
+
+
+class Appender:
+    """Writes consecutive frames to one segment file at a time. The caller owns the file's descriptor."""
+
+    __slots__ = ("_descriptor", "_end", "_is_synced", "_staging", "is_direct")
+
+    def __init__(self, *, is_synced: bool) -> None:
+        self.is_direct = False
+        """Whether writes to the current segment bypass the page cache."""
+        self._is_synced = is_synced
+        self._descriptor = -1
+        self._end = 0
+        """The offset of the next frame."""
+        self._staging = memoryview(mmap.mmap(-1, STAGING_BYTES, access=mmap.ACCESS_COPY))
+        """A page-aligned buffer. While `is_direct`, it begins with the file's last `_end % PAGE_BYTES` bytes before
+        `_end`."""
+
+    def start(self, descriptor: int, end: int) -> None:
+        """Continue in the file `descriptor` at offset `end`. Afterwards only `append` may read or write through it."""
+        self._descriptor, self._end = descriptor, end
+        kept = end % PAGE_BYTES
+        self._staging[:kept] = read_at(descriptor, kept, end - kept)
+        self.is_direct = self._is_synced and set_direct(descriptor, is_direct=True)
+
+    def append(self, buffers: Sequence[bytes], size: int) -> None:
+        """Write a frame of `size` bytes after the previous one. Raises OSError, after which it must not be called."""
+        if self.is_direct:
+            try:
+                self._write_pages(buffers)
+            except OSError as error:
+                if error.errno != errno.EINVAL or not set_direct(self._descriptor, is_direct=False):
+                    raise
+                self.is_direct = False
+        if not self.is_direct:
+            write_all(self._descriptor, buffers, self._end)
+        self._end += size
+
+    def _write_pages(self, buffers: Sequence[bytes | memoryview]) -> None:
+        staging = self._staging
+        used = self._end % PAGE_BYTES
+        offset = self._end - used
+        for buffer in buffers:
+            rest = buffer
+            while (end := used + len(rest)) > STAGING_BYTES:
+                view, room = memoryview(rest), STAGING_BYTES - used
+                staging[used:], rest = view[:room], view[room:]
+                write_all(self._descriptor, [staging], offset)
+                offset, used = offset + STAGING_BYTES, 0
+            staging[used:end] = rest
+            used = end
+        padding, kept = -used % PAGE_BYTES, used % PAGE_BYTES
+        staging[used : used + padding] = _ZEROS[:padding]
+        write_all(self._descriptor, [staging[: used + padding]], offset)
+        staging[:kept] = staging[used - kept : used]
+
+
+def write_all(descriptor: int, buffers: Sequence[bytes | memoryview], offset: int) -> None:
+    """Write all of `buffers` consecutively at `offset`, using as few system calls as possible."""
+    rest = list(buffers)
+    end = offset + sum(map(len, rest))
+    while True:
+        written = write_at(descriptor, rest, offset)
+        offset += written
+        if offset == end:
+            return
+        done = 0
+        while written >= len(rest[done]):
+            written -= len(rest[done])
+            done += 1
+        del rest[:done]
+        if written:
+            rest[0] = memoryview(rest[0])[written:]

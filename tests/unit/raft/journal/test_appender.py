@@ -1,0 +1,91 @@
+"""Direct I/O leaves the same bytes in a segment as the page cache, and falls back to it where it is refused."""
+
+import errno
+import fcntl
+import os
+import random
+
+import pytest
+
+from raft.journal import appender
+from raft.journal.appender import PAGE_BYTES, Appender
+from raft.journal.tail import read_last_index
+from tests.unit.raft.journal.journals import append, command, open_small
+
+STAGING_BYTES = 4 * PAGE_BYTES
+
+
+class Disk:
+    """Stands in for a file system's support of direct I/O, so that the tests run alike on every file system."""
+
+    def __init__(self, monkeypatch, *, accepts_flag=True, accepted_writes=10**9, error=errno.EINVAL):
+        self.is_direct, self.direct_writes = False, []
+        pwritev = os.pwritev
+
+        def set_direct(_descriptor, *, is_direct):
+            self.is_direct = is_direct and accepts_flag
+            return accepts_flag
+
+        def write(descriptor, buffers, offset):
+            if self.is_direct:
+                (pages,) = buffers
+                assert offset % PAGE_BYTES == len(pages) % PAGE_BYTES == 0
+                if len(self.direct_writes) == accepted_writes:
+                    raise OSError(error, os.strerror(error))
+                self.direct_writes.append((offset, bytes(pages)))
+            return pwritev(descriptor, buffers, offset)
+
+        monkeypatch.setattr(appender, "STAGING_BYTES", STAGING_BYTES)
+        monkeypatch.setattr(appender, "set_direct", set_direct)
+        monkeypatch.setattr(os, "pwritev", write)
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"accepts_flag": False}, *({"accepted_writes": count} for count in range(8))], ids=str
+)
+def test_earlier_frames_are_only_rewritten_with_their_own_bytes(tmp_path, monkeypatch, options):
+    """No part of any write can damage an earlier frame, including after a restart or a refusal in mid-frame."""
+    disk, chance, file = Disk(monkeypatch, **options), random.Random(1), tmp_path / "segment"
+    expected = chance.randbytes(PAGE_BYTES + 512)
+    file.write_bytes(expected)
+    with file.open("r+b") as opened:
+        writer = Appender(is_synced=True)
+        writer.start(opened.fileno(), len(expected))
+        for sectors in (1, 70, 1, 31, 32, 8, 33, *(chance.randrange(1, 12) for _ in range(30))):
+            frame = chance.randbytes(512 * sectors)
+            cut, known = chance.randrange(len(frame)), len(disk.direct_writes)
+            writer.append([frame[:cut], frame[cut:], b""], len(frame))
+            expected += frame
+            padded = expected + bytes(PAGE_BYTES)
+            assert all(data == padded[at : at + len(data)] for at, data in disk.direct_writes[known:])
+            assert padded.startswith(file.read_bytes())
+            assert file.stat().st_size >= len(expected)
+    assert writer.is_direct == disk.is_direct == (not options)
+
+
+def test_other_errors_are_not_retried(tmp_path, monkeypatch):
+    Disk(monkeypatch, accepted_writes=0, error=errno.EIO)
+    with (tmp_path / "segment").open("w+b") as opened:
+        writer = Appender(is_synced=True)
+        writer.start(opened.fileno(), 0)
+        with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+            writer.append([b"x" * 512], 512)
+        assert opened.read() == b""
+
+
+@pytest.mark.parametrize("is_synced", [True, False])
+def test_live_reader_sees_every_write_on_the_real_file_system(tmp_path, is_synced):
+    """A reader's cached pages do not hide later writes, across preallocation, restarts and new segments."""
+    for first in (1, 21, 41):
+        journal = open_small(tmp_path, segment_bytes=16 * PAGE_BYTES, is_synced=is_synced)
+        assert is_synced or not fcntl.fcntl(journal.files._descriptor, fcntl.F_GETFL) & os.O_DIRECT
+        for index in range(first, first + 20):
+            append(journal, index, index, size=index * 90)
+            if index % 7 == 0:
+                journal.files.prepare()
+            assert read_last_index(tmp_path) == index
+        journal.files.close()
+    journal = open_small(tmp_path, segment_bytes=16 * PAGE_BYTES)
+    assert journal.log[:] == [(command(index, 1, index * 90), index, 1) for index in range(1, 61)]
+    assert journal.torn_bytes == 0
+    journal.files.close()
