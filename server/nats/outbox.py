@@ -1,11 +1,15 @@
 """Collects the NATS messages that one event loop iteration sends, and passes them to the connection in one write."""
 
 from collections.abc import Callable
-from typing import Final
+
+from store.compiled import IS_COMPILED
 
 from .lines import pub_head_or_log
 
-_LENGTHS: Final[list[bytes]] = [b"%d\r\n" % i for i in range(4096)]
+if IS_COMPILED:
+    from ._frames import join_frames
+else:
+    from .frames import join_frames
 
 
 class Outbox:
@@ -37,20 +41,9 @@ class Outbox:
 
 def delivery_frames(head: bytes, messages: list[bytes], out: list[bytes]) -> None:
     """Append to `out` the NATS frames that deliver `messages` to one inbox. `head` is `PUB <inbox> `."""
-    size = len(messages[0])
-    if len(messages) > 2 and size == len(messages[-1]) and len(set(map(len, messages))) == 1:
-        lead = head + b"%d\r\n" % size
-        out += (lead, (b"\r\n" + lead).join(messages), b"\r\n")
-        return
-    for message in messages:
-        size = len(message)
-        out += (head, _LENGTHS[size] if size < 4096 else b"%d\r\n" % size, message, b"\r\n")
+    out.append(join_frames([head] * len(messages), messages))
 
 
 def delivery_frames_to(heads: list[bytes], messages: list[bytes], out: list[bytes]) -> None:
     """Append to `out` the NATS frames that deliver each message to its own inbox. Each head is `PUB <inbox> `."""
-    parts = [b"\r\n"] * (4 * len(messages))
-    parts[0::4] = heads
-    parts[1::4] = [_LENGTHS[size] if size < 4096 else b"%d\r\n" % size for size in map(len, messages)]
-    parts[2::4] = messages
-    out += parts
+    out.append(join_frames(heads, messages))

@@ -99,6 +99,16 @@ class AckWindow:
             self.acked_ahead.append(seq)
         return True
 
+    def ack_all(self, seqs: list[int]) -> None:
+        """Record the acks of `seqs`, in that order."""
+        end = self.floor + len(seqs)
+        # A queue member's own window is empty, so its acks are always recorded one by one.
+        if end <= self.next_seq and not self.ahead and not self.counts and seqs == list(range(self.floor, end)):
+            self.floor = end
+        else:
+            for seq in seqs:
+                self.ack(seq)
+
     def skip_acked(self) -> None:
         """Advance `floor`, the lowest unacknowledged sequence, past those that were already acked out of order."""
         index = self.floor - self.base

@@ -1,26 +1,34 @@
-"""Parses, classifies and caches the MSG and HMSG control lines of the NATS protocol. Pure.
+"""Parses and classifies the MSG and HMSG control lines of the NATS protocol, and caches decisions about them. Pure.
 
-A cached line also caches a decision: the ack window of its subject, the template of a publish that passed all checks,
-or that its publishes belong to another server. The cache records what each decision depends on, so a change of state
-drops only the lines that it affects. Refusals are never cached, so a change that allows more publishes, such as a new
-client or channel, drops nothing.
+Whether a publish is accepted depends on its channel and on its client, but normally not on the combination. The two
+decisions are therefore cached separately, and the cache grows with the sum of channels and clients instead of their
+product. The exception is a diverted channel, such as one that is being moved, which keeps its own set of clients.
+
+A change of state drops only the decisions that it affects. Refusals are never cached, so a change that allows more
+publishes, such as a new client or channel, drops nothing.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
 from types import MappingProxyType
-from typing import Final, Literal
+from typing import Final, NamedTuple
 
 from server.broker.ingest.ack_windows import NO_WINDOW, AckWindow
-from server.broker.ingest.templates import NO_TEMPLATE, Template
+from server.broker.ingest.live_channel import LiveChannel
 from server.errors import ProtocolError
+from server.nats.lines import pub_head_or_log
+from store.entries.message import varint
 
 CONTROL_LINE_MAX_BYTES: Final = 64 * 1024
 """Maximum length of a control line, in bytes. The longest valid line is an INFO with many cluster URLs; NATS limits
 other lines to 4 KiB."""
 
-LINE_CACHE_MAX: Final = 16384
-"""Maximum number of cached control lines. There is one per publisher and channel, and one per subscription. A full
-cache is cleared completely."""
+IGNORED_MAX: Final = 16384
+"""Maximum number of cached subjects whose publishes are ignored. Clients choose them freely, whereas all other cached
+decisions belong to an existing channel, client or subscription. The cache is cleared when this limit is reached."""
+
+REPLY_HEADS_MAX: Final = 4096
+"""The number of reply subjects whose PubAck head is cached. A miss only repeats the check of the subject."""
 
 SID_DIGITS_MAX: Final = 20
 """Maximum number of digits in a NATS subscription ID, which is a 64-bit number."""
@@ -30,17 +38,9 @@ KIND_PUBLISH: Final = 1
 KIND_ACK: Final = 2
 KIND_IGNORED: Final = 3
 
-Dependency = tuple[Literal["channel", "client", "inbox"], str | bytes]
-"""State that a cached line relies on: a channel by name, a client by client ID (str) or connection ID (bytes), or a
-subscription by ack inbox."""
-
 
 class Line:
-    """A parsed NATS MSG or HMSG line without its trailing size, plus cached state for messages with that line.
-
-    Repeated lines reuse that state: for a publish, a template that speeds up decoding; for an ack, the record of the
-    subscription's unacknowledged messages.
-    """
+    """A parsed NATS MSG or HMSG line without its trailing size."""
 
     def __init__(self, kind: int, subject: bytes, sid: int, reply: bytes, header_bytes: int) -> None:
         self.kind: int = kind
@@ -48,27 +48,49 @@ class Line:
         self.sid: int = sid
         self.reply: bytes = reply
         self.header_bytes: int = header_bytes
-        self.template: Template = NO_TEMPLATE
         self.window: AckWindow = NO_WINDOW
         self.key: bytes = b""
-        """The key under which the line was cached, if it ever was."""
-        self.dependencies: tuple[Dependency, ...] = ()
+        """The line's key in `Routes`. It is empty if the line did not come from NATS; nothing is cached then."""
+        self.is_diverted: bool = False
+        """Set by the `admit` callback if the outcome of a publish to this channel may differ between clients."""
+
+
+class Routes(NamedTuple):
+    """The cached decisions that let `scan` process a frame. Each key is `MSG <subject> <sid>`.
+
+    The C implementation of `scan` relies on the order of the fields.
+    """
+
+    channels: dict[bytes, tuple[LiveChannel, set[bytes]]]
+    """The channels that have accepted a publish with this key, each with the clients whose publishes need no check. A
+    client is represented by the encoded PubMsg field that identifies it."""
+    windows: dict[bytes, AckWindow]
+    """The windows of the online subscriptions that have received an ack with this key."""
+    ignored: set[bytes]
+    """The keys of publishes that belong to another server, or that also arrive through another NATS subscription."""
+    reply_head: Callable[[bytes], bytes]
+    """Returns the head of a PubAck frame for a reply subject, or b"" if nothing can be sent to it."""
 
 
 class LineParser:
-    """Classifies control lines as publishes, acks or other messages, and caches the lines that will repeat.
-
-    `Core` inherits from this class so that the hot path reaches these fields without an extra attribute lookup.
-    """
+    """Classifies control lines as publishes, acks or other messages, and keeps `Routes` consistent with the state."""
 
     def __init__(self) -> None:
         self._publish_sids: set[int] = set()
         self._ack_sids: set[int] = set()
         self._windows: dict[bytes, AckWindow] = {}
         self._forwarded_acks: dict[bytes, str] = {}
-        self._lines: dict[bytes, Line] = {}
-        self._dependents: dict[Dependency, set[Line]] = {}
-        """The inverse of the `dependencies` of the lines in `_lines`. No set is empty."""
+        self._routes = Routes({}, {}, set(), lru_cache(REPLY_HEADS_MAX)(pub_head_or_log))
+        self._publishers: set[bytes] = set()
+        """The clients that have had a publish accepted. All channels that are not diverted share this set."""
+        self._diverted_publishers: dict[str, set[bytes]] = {}
+        """The clients that have had a publish to a diverted channel accepted, by channel name."""
+        self._channel_keys: dict[str, tuple[bytes, ...]] = {}
+        """The keys in `_routes.channels` and `_routes.ignored`, by channel name."""
+        self._inbox_keys: dict[bytes, tuple[bytes, ...]] = {}
+        """The keys in `_routes.windows`, by ack inbox."""
+        self._invalidations: int = 0
+        """Counts the changes that may make the server refuse a publish that it accepted before."""
         self.ack_subjects: Final[Mapping[bytes, AckWindow]] = MappingProxyType(self._windows)
         """The windows of the online subscriptions, by ack inbox."""
         self.forwarded_acks: Final[Mapping[bytes, str]] = MappingProxyType(self._forwarded_acks)
@@ -89,11 +111,11 @@ class LineParser:
 
     def add_window(self, inbox: bytes, window: AckWindow) -> None:
         self._windows[inbox] = window
-        self._invalidate(("inbox", inbox))
+        self._forget_inbox(inbox)
 
     def remove_window(self, inbox: bytes) -> None:
         del self._windows[inbox]
-        self._invalidate(("inbox", inbox))
+        self._forget_inbox(inbox)
 
     def forward_acks(self, inboxes: Iterable[bytes], channel: str) -> None:
         """Pass the acks on those of `inboxes` that have no window to the diversion of `channel`."""
@@ -105,56 +127,71 @@ class LineParser:
 
     def client_closed(self, client_id: str, conn_id: bytes) -> None:
         """Check the next publishes with this client ID or connection ID again (B91, B345)."""
-        self._invalidate(("client", client_id))
-        self._invalidate(("client", conn_id))
+        self._invalidations += 1
+        for publishers in (self._publishers, *self._diverted_publishers.values()):
+            publishers.difference_update((_publisher(client_id, b""), _publisher(client_id, conn_id)))
 
     def channel_changed(self, name: str) -> None:
         """Check the next publishes to a channel again, because it became unavailable or its owner may have changed."""
-        self._invalidate(("channel", name))
+        self._invalidations += 1
+        self._diverted_publishers.pop(name, None)
+        for key in self._channel_keys.pop(name, ()):
+            self._routes.channels.pop(key, None)
+            self._routes.ignored.discard(key)
 
     def publishes_refused(self) -> None:
         """Check the next publishes of every client again."""
-        self._clear_cache()
+        self._invalidations += 1
+        for publishers in (self._publishers, *self._diverted_publishers.values()):
+            publishers.clear()
 
     def ignore(self, line: Line, channel: str) -> None:
-        """Drop later publishes with this control line unchecked, until `channel` changes."""
-        line.kind = KIND_IGNORED
-        self._depend(line, ("channel", channel))
+        """Drop later publishes with this line's subject and NATS subscription unchecked, until `channel` changes."""
+        if len(self._routes.ignored) >= IGNORED_MAX:
+            self._clear_cache()
+        if not line.is_diverted and self._register_key(line, channel):
+            self._routes.channels.pop(line.key, None)
+            self._routes.ignored.add(line.key)
 
     # ---- the cache
 
-    def _depend(self, line: Line, *dependencies: Dependency) -> None:
-        """Replace the dependencies of `line`. A line that is not in the cache needs none, since no read can find it."""
-        if dependencies == line.dependencies or self._lines.get(line.key) is not line:
-            return
-        for one in line.dependencies:
-            dependents = self._dependents[one]
-            dependents.remove(line)
-            if not dependents:
-                del self._dependents[one]
-        line.dependencies = dependencies
-        for one in dependencies:
-            self._dependents.setdefault(one, set()).add(line)
+    def _remember_accepted(self, line: Line, channel: LiveChannel, client_id: str, conn_id: bytes) -> None:
+        """Cache the decisions about the channel and the client of a publish that has passed all checks."""
+        if self._register_key(line, channel.name):
+            publishers = self._publishers
+            if line.is_diverted:
+                publishers = self._diverted_publishers.setdefault(channel.name, set())
+            publishers.add(_publisher(client_id, conn_id))
+            self._routes.channels[line.key] = channel, publishers
 
-    def _invalidate(self, dependency: Dependency) -> None:
-        for line in tuple(self._dependents.get(dependency, ())):
-            self._depend(line)
-            del self._lines[line.key]
+    def _register_key(self, line: Line, channel: str) -> bool:
+        """Make a change of `channel` drop the key of a publish. Return False if the key must not be cached."""
+        if not line.key or line.sid not in self._publish_sids:  # a held publish can outlive its NATS subscription
+            return False
+        keys = self._channel_keys.get(channel, ())
+        if line.key not in keys:
+            self._channel_keys[channel] = (*keys, line.key)
+        return True
+
+    def _forget_inbox(self, inbox: bytes) -> None:
+        for key in self._inbox_keys.pop(inbox, ()):
+            del self._routes.windows[key]
 
     def _clear_cache(self) -> None:
-        self._lines.clear()  # in place, because a read that is being parsed holds a reference
-        self._dependents.clear()
+        self._invalidations += 1
+        channels, windows, ignored, _ = self._routes
+        for cached in (channels, windows, ignored, self._publishers, self._diverted_publishers):
+            cached.clear()
+        self._channel_keys.clear()
+        self._inbox_keys.clear()
 
     def _clear_routes(self) -> None:
         for known in (self._publish_sids, self._ack_sids, self._windows, self._forwarded_acks):
             known.clear()
         self._clear_cache()
 
-    def parse_line(self, key: bytes, text: bytes) -> Line:
-        """Parse `MSG <subject> <sid> [reply] <size>` or `HMSG … <header size> <size>`.
-
-        Lines of publishes, and of the acks of online subscriptions, repeat, so they are cached under `key`.
-        """
+    def parse_line(self, text: bytes) -> Line:
+        """Parse `MSG <subject> <sid> [reply] <size>` or `HMSG … <header size> <size>`. Raises ProtocolError."""
         tokens = text.split(b" ")
         has_headers = tokens[0] == b"HMSG"
         fixed = 5 if has_headers else 4
@@ -166,22 +203,24 @@ class LineParser:
         line = Line(KIND_OTHER, tokens[1], sid, reply, header_bytes)
         if has_headers and header_bytes > parse_size(tokens[-1], text):
             raise ProtocolError("header longer than message", line=text[:128])
+        line.key = key = b"MSG %b %b" % (line.subject, tokens[2])
         if sid in self._publish_sids:
-            line.kind = KIND_PUBLISH
+            line.kind = KIND_IGNORED if key in self._routes.ignored else KIND_PUBLISH
         elif sid in self._ack_sids and line.subject in self._windows:
             line.kind = KIND_ACK
             line.window = self._windows[line.subject]
-        else:
-            if sid in self._ack_sids and line.subject not in self._forwarded_acks:
-                line.kind = KIND_IGNORED
-            return line
-        if len(self._lines) >= LINE_CACHE_MAX:
-            self._clear_cache()
-        line.key = key
-        self._lines[key] = line
-        if line.kind == KIND_ACK:
-            self._depend(line, ("inbox", line.subject))
+            if key not in self._routes.windows:
+                self._routes.windows[key] = line.window
+                self._inbox_keys[line.subject] = (*self._inbox_keys.get(line.subject, ()), key)
+        elif sid in self._ack_sids and line.subject not in self._forwarded_acks:
+            line.kind = KIND_IGNORED
         return line
+
+
+def _publisher(client_id: str, conn_id: bytes) -> bytes:
+    """Encode the PubMsg field that identifies a client: its connection ID or, without one, its client ID (B91)."""
+    tag, value = (b"\x32", conn_id) if conn_id else (b"\x0a", client_id.encode())
+    return tag + varint(len(value)) + value if value else b""
 
 
 def parse_size(digits: bytes, line: bytes) -> int:

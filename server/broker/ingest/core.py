@@ -1,14 +1,11 @@
-"""Parses the clients' publishes and acks as they arrive from NATS. This code runs for every message. Pure.
+"""Parses the clients' publishes and acks as they arrive from NATS. Pure.
 
-`Core.feed` parses the NATS protocol, decodes publishes by comparing them with the byte layout of earlier ones (see
-`templates`), assigns their sequence numbers, encodes them as MsgProto, builds their PubAck frames and records
-subscribers' acks. It passes all other messages to a callback. The fast path creates no task, timer, protobuf message or
-wrapper object per message, and its fields hold sentinels instead of None. A publish or ack that the fast path cannot
-decode takes the *general path*, which uses the protobuf runtime.
+`Core.feed` passes each socket read to `scan`, the *fast path*, which processes ordinary publishes and acks in bulk. Any
+frame at which `scan` stops takes the *general path* in this module, which uses the protobuf runtime, makes all
+decisions, and caches them for `scan`. Messages that are neither publishes nor acks are passed to a callback.
 """
 
 from collections.abc import Callable, Iterable
-from itertools import repeat
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -27,13 +24,16 @@ from server.broker.ingest.control_lines import (
 from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
 from server.broker.ingest.message_size import ENCODING_MARGIN_BYTES
 from server.broker.ingest.open_batch import OpenBatch
-from server.broker.ingest.templates import NO_TEMPLATE, learn_template
-from server.broker.ingest.uniform_runs import columns, consecutive_acks, plausible_run
 from server.errors import ProtocolError, RequestError
 from server.nats.lines import frame, pub_head_or_log
 from server.nats.message import Message
 from server.protocol.stan_pb2 import Ack, PubAck, PubMsg
-from store.entries.message import varint
+from store.compiled import IS_COMPILED
+
+if IS_COMPILED:
+    from server.broker.ingest._scan import scan
+else:
+    from server.broker.ingest.scan import scan
 
 CRLF: Final = b"\r\n"
 
@@ -46,9 +46,6 @@ One unit is the cost of storing a batch's messages in one channel, up to the poi
 REQUEST_WORK: Final = 24
 """Estimated CPU cost of one client request, or of one publish that needs full protobuf decoding, in units of about 20
 µs. It counts against `WORK_BUDGET`, which limits how long one socket read may block the event loop."""
-
-_SIZES: Final[dict[bytes, int]] = {b"%d" % i: i for i in range(4096)}
-"""Small message sizes by their decimal digits, which saves validating and converting the digits."""
 
 
 class Core(LineParser):
@@ -103,7 +100,7 @@ class Core(LineParser):
         self._is_traced = is_traced
 
     def set_max_payload(self, max_payload: int) -> None:
-        """Change the size limit of a publish. Templates stay valid, because the fast path compares each size."""
+        """Change the size limit of a publish. The cache stays valid, because the fast path compares each size."""
         self.max_payload = max_payload
 
     def reset_connection(self) -> None:
@@ -179,246 +176,74 @@ class Core(LineParser):
 
         """
         self.work_left = self.work_budget  # also discards charges that timers made since the last call
-        if self._missing_bytes:
+        missing = self._missing_bytes
+        if len(data) < missing:
             self._chunks.append(data)
             self._missing_bytes -= len(data)
-            if self._missing_bytes > 0:
-                return
-            data = b"".join(self._chunks)
-            self._chunks = []
-            self._missing_bytes = 0
-        elif self._rest:
-            data = self._rest + data
-            self._rest = b""
+            return
         self.batch.advance_clock(now_ns)
-        lines = self._lines
-        pos = 0
-        end = len(data)
+        if missing:  # completing the frame on its own saves copying the rest of the read
+            completed = b"".join((*self._chunks, data[:missing]))
+            self._chunks, self._missing_bytes = [], 0
+            self._parse(completed, 0)
+        elif self._rest:
+            data, self._rest = self._rest + data, b""
+        self._parse(data, missing)
+
+    def _parse(self, data: bytes, pos: int) -> None:
+        """Process the frames from `pos` on, and keep what is incomplete or exceeds the work budget."""
+        batch, end = self.batch, len(data)
         while pos < end:
+            if not self._is_traced:
+                channels_before = len(batch.channels)
+                max_size = self.max_payload - ENCODING_MARGIN_BYTES
+                pos, count, size, acked = scan(data, pos, self._routes, batch, max_size, self.work_left)
+                self.work_left -= len(batch.channels) - channels_before
+                self.received_count += count
+                self.received_bytes += size
+                for window, seqs in acked.items():
+                    window.ack_all(seqs)
+                    self.touch(window)
+                if pos == end:
+                    return
             if self.work_left <= 0:
-                self._rest = data[pos:]
+                self._rest += data[pos:]
                 return
-            line_end = data.find(CRLF, pos)
-            if line_end < 0:
-                if end - pos > CONTROL_LINE_MAX_BYTES:
-                    raise ProtocolError("control line is not terminated", line=data[pos : pos + 64])
-                self._rest = data[pos:]
-                return
-            space = data.rfind(b" ", pos, line_end)
-            key = data[pos:space] if space >= 0 else b""
-            line = lines.get(key)
-            if line is None:
-                text = data[pos:line_end]
-                if not text.startswith((b"MSG ", b"HMSG ")):
-                    self._control.append(text)
-                    pos = line_end + 2
-                    continue
-                line = self.parse_line(key, text)
-            digits = data[space + 1 : line_end]
-            known = _SIZES.get(digits)
-            size: int = known if known is not None else parse_size(digits, data[pos:line_end])
-            start = line_end + 2
-            stop = start + size
-            if stop + 2 > end:
-                self._chunks = [data[pos:]]
-                self._missing_bytes = stop + 2 - end
-                return
-            kind = line.kind
-            if kind == KIND_PUBLISH and not line.header_bytes and not self._is_traced:
-                pos = self.feed_publishes(data, pos, start, stop, line)
-                continue
-            if kind == KIND_ACK and not line.header_bytes and not self._is_traced:
-                pos = self.feed_acks(data, pos, start, stop, line.window)
-                continue
-            pos = stop + 2
-            body = start + line.header_bytes
-            if kind == KIND_OTHER:
-                self.work_left -= REQUEST_WORK
-                self._handle(Message(line.sid, line.subject, line.reply, data[start:body], data[body:stop]))
-            elif kind == KIND_PUBLISH:  # traced, or with NATS headers, which STAN ignores
-                self.general_publish(line, data[body:stop])
-            elif kind == KIND_ACK:
-                self.general_ack(line.window, data[body:stop])
+            pos = self._general_frame(data, pos)
 
-    def feed_publishes(self, data: bytes, pos: int, start: int, stop: int, line: Line) -> int:
-        """Process the publish whose payload is at `start..stop`, and the following ones with the same layout.
-
-        `pos` is the offset of its control line. Returns the offset after the last frame that was processed.
-        """
-        template = line.template
-        starts = data.startswith
-        if (
-            template is NO_TEMPLATE
-            or stop - start > self.max_payload - ENCODING_MARGIN_BYTES
-            or not starts(template.prefix, start)
-        ):
-            self.general_publish(line, data[start:stop])
-            return stop + 2
-        guid_end = start + template.guid_end
-        middle = template.middle
-        suffix = template.suffix
-        body = guid_end + len(middle)
-        if not starts(middle, guid_end) or body >= stop:
-            self.general_publish(line, data[start:stop])
-            return stop + 2
-        length = data[body]
-        at = body + 1
-        if length > 127:
-            more = data[at]
-            at += 1
-            length = (length & 127) | (more & 127) << 7
-            if more > 127:
-                more = data[at]
-                at += 1
-                length |= more << 14
-            if not more or more > 127:  # a padded varint, or a length of 2 MiB or more, takes the general path
-                length = 0
-        body_end = at + length
-        channel = template.channel
-        guid = data[start + template.guid_start : guid_end]
-        settled = channel.settled_guids
-        if (
-            not length
-            or body_end + len(suffix) != stop
-            or not starts(suffix, body_end)
-            or (settled and guid in settled)
-        ):
-            self.general_publish(line, data[start:stop])
-            return stop + 2
-
-        batch = self.batch
-        messages = channel.messages
-        if not messages:
-            batch.channels.append(channel)
-            self.work_left -= 1
-        add = messages.append
-        join = b"".join
-        seq = channel.seq + 1
-        if not seq & 16383:
-            channel.seq = seq
-            channel.renumber()
-        table = channel.table
-        head = channel.high + template.head
-        stamp = batch.timestamp_field
-        add(join((table[seq & 16383], head, data[body:body_end], stamp)))
-        guids = [guid]
-        next_pos = stop + 2
-        line_text = data[pos:start]
-        if starts(line_text, next_pos):
-            # The whole control line repeats, so all offsets are fixed and three comparisons prove a match.
-            lead = line_text + template.prefix
-            lead_bytes = len(lead)
-            guid_bytes = template.guid_end - template.guid_start
-            to_guid_end = lead_bytes + guid_bytes
-            fixed = middle + data[body:at]
-            to_body = len(middle)
-            body_bytes = body_end - body
-            tail = suffix + CRLF
-            tail_bytes = len(tail)
-            add_guid = guids.append
-            step = lead_bytes + guid_bytes + len(fixed) + length + tail_bytes
-            rest = tail + lead
-            full_head = head + data[body:at]
-            while run := plausible_run(data, next_pos, step, lead, 16383 - (seq & 16383)):
-                found = columns(data, next_pos + lead_bytes, run, guid_bytes, fixed, length, rest)
-                if found is None or (settled and not settled.isdisjoint(found[0])):
-                    break
-                first = (seq + 1) & 16383
-                messages += map(join, zip(table[first : first + run], repeat(full_head), found[1], repeat(stamp)))
-                guids += found[0]
-                seq += run
-                next_pos += run * step
-            while starts(lead, next_pos):
-                guid_end = next_pos + to_guid_end
-                if not starts(fixed, guid_end):
-                    break
-                body = guid_end + to_body
-                body_end = body + body_bytes
-                guid = data[next_pos + lead_bytes : guid_end]
-                if not starts(tail, body_end) or (settled and guid in settled):
-                    break
-                seq += 1
-                if not seq & 16383:
-                    channel.seq = seq
-                    channel.renumber()
-                    table = channel.table
-                    head = channel.high + template.head
-                add(join((table[seq & 16383], head, data[body:body_end], stamp)))
-                add_guid(guid)
-                next_pos = body_end + tail_bytes
-        channel.seq = seq
-        count = len(guids)
-        batch.size += next_pos - pos
-        self.received_count += count
-        self.received_bytes += count * (stop - start)
-        ack_head = template.ack_head
-        acks = batch.acks
-        acks.append(ack_head)
-        acks.append((CRLF + ack_head).join(guids))
-        acks.append(CRLF)
-        return next_pos
-
-    def feed_acks(self, data: bytes, pos: int, start: int, stop: int, window: AckWindow) -> int:
-        """Process the ack whose payload is at `start..stop`, and the following ones with the same layout.
-
-        `pos` is the offset of its control line. Returns the offset after the last frame that was processed.
-        """
-        prefix = window.channel.ack_prefix
-        starts = data.startswith
-        if not starts(prefix, start):
-            self.general_ack(window, data[start:stop])
-            return stop + 2
-        self.touch(window)
+    def _general_frame(self, data: bytes, pos: int) -> int:
+        """Process the control line at `pos` and its message, or keep them if incomplete. Return the next offset."""
         end = len(data)
-        at = start + len(prefix)
-        size = stop - at
-        step = size + 2
-        lead = data[pos:at]
-        lead_bytes = len(lead)
-        plain = not window.ahead and not window.counts
-        floor = window.floor
-        limit = window.next_seq
-        if plain and floor < limit:  # never true for a queue member, whose own window is empty
-            taken = consecutive_acks(data, pos, lead, size, floor, limit)
-            floor += taken
-            pos += taken * (lead_bytes + step)
-            at = pos + lead_bytes
-        while True:
-            seq = 0
-            one = data[at]
-            if size == 3:
-                two = data[at + 1]
-                three = data[at + 2]
-                if one & two > 127 and three < 128:
-                    seq = (one & 127) | (two & 127) << 7 | three << 14
-            elif size == 2:
-                two = data[at + 1]
-                if one > 127 and two < 128:
-                    seq = (one & 127) | two << 7
-            elif size:
-                seq = _read_varint(data, at, at + size)
-            if not seq:
-                window.floor = floor
-                self.general_ack(window, data[at - len(prefix) : at + size])
-                floor = window.floor
-                plain = not window.ahead and not window.counts
-            elif plain and seq == floor and floor < limit:
-                floor += 1
-            else:
-                window.floor = floor
-                window.ack(seq)
-                floor = window.floor
-                plain = not window.ahead and not window.counts
-            pos = at + step
-            at = pos + lead_bytes
-            if at + step > end or not starts(lead, pos):
-                window.floor = floor
-                return pos
+        line_end = data.find(CRLF, pos)
+        if line_end < 0:
+            if end - pos > CONTROL_LINE_MAX_BYTES:
+                raise ProtocolError("control line is not terminated", line=data[pos : pos + 64])
+            self._rest = data[pos:]
+            return end
+        text, start = data[pos:line_end], line_end + 2
+        if not text.startswith((b"MSG ", b"HMSG ")):
+            self._control.append(text)
+            return start
+        line = self.parse_line(text)
+        stop = start + parse_size(text.rpartition(b" ")[2], text)
+        if stop + 2 > end:
+            self._chunks = [data[pos:]]
+            self._missing_bytes = stop + 2 - end
+            return end
+        body = start + line.header_bytes  # STAN ignores the NATS headers of publishes and acks
+        if line.kind == KIND_OTHER:
+            self.work_left -= REQUEST_WORK
+            self._handle(Message(line.sid, line.subject, line.reply, data[start:body], data[body:stop]))
+        elif line.kind == KIND_PUBLISH:
+            self.general_publish(line, data[body:stop])
+        elif line.kind == KIND_ACK:
+            self.general_ack(line.window, data[body:stop])
+        return stop + 2
 
     def general_publish(self, line: Line, payload: bytes) -> None:
         """Decode and process one publish with the protobuf runtime, which is the slow path.
 
-        If its encoding is canonical, keep its constant bytes as a template that decodes later publishes faster.
+        If it is accepted, later publishes of its client and to its channel may take the fast path.
         """
         self.work_left -= REQUEST_WORK
         try:
@@ -428,7 +253,7 @@ class Core(LineParser):
         else:
             is_decoded = True
             self._observer.published(message)
-        guid = message.guid
+        guid, invalidations = message.guid, self._invalidations
         try:
             channel = self._admit(message, line, payload)
         except RequestError as error:
@@ -442,13 +267,9 @@ class Core(LineParser):
         head, body = channel.fields(message.reply, message.data)
         self.batch.publish(channel, head, body, len(payload))
         if reply_head := pub_head_or_log(line.reply):
-            encoded = guid.encode()
-            length = varint(len(encoded))
-            ack_head = b"%b%d\r\n\n%b" % (reply_head, 1 + len(length) + len(encoded), length)
-            self.batch.acks += (ack_head, encoded, CRLF)
-            line.template = learn_template(message, encoded, payload, channel, head, ack_head)
-            if line.template is not NO_TEMPLATE:
-                self._depend(line, ("channel", channel.name), ("client", message.connID or message.clientID))
+            self.batch.acks.append(frame(reply_head, PubAck(guid=guid).SerializeToString()))
+        if invalidations == self._invalidations:  # `admit` can change the state, for example by creating the channel
+            self._remember_accepted(line, channel, message.clientID, message.connID)
 
     def count_publish(self, payload: bytes) -> None:
         """Add an accepted or refused publish to the totals for monitoring (O322)."""
@@ -479,17 +300,3 @@ class Core(LineParser):
         if not window.is_touched:
             window.is_touched = True
             self._touched.append(window)
-
-
-def _read_varint(data: bytes, at: int, end: int) -> int:
-    """Decode the varint that exactly fills `at..end`. Return 0, which is never a sequence, if there is none."""
-    number = 0
-    shift = 0
-    while at < end and shift < 70:
-        byte = data[at]
-        at += 1
-        number |= (byte & 127) << shift
-        if byte < 128:
-            return number if at == end else 0
-        shift += 7
-    return 0

@@ -1,21 +1,13 @@
 """A channel's newest sequence number and unproposed messages on the leader, and their encoding as MsgProto. Pure.
 
-The hot path (`server.broker.ingest.core`) updates these objects for every message, so it uses the sentinel NO_CHANNEL
-instead of None.
+The hot path (`server.broker.ingest.scan`) updates these objects for every message. Its C implementation reads their
+attributes by name.
 """
 
 from collections.abc import Set as AbstractSet
 from typing import Final
 
 from store.entries.message import varint
-
-_SEQ_SMALL: Final[list[bytes]] = [b"\x08" + varint(i) for i in range(16384)]
-"""The encoded MsgProto sequence field (field 1) for each sequence below 16384."""
-_SEQ_LOW: Final[list[bytes]] = [bytes((8, (i & 127) | 128, (i >> 7) | 128)) for i in range(16384)]
-"""Lookup table for encoding MsgProto sequences of 16384 and above, indexed by their low 14 bits.
-
-Each item is the field tag and the first two varint bytes. `LiveChannel.high` caches the remaining bytes.
-"""
 
 
 class LiveChannel:
@@ -29,21 +21,12 @@ class LiveChannel:
         encoded = name.encode()
         self.name: str = name
         self.channel_id: int = channel_id
-        self.subject_field: bytes = b"\x12" + varint(len(encoded)) + encoded
-        self.ack_prefix: bytes = b"\n" + varint(len(encoded)) + encoded + b"\x10"
+        self.encoded_name: bytes = varint(len(encoded)) + encoded
+        """The name as a protobuf field without its tag, which differs between PubMsg, MsgProto and Ack."""
         self.messages: list[bytes] = []
         self.seq: int = last_seq
-        self.table: list[bytes] = _SEQ_SMALL
-        self.high: bytes = b""
         self.settled_guids: AbstractSet[bytes] = frozenset()
         """The guids of publishes that were handled already, but may arrive again. They take the general path."""
-        self.renumber()
-
-    def renumber(self) -> None:
-        """Recompute the cached high bytes of the encoded sequence. Call this when `seq` crosses a multiple of 16384."""
-        if self.seq >= 16384:
-            self.table = _SEQ_LOW
-            self.high = varint(self.seq >> 14)
 
     def fields(self, reply: str, data: bytes) -> tuple[bytes, bytes]:
         """Encode the fields of a MsgProto that lie between its sequence and its timestamp, as a head and a body.
@@ -51,7 +34,7 @@ class LiveChannel:
         The head holds the subject field, the reply field and the data tag. The body holds the length-prefixed data. A
         message without data has neither a data tag nor a body.
         """
-        head = self.subject_field
+        head = b"\x12" + self.encoded_name
         if reply:
             encoded = reply.encode()
             head += b"\x1a" + varint(len(encoded)) + encoded

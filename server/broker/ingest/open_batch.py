@@ -7,7 +7,7 @@ from store.entries.message import varint
 class OpenBatch:
     """Numbers and timestamps new messages, and holds them until they are taken for a log entry.
 
-    Every message is added by `append`. The only exception is `Core.feed_publishes`, which inlines it for speed.
+    Every message is added by `append`. The only exception is `scan`, which inlines it for speed.
     """
 
     def __init__(self) -> None:
@@ -33,17 +33,12 @@ class OpenBatch:
         if not channel.messages:
             self.channels.append(channel)
         channel.messages += messages
-        count = len(messages)
-        channel.seq += count
-        if channel.seq & 16383 < count:
-            channel.renumber()
+        channel.seq += len(messages)
         self.size += size
 
     def publish(self, channel: LiveChannel, head: bytes, body: bytes, size: int) -> None:
         """Append a message with the next sequence and the current timestamp, given its `LiveChannel.fields`."""
-        low = (channel.seq + 1) & 16383
-        sequence = channel.table[low] + channel.high if low else b"\x08" + varint(channel.seq + 1)
-        message = b"".join((sequence, head, body, self.timestamp_field))
+        message = b"".join((b"\x08", varint(channel.seq + 1), head, body, self.timestamp_field))
         self.append(channel, [message], size + 64)  # the constant stands for the fields added here and the PubAck
 
     def take(self) -> tuple[list[tuple[LiveChannel, int, list[bytes]]], list[bytes]]:

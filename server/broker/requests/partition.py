@@ -214,6 +214,7 @@ class Partition:
         """
         name = line.subject[len(self.gate.publish_prefixes[0]) + 1 :].decode(errors="replace")
         is_own_copy = self._sid_of(name) == line.sid
+        line.is_diverted = is_own_copy and name in self._diversions
         if is_own_copy and (
             self._is_settled(name, message) or self._is_taken(name, ChannelRequest(PUBLISH, line.reply, payload))
         ):

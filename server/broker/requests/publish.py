@@ -1,7 +1,7 @@
 """Decides whether to accept a publish (B90 to B94).
 
-For speed, the parser caches the constant bytes of an accepted publish, and later publishes that have the same bytes
-skip these checks.
+For speed, the parser remembers the client and the channel of an accepted publish, and a later publish skips these
+checks if both its client and its channel are remembered. No check here may depend on the combination of the two.
 """
 
 from collections.abc import Sequence

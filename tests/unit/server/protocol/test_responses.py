@@ -57,7 +57,7 @@ def test_runs_are_taken_apart():
 
 
 def test_guid_that_is_no_text():
-    """B402: the hot loop takes the guid of a run as bytes: it may be no UTF-8."""
+    """B402: the conversion treats a guid as bytes, which need not be UTF-8."""
     frames = [b"PUB r 5\r\n\n\x03", b"\xff\xfe\n", b"\r\n"]
     refused = b"".join(responses.refused_pub_acks(frames, "no", MAX_PAYLOAD))
     assert refused == b"PUB r 9\r\n\n\x03\xff\xfe\n\x12\x02no\r\n"

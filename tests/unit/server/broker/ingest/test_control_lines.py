@@ -1,4 +1,4 @@
-"""A change of state discards the templates that depend on it, and no others."""
+"""A change of state discards the cached decisions that depend on it, and no others."""
 
 import random
 from collections.abc import Iterator
@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from server.broker.ingest.callbacks import Observer
-from server.broker.ingest.control_lines import Line
+from server.broker.requests.partition import PUBLISH, ChannelRequest
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.protocol import responses
@@ -31,8 +31,8 @@ def test_only_the_affected_publishers_are_checked_again() -> None:
             leader.feed(b"".join(one.publish_bytes(name, reply=one.client_id) for one in clients for name in "ab"))
             return [f"{one.clientID} {one.subject}" for one in seen]
 
-        assert checked() == ["one a", "one b", "two a", "two b"]
-        cached = len(leader.core._lines), len(leader.core._dependents)
+        assert checked() == ["one a", "one b", "two a"]
+        publishers = set(leader.core._publishers)
         other = leader.client("other")
         assert checked() == []
         subscription = other.subscribe("a", "in")
@@ -42,20 +42,13 @@ def test_only_the_affected_publishers_are_checked_again() -> None:
         other.close()
         other.ack(subscription, 2)
         assert checked() == []
-        assert (len(leader.core._lines), len(leader.core._dependents)) == cached  # nothing of `other` is left
+        assert (leader.core._publishers, leader.core._routes.windows, leader.core._inbox_keys) == (publishers, {}, {})
         leader.leadership.components.channels.delete("b", lambda _result: None)
         leader.loop.run()
-        assert checked() == ["one b", "two b"]
+        assert checked() == ["one b"]
         clients[0].close()
         assert checked() == ["one a", "one b"]
         assert [ack.error for ack in leader.pub_acks("one")[-2:]] == [responses.INVALID_PUBLISH] * 2
-
-
-class NoCache(dict[bytes, Line]):
-    """A cache of control lines that keeps nothing, so that every message is classified and checked afresh."""
-
-    def __setitem__(self, key: bytes, line: Line) -> None:
-        pass
 
 
 def history(leader: Leader, chance: random.Random) -> Iterator[object]:
@@ -66,6 +59,14 @@ def history(leader: Leader, chance: random.Random) -> Iterator[object]:
     taken: list[object] = []
     sids: dict[str, int] = {}  # kept after unsubscribing, for messages that are still in transit
     inboxes: dict[str, str] = {}
+
+    def take(request: ChannelRequest) -> bool:
+        """Divert all requests except the publishes of one client, as the recipient of a move does after its cut."""
+        if request.kind == PUBLISH and PubMsg.FromString(request.payload).clientID == "one":
+            return False
+        taken.append(request)
+        return True
+
     for step in range(100):
         client, name = chance.choice(clients), chance.choice(CHANNELS)
         match chance.choice(["connect"] * 3 + ["close", "subscribe", "end", "delete", "refuse", "log", "move", "move"]):
@@ -94,7 +95,7 @@ def history(leader: Leader, chance: random.Random) -> Iterator[object]:
                 parts.partition.divert(name, None)
             case "move" if parts.partition is not None:
                 parts.partition.open_one(name, leader.nats.subscribe)
-                parts.partition.divert(name, SimpleNamespace(take=lambda request: taken.append(request) or True))
+                parts.partition.divert(name, SimpleNamespace(take=take))
         if leader.log.proposed and chance.random() < 0.5:
             leader.log.apply_next()
         inboxes |= {one.ack_inbox: state.channels_by_id[one.channel_id].name for one in state.subscriptions.values()}
@@ -116,13 +117,34 @@ def history(leader: Leader, chance: random.Random) -> Iterator[object]:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_the_cache_never_changes_a_result(seed: int) -> None:
+def test_the_cache_never_changes_a_result(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """A leader with the cache and a leader without it reply, store and deliver the same after any change of state."""
     limits = StoreLimits(channels=dict.fromkeys(("a", "b.*"), ChannelLimits()))
     options = {"limits": limits, "partitioning": seed % 2 == 1}
     with leading(**options) as cached, leading(**options) as plain:  # type: ignore[arg-type]
-        plain.core._lines = NoCache()
+        monkeypatch.setattr(plain.core, "_register_key", lambda *_: False)
+        monkeypatch.setattr(plain.core, "_is_traced", True)  # disables the fast path
         cached.core.work_budget = plain.core.work_budget = 2**62  # so that both form the same batches
         for found, expected in zip(*(history(one, random.Random(seed)) for one in (cached, plain)), strict=True):
             assert found == expected
         assert any(one.last_seq for one in cached.store.state.channels.values())
+
+
+@pytest.mark.parametrize("home", ["", "elsewhere"])
+def test_a_diversion_decides_for_each_client(home: str) -> None:
+    """A publish that the diversion lets pass, to be stored or ignored, says nothing about those of other clients."""
+    with leading(limits=StoreLimits(channels=dict.fromkeys("ab", ChannelLimits())), partitioning=True) as leader:
+        passing, diverted = leader.client("passing"), leader.client("diverted")
+        diverted.publish("b")
+        seen: list[str] = []
+
+        def take(request: ChannelRequest) -> bool:
+            seen.append(PubMsg.FromString(request.payload).clientID)
+            return seen[-1] == "diverted"
+
+        partition = leader.leadership.components.partition
+        assert partition is not None
+        leader.store.state.homes["a"] = home
+        partition.divert("a", SimpleNamespace(take=take))
+        leader.feed(b"".join(one.publish_bytes("a") for one in (passing, diverted, passing, diverted)))
+        assert seen == (["passing", "diverted"] * 2 if home else ["passing", "diverted", "diverted"])

@@ -152,7 +152,6 @@ def test_records_and_acks_equal_protobuf(runs, sizes, first_seq, effort_max):
 @pytest.mark.parametrize(
     "odd",
     [
-        {"clientID": "b"},
         {"connID": b"d" * 22},
         {"subject": "bar"},
         {"data": b"x" * 101, "connID": b"c" * 21},
@@ -160,7 +159,7 @@ def test_records_and_acks_equal_protobuf(runs, sizes, first_seq, effort_max):
     ],
 )
 def test_one_of_another_kind_among_equal_frames(place, odd):
-    """Frames of one length are taken apart together only if nothing but guid and data differs: others are checked."""
+    """A publish of another connection or for another channel is checked, even if its control line is the same."""
     core, gate = core_and_gate()
     plain = {"clientID": "a", "subject": "foo", "data": b"x" * 100, "connID": b"c" * 22}
     sent = [PubMsg(guid=f"{i:022d}", **(plain | odd if i == place else plain)) for i in range(40)]
@@ -174,15 +173,32 @@ def test_one_of_another_kind_among_equal_frames(place, odd):
     assert [ack.guid for _, ack in pub_acks(core.batch.acks)] == [one.guid for one in accepted]
 
 
-def test_equal_publishes_take_the_template_path():
-    """The general path runs once per publisher and channel, not per message."""
+def test_only_new_clients_and_channels_take_the_general_path():
+    """The general path does not run per message, per size, per reply subject or per pair of client and channel."""
     core, gate = core_and_gate()
-    for size in (10, 10, 10, 200, 200, 30000):
-        core.feed(
-            publish(PubMsg(clientID="a", guid=f"{size:022d}", subject="foo", data=b"z" * size, connID=b"c" * 22)), NOW
-        )
-    assert gate.calls == 1
-    assert len(gate.channels["foo"].messages) == 6
+    pairs = [(client, channel) for client in range(200) for channel in range(100)]
+    sent = [
+        PubMsg(clientID="a", guid=f"{n}", subject=f"c{channel}", data=b"z" * (1 + n % 300), connID=b"%d" % client)
+        for n, (client, channel) in enumerate(pairs)
+    ]
+    core.feed(b"".join(publish(one, b"r." + one.guid.encode()) for one in sent), NOW)
+    assert gate.calls == 200 + 100 - 1
+    assert [len(one.messages) for one in gate.channels.values()] == [200] * 100
+    assert b"".join(core.batch.acks).count(b"PUB r.") == len(sent)
+
+
+def test_a_refusal_that_begins_during_the_check_is_not_bypassed():
+    """Creating a channel can fill the batch, so the publish that caused it must not clear the next one."""
+    gate = Gate()
+
+    def admit(message: PubMsg, line: Line, payload: bytes) -> LiveChannel:
+        core.publishes_refused()
+        return gate.admit(message, line, payload)
+
+    core = Core(admit, gate.messages.append, 1024)
+    core.add_publish_sids([1])
+    core.feed(publish(PubMsg(clientID="a", guid="g", subject="foo", data=b"z")) * 2, NOW)
+    assert gate.calls == 2
 
 
 @pytest.mark.parametrize(
@@ -200,8 +216,8 @@ def test_equal_publishes_take_the_template_path():
     ],
     ids=lambda value: value.hex(),
 )
-def test_template_never_accepts_appended_fields(suffix):
-    """A message that does not decode as its template predicts takes the general path and matches protobuf's result."""
+def test_fast_path_never_accepts_appended_fields(suffix):
+    """A message with a repeated or unknown field takes the general path and matches protobuf's result."""
     core, gate = core_and_gate()
     base = PubMsg(clientID="a", guid="g" * 22, subject="foo", data=b"z" * 5, connID=b"c" * 22)
     odd = base.SerializeToString() + suffix
@@ -252,7 +268,7 @@ def test_undecodable_publish_is_answered():
 
 @pytest.mark.parametrize("size", [900, 1000, 1020, 1100])
 def test_large_publish_is_checked_each_time(size):
-    """B97: a publish near the maximum payload is checked by the gate, not by a template."""
+    """B97: a publish near the maximum payload is checked by the gate, not by the fast path."""
     core, gate = core_and_gate(max_payload=1024)
     small = PubMsg(guid="g", subject="foo", data=b"z", connID=b"c")
     large = PubMsg(guid="g", subject="foo", data=b"z" * size, connID=b"c")
@@ -476,7 +492,7 @@ def test_delivery_frames(payloads, equal):
 
 @pytest.mark.parametrize("position", [1, 2, 20, 39])
 def test_a_settled_guid_takes_the_general_path(position: int) -> None:
-    """O770: it is found at the start of a run, in its bulk and in its remainder."""
+    """O770: it is found anywhere among the publishes of a read."""
     core, gate = core_and_gate()
     frames = [publish(PubMsg(clientID="a", guid=f"{number:02d}", subject="foo", data=b"x")) for number in range(40)]
     core.feed(frames[0], NOW)

@@ -121,7 +121,7 @@ def test_publish_behind_the_decision_is_refused_not_lost(idling):
     """B339: from the decision to its entry publishes and subscribes are refused: an acked one would be deleted."""
     me = idling.client()
     for _ in range(3):
-        me.publish("foo")  # its template is learnt: the next one takes the fast path
+        me.publish("foo")  # the next one takes the fast path
     idling.pub_acks()
     idling.loop.move(9.9)
     idling.log.is_applying_at_once = False

@@ -80,7 +80,7 @@ def test_long_stall_refuses_publishes_and_nothing_else(leader):
 
 
 def test_known_publishers_are_refused_too(leader):
-    """Publishes that match a template find no way around the bound."""
+    """Publishes on the fast path find no way around the bound."""
     me = leader.client()
     me.publish("foo", 3)
     stall(leader, me)

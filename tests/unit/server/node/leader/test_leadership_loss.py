@@ -110,7 +110,7 @@ def test_unknown_outcome_ends_the_leadership(leader):
 def test_runs_and_odd_guids_are_refused_one_by_one(leader):
     """B402: every publish of a batch is refused with its own GUID and reply subject.
 
-    This holds on every path of the hot loop: runs that match a template, GUIDs with CRLF, and long values.
+    This holds on every path of the hot loop: the fast path, GUIDs with CRLF, and long values.
     """
     me = leader.client()
     leader.log.is_applying_at_once = False

@@ -1,0 +1,135 @@
+"""The inner loop over the frames of a socket read. `_scan.c` implements the same function. Pure.
+
+The loop handles only frames whose outcome is already decided (see `control_lines.Routes`), and only the encoding that
+client libraries produce:
+
+    PubMsg    [1: client ID]  2: guid  3: channel  5: data  [6: connection ID]
+    Ack       1: channel  2: sequence
+
+The client ID and the guid must be ASCII and shorter than 128 bytes, and the data must be shorter than 2 MiB. The guid
+and the data must not be empty. The loop stops at any other frame and leaves it to `Core`, so it never has to refuse
+anything. tests/fuzz/inner_loops.py compares both implementations with each other and with the protobuf runtime.
+"""
+
+from functools import lru_cache
+from typing import Final
+
+from server.broker.ingest.ack_windows import AckWindow
+from server.broker.ingest.control_lines import Routes
+from server.broker.ingest.open_batch import OpenBatch
+from store.entries.message import varint
+
+_SEQUENCE_START: Final = [bytes((0x08, byte)) for byte in range(256)]
+"""The tag of a MsgProto's sequence, followed by each possible first byte of its varint."""
+
+_BEFORE_GUID: Final = [b"%d\r\n\n%c" % (2 + length, length) for length in range(128)]
+"""The part of a PubAck frame between its head and its guid, by the length of the guid."""
+
+_cached_varint: Final = lru_cache(4096)(varint)
+
+
+def scan(
+    data: bytes, pos: int, routes: Routes, batch: OpenBatch, max_size: int, max_channels: int, /
+) -> tuple[int, int, int, dict[AckWindow, list[int]]]:
+    """Process the frames from `pos` on, up to the first one that is incomplete or needs the general path.
+
+    Publishes of up to `max_size` bytes are numbered and added to `batch` with their PubAcks. The loop also stops once
+    it has added `max_channels` channels to the batch.
+
+    Returns the offset of the first unprocessed frame, the number of publishes, the total size of their PubMsgs, and the
+    sequences that subscribers have acked, by window. The caller must apply those before it handles the next frame.
+    """
+    channels, windows, ignored, reply_head = routes
+    acked: dict[AckWindow, list[int]] = {}
+    pub_acks: list[bytes] = []
+    count = total = 0
+    last_stop, timestamp = len(data) - 2, batch.timestamp_field
+    previous = None
+    while max_channels > 0 and (line_end := data.find(b"\r\n", pos)) >= 0:
+        line, _, digits = data[pos:line_end].rpartition(b" ")
+        if not digits.isdigit() or len(digits) > 9:
+            break
+        start = line_end + 2
+        size = int(digits)
+        stop = start + size
+        if stop > last_stop:
+            break
+        if line != previous:
+            previous = line
+            key, _, reply = (line, b"", b"") if line.count(b" ") == 2 else line.rpartition(b" ")
+            window = None
+            if (route := channels.get(key)) is not None:
+                channel, publishers = route
+                if not (ack_head := reply_head(reply)):
+                    break
+                before_data = b"\x1a%b\x2a" % channel.encoded_name
+                stored_head = b"\x12%b\x22" % channel.encoded_name
+            elif (window := windows.get(key)) is not None:
+                before_seq = b"\x0a%b\x10" % window.channel.encoded_name
+            elif key not in ignored:
+                break
+        if route is not None:
+            if size > max_size or (fields := _publish_fields(data, start, stop, before_data)) is None:
+                break
+            publisher, guid, body = fields
+            if publisher not in publishers or guid in channel.settled_guids:
+                break
+            if not channel.messages:
+                batch.channels.append(channel)
+                max_channels -= 1
+            channel.seq = seq = channel.seq + 1
+            number = _SEQUENCE_START[seq] if seq < 128 else _SEQUENCE_START[seq & 127 | 128] + _cached_varint(seq >> 7)
+            channel.messages.append(b"".join((number, stored_head, body, timestamp)))
+            pub_acks += (ack_head, _BEFORE_GUID[len(guid)], guid, b"\r\n")
+            batch.size += stop + 2 - pos
+            count += 1
+            total += size
+        elif window is not None:
+            if not data.startswith(before_seq, start) or not (seq := _sequence(data[start + len(before_seq) : stop])):
+                break
+            acked.setdefault(window, []).append(seq)
+        pos = stop + 2
+    if pub_acks:
+        batch.acks.append(b"".join(pub_acks))
+    return pos, count, total, acked
+
+
+def _publish_fields(data: bytes, start: int, stop: int, before_data: bytes) -> tuple[bytes, bytes, bytes] | None:
+    """Split the PubMsg at `start..stop` into the field that identifies its client, its guid, and its data with length.
+
+    Returns None unless it has the usual encoding, with `before_data` after the guid. Whatever follows the data is
+    returned as the identifying field; the caller's lookup proves that it is one. Two more bytes follow `stop`.
+    """
+    guid_at = start + 2 + data[start + 1] if data[start] == 0x0A else start
+    if guid_at + 2 > stop or data[guid_at] != 0x12:
+        return None
+    guid_end = guid_at + 2 + data[guid_at + 1]
+    length_at = guid_end + len(before_data)
+    guid = data[guid_at + 2 : guid_end]
+    if length_at >= stop or not guid or data[guid_end:length_at] != before_data or not data[start:guid_end].isascii():
+        return None
+    length = last = data[length_at]
+    data_at = length_at + 1
+    if last > 127:
+        last = data[data_at]
+        length = length & 127 | (last & 127) << 7
+        data_at += 1
+        if last > 127:
+            last = data[data_at]
+            length |= last << 14
+            data_at += 1
+    data_end = data_at + length
+    if not 0 < last < 128 or data_end > stop:  # a varint that ends with 0 is padded, and must not be stored
+        return None
+    return data[data_end:stop] or data[start:guid_at], guid, data[length_at:data_end]
+
+
+def _sequence(encoded: bytes) -> int:
+    """Decode `encoded` if it is exactly one varint of at most 9 bytes. Otherwise return 0, which is not a sequence."""
+    if not 0 < len(encoded) <= 9 or (number := encoded[-1]) > 127:
+        return 0
+    for byte in encoded[-2::-1]:
+        if byte < 128:
+            return 0
+        number = number << 7 | byte & 127
+    return number

@@ -1,0 +1,258 @@
+"""Compares the compiled inner loops with their Python references, and both with the protobuf runtime.
+
+A round generates traffic from its seed, damages some of it, and cuts it into socket reads. One parser uses the C loop,
+one the Python loop, and one only the general path, which decodes everything with protobuf. All must reach the same
+state. The two loops must also hand back the same frames and spend the same work budget.
+"""
+
+import argparse
+import logging
+import struct
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from importlib import import_module
+from itertools import count, pairwise
+from random import Random
+from types import ModuleType
+from typing import Any
+from unittest.mock import patch
+
+from server.broker.ingest import core as core_module
+from server.broker.ingest import scan
+from server.broker.ingest.ack_windows import AckWindow
+from server.broker.ingest.callbacks import Observer
+from server.broker.ingest.control_lines import Line
+from server.broker.ingest.core import Core
+from server.broker.ingest.live_channel import NO_CHANNEL, LiveChannel
+from server.broker.ingest.message_size import stored_bytes
+from server.errors import ProtocolError, RequestError
+from server.nats import frames
+from server.nats.message import Message
+from server.protocol.stan_pb2 import Ack, MsgProto, PubMsg
+from store.compiled import IS_COMPILED
+from store.entries import packing
+from store.entries.message import varint
+
+NOW_NS = 1_700_000_000_123_456_789
+CHANNELS = ("a", "orders.eu", "é", "n" * 130)
+CLIENTS = (("one", b"c" * 22), ("two", b"d" * 22), ("old", b""), ("", b"\xff\r\n"), ("wide", b"e" * 200))
+"""The registered clients, as (client ID, connection ID)."""
+FIRST_SEQS = (1, 120, 16380, 2**21 - 4, 2**35 - 4, 2**56 - 4, 2**63 - 4)
+SENT_COUNT = 40
+SETTLED_GUID = "settled"
+ODD_BYTES = b"\x00\x01\n\r \x10\x12\x1a\x22*209\x7f\x80\x81\xff"
+
+
+def implementations(reference: ModuleType) -> list[ModuleType]:
+    """Return a Python module, followed by its compiled counterpart if compiled code is in use."""
+    package, _, name = reference.__name__.rpartition(".")
+    return [reference, import_module(f"{package}._{name}")] if IS_COMPILED else [reference]
+
+
+class Parser:
+    """A `Core` with channels, a subscription on each, and a gate that makes the same kinds of checks as the server."""
+
+    def __init__(self, first_seq: int, max_payload: int) -> None:
+        self.requests: list[Message] = []
+        self.checked_count = 0
+        self.core = Core(self._admit, self.requests.append, max_payload)
+        self.core.add_publish_sids([1])
+        self.core.add_ack_sids([2])
+        self.channels = {name: LiveChannel(name, 1, first_seq - 1) for name in CHANNELS}
+        self.channels["a"].settled_guids = {SETTLED_GUID.encode()}
+        self.windows = [AckWindow(channel, 1, SENT_COUNT, first_seq) for channel in self.channels.values()]
+        for number, window in enumerate(self.windows):
+            window.sent_to(first_seq + SENT_COUNT)
+            self.core.add_window(b"inbox.%d" % number, window)
+        self.windows[1].counts[first_seq + 3] = 1
+
+    def _admit(self, message: PubMsg, line: Line, _payload: bytes) -> LiveChannel:
+        self.checked_count += 1
+        if line.subject == b"pub.elsewhere":
+            self.core.ignore(line, "elsewhere")
+            return NO_CHANNEL
+        channel = self.channels.get(message.subject)
+        is_registered = any(
+            message.connID == conn_id if message.connID else message.clientID == client_id != ""
+            for client_id, conn_id in CLIENTS
+        )
+        if channel is None or line.subject != b"pub." + channel.name.encode() or not (message.guid and is_registered):
+            raise RequestError("invalid", field="subject", value=message.subject)
+        if stored_bytes(message, channel.seq + 1) > self.core.max_payload:
+            raise RequestError("too large", field="data", value=len(message.data))
+        return NO_CHANNEL if message.guid.encode() in channel.settled_guids else channel
+
+    def feed(self, reads: list[bytes]) -> tuple[object, object]:
+        """Return what clients and the store would see, and the details in which only the two loops must agree."""
+        core, error = self.core, ""
+        steps: list[object] = []
+        try:
+            for read in reads:
+                core.feed(read, NOW_NS)
+                while core.work_left <= 0:
+                    steps.append((core.work_left, core.received_count))
+                    core.feed(b"", NOW_NS)
+                touched = [self.windows.index(one) for one in core.take_touched()]
+                steps.append((core.work_left, self.checked_count, core.batch.size, touched))
+        except ProtocolError as raised:
+            error = str(raised)
+        messages, pub_acks = core.batch.take()
+        for channel, first_seq, encoded in messages:
+            for seq, one in enumerate(encoded, first_seq):
+                found = MsgProto.FromString(one)
+                fields = {"reply": found.reply, "data": found.data, "timestamp": NOW_NS}
+                assert one == MsgProto(sequence=seq, subject=channel.name, **fields).SerializeToString()
+        visible = (
+            error,
+            [(channel.name, first_seq, encoded) for channel, first_seq, encoded in messages],
+            (b"".join(pub_acks), core.take_replies(), core.take_control()),
+            [(one.subject, one.sid, one.reply, one.headers, one.payload) for one in self.requests],
+            [(one.floor, one.ahead, one.acked_ahead, one.counts) for one in self.windows],
+            (core.received_count, core.received_bytes),
+        )
+        return visible, steps
+
+
+def mutated(chance: Random, data: bytes) -> bytes:
+    """Truncate `data`, or replace, insert or remove a byte, most often near one of its ends."""
+    near = chance.randrange(48)
+    at = min(max(chance.choice([near, len(data) - near, chance.randint(0, len(data))]), 0), len(data))
+    byte = bytes([chance.choice(ODD_BYTES) if chance.random() < 0.7 else chance.randrange(256)])
+    return data[:at] + chance.choice(
+        [b"", byte + data[at + 1 :], byte + data[at + 1 :], byte + data[at:], data[at + 1 :]]
+    )
+
+
+def usually(chance: Random, usual: Any, *others: Any) -> Any:
+    return usual if chance.random() < 0.9 else chance.choice(others)
+
+
+def publish_payload(chance: Random, channel: str, client: tuple[str, bytes]) -> bytes:
+    size = usually(chance, chance.randint(1, 300), 0, 1, 127, 128, 16383, 16384, chance.randint(900, 1030))
+    if chance.random() < 0.0002:
+        size = 2**21 - chance.randrange(2)
+    message = PubMsg(
+        clientID=usually(chance, client[0], "", "other", "é", "x" * 127, "x" * 128),
+        guid=usually(chance, f"{chance.getrandbits(70):022}", "", "é", SETTLED_GUID, "g" * chance.randint(1, 130)),
+        subject=usually(chance, channel, "", *CHANNELS),
+        reply=usually(chance, "", "", "answer"),
+        data=usually(chance, chance.randbytes(size), b"\r\nMSG pub.a 1 r 2\r\n"),
+        connID=usually(chance, client[1], b"", b"unknown"),
+    )
+    payload = message.SerializeToString()
+    length = varint(len(message.data))
+    padded = payload.replace(b"*" + length, b"*" + length[:-1] + bytes((length[-1] | 128, 0)), 1)
+    extra = chance.choice([b"\x0a\x03old", b"\x0a\x01?", b"\x12\x01h", b"\x2a\x01y", b"\x32\x00", b"\x52\x01s"])
+    return usually(chance, payload, padded, payload + extra, extra + payload)  # type: ignore[no-any-return]
+
+
+def traffic(chance: Random, first_seq: int) -> bytes:
+    """Generate frames in runs of one kind, client and channel. Some are damaged without breaking the NATS protocol."""
+    stream: list[bytes] = []
+    next_acks = [first_seq] * len(CHANNELS)
+    damage = chance.choice([0, 0.05, 0.4])
+    for _ in range(chance.randint(1, 30)):
+        number, client = chance.randrange(len(CHANNELS)), chance.choice(CLIENTS)
+        channel, kind = CHANNELS[number], chance.choice(["publish"] * 5 + ["ack"] * 3 + ["ignored", "request"])
+        for _ in range(chance.choice([1, 1, 2, 8])):
+            reply = usually(chance, b" acks." + client[0].encode(), b"", b" ", b" a\tb", b" a\rb", b" %d" % len(stream))
+            if kind == "ack":
+                seq = usually(chance, next_acks[number], 0, 2**64 - 1, first_seq + chance.randint(-1, SENT_COUNT))
+                next_acks[number] += 1
+                line = b"inbox.%d 2%b" % (number, usually(chance, b"", reply))
+                payload = Ack(subject=usually(chance, channel, "a", ""), sequence=seq).SerializeToString()
+            else:
+                subject = b"pub.elsewhere" if kind == "ignored" else b"pub." + channel.encode()
+                line = b"%b %d%b" % (subject, 3 if kind == "request" else 1, reply)
+                payload = publish_payload(chance, channel, client)
+            if chance.random() < damage:
+                payload = mutated(chance, payload)
+            plain = b"MSG %b %d\r\n%b\r\n" % (line, len(payload), payload)
+            padded = b"MSG %b %0*d\r\n%b\r\n" % (line, chance.choice([9, 10]), len(payload), payload)
+            with_headers = b"HMSG %b 12 %d\r\nNATS/1.0\r\n\r\n%b\r\n" % (line, 12 + len(payload), payload)
+            stream.append(usually(chance, plain, padded, with_headers, b"PING\r\n" + plain, b"\r\n" + plain))
+    for _ in range(chance.choice([0, 0, 1, 3])):  # this damage may break the protocol
+        index = chance.randrange(len(stream))
+        stream[index] = mutated(chance, stream[index])
+    return b"".join(stream)
+
+
+def check_scan(chance: Random) -> None:
+    first_seq, max_payload = chance.choice(FIRST_SEQS), chance.choice([1024, 2**22])
+    data = traffic(chance, first_seq)
+    cuts = sorted(chance.randint(0, len(data)) for _ in range(chance.choice([0, 3, 100])))
+    reads = [data[begin:end] for begin, end in pairwise([0, *cuts, len(data)])]
+    general = Parser(first_seq, max_payload)
+    general.core.observe(Observer(), is_traced=True)
+    # Whether an overlong control line is noticed depends on where a read ends.
+    expected, _ = general.feed(reads if len(data) > core_module.CONTROL_LINE_MAX_BYTES else [data])
+    budget = chance.choice([1, 26, core_module.WORK_BUDGET])
+    details = []
+    for module in implementations(scan):
+        parser = Parser(first_seq, max_payload)
+        parser.core.work_budget = budget
+        with patch.object(core_module, "scan", module.scan):
+            visible, steps = parser.feed(reads)
+        assert visible == expected, f"{module.__name__} differs from the general path"
+        details.append(steps)
+    assert details[0] == details[-1], "the loops stop at different frames"
+
+
+def result_or_none(function: Callable[..., object], *arguments: object) -> object:
+    with suppress(ValueError):
+        return function(*arguments)
+    return None
+
+
+def check_blocks_and_frames(chance: Random) -> None:
+    sizes = [usually(chance, chance.randrange(300), 0, 9, 10, 999, 4096, 65536) for _ in range(chance.randrange(12))]
+    messages = [chance.randbytes(size) for size in sizes]
+    table, content = b"".join(struct.pack("<I", size) for size in sizes), b"".join(messages)
+    damaged = chance.choice([(mutated(chance, table), content), (table, mutated(chance, content))])
+    for module in implementations(packing):
+        assert module.pack(messages) == module.pack(tuple(messages)) == (table, content)
+        assert module.unpack(table, content) == module.unpack(memoryview(table), memoryview(content)) == messages
+        assert module.content_bytes(table) == len(content)
+        assert result_or_none(module.unpack, *damaged) == result_or_none(packing.unpack, *damaged)
+        assert result_or_none(module.content_bytes, damaged[0]) == result_or_none(packing.content_bytes, damaged[0])
+    heads = [b"PUB inbox.%d " % chance.randrange(1000) for _ in messages]
+    expected = b"".join(b"%b%d\r\n%b\r\n" % (head, len(one), one) for head, one in zip(heads, messages, strict=True))
+    for module in implementations(frames):
+        assert module.join_frames(heads, messages) == expected
+        assert result_or_none(module.join_frames, [*heads, b"PUB a "], messages) is None
+
+
+def check_round(seed: int) -> None:
+    """Run all comparisons on the input of `seed`. Raises AssertionError."""
+    try:
+        check_scan(Random(seed))
+        check_blocks_and_frames(Random(seed))
+    except Exception as error:
+        error.add_note(f"reproduce with: python -m tests.fuzz.inner_loops --seed {seed} --rounds 1")
+        raise
+
+
+def main() -> int:
+    """Run rounds until a limit is reached. A difference ends the program with a traceback."""
+    parser = argparse.ArgumentParser(prog="python -m tests.fuzz.inner_loops", description=__doc__)
+    parser.add_argument("--seed", type=int, default=0, help="the seed of the first round; later rounds count up")
+    parser.add_argument("--rounds", type=int, default=0, help="the number of rounds; overrides --seconds")
+    parser.add_argument("--seconds", type=float, default=60.0)
+    arguments = parser.parse_args()
+    if not IS_COMPILED:
+        print("The compiled modules are not in use: run tools/compile, and unset STAN_PURE_PYTHON.", file=sys.stderr)
+        return 1
+    logging.disable()
+    end_s = time.monotonic() + arguments.seconds
+    for done in count(1):
+        check_round(arguments.seed + done - 1)
+        if done >= arguments.rounds if arguments.rounds else time.monotonic() >= end_s:
+            break
+    print(f"{done} rounds from seed {arguments.seed} pass")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

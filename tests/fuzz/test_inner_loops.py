@@ -1,0 +1,44 @@
+"""The compiled inner loops, their Python references and the protobuf runtime agree."""
+
+import sys
+from types import ModuleType
+
+import pytest
+
+from server.broker.ingest import scan
+from server.broker.ingest.ack_windows import AckWindow
+from server.broker.ingest.control_lines import Routes
+from server.broker.ingest.live_channel import LiveChannel
+from server.broker.ingest.open_batch import OpenBatch
+from server.protocol.stan_pb2 import Ack, PubMsg
+from tests.fuzz.inner_loops import check_round, implementations
+
+
+def test_valid_split_and_damaged_input_gives_the_same_results() -> None:
+    """B98, B99, B245: stored messages, PubAcks and acks do not depend on the implementation."""
+    for seed in range(120):
+        check_round(seed)
+
+
+@pytest.mark.parametrize("module", implementations(scan), ids=lambda module: module.__name__)
+def test_scan_takes_exactly_the_complete_frames_and_keeps_no_reference(module: ModuleType) -> None:
+    channel, head, publishers = LiveChannel("a", 1, 0), b"PUB r ", {b"\x32\x01c"}
+    channel.settled_guids = {b"other"}
+    window, batch = AckWindow(channel, 1, 1, 1), OpenBatch()
+    routes = Routes({b"MSG p 1": (channel, publishers)}, {b"MSG i 2": window}, {b"MSG x 1"}, lambda _reply: head)
+    publish = PubMsg(clientID="me", guid="g", subject="a", data=b"x" * 200, connID=b"c").SerializeToString()
+    ack = Ack(subject="a", sequence=300).SerializeToString()
+    data, ends = b"", [0]
+    for line, payload in ((b"p 1 r", publish), (b"i 2", ack), (b"x 1 r", publish), (b"p 1 s", publish)):
+        data += b"MSG %b %d\r\n%b\r\n" % (line, len(payload), payload)
+        ends.append(len(data))
+
+    def references() -> list[int]:
+        shared = (channel, channel.encoded_name, channel.messages, channel.settled_guids, publishers, head, window)
+        return [sys.getrefcount(one) for one in (*shared, batch.channels, batch.acks, batch.timestamp_field)]
+
+    before = references()
+    for size in range(len(data) + 1):
+        assert module.scan(data[:size], 0, routes, batch, 1000, 10)[0] == max(end for end in ends if end <= size)
+        del channel.messages[:], batch.channels[:], batch.acks[:]
+    assert references() == before
