@@ -9,7 +9,7 @@ from typing import Final
 
 from benchmarks.cluster import OPENED_TEXT, ThreeNodes
 from benchmarks.cluster_loads import cluster_target
-from benchmarks.loads import Load, Row, run_load
+from benchmarks.old_loads import Load, Row, run_load
 from benchmarks.processes import memory
 
 SNAPSHOT_TEXT: Final = "snapshot transfer started"

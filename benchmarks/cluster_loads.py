@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from benchmarks.cluster import ThreeNodes
-from benchmarks.loads import WINDOW, Load, Row, Target
+from benchmarks.old_loads import WINDOW, Load, Row, Target
 from benchmarks.processes import Generator
 
 LOADS: Final = {

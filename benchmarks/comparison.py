@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from benchmarks.loads import LATENCIES, Load, Row, Target, run_load
+from benchmarks.old_loads import LATENCIES, Load, Row, Target, run_load
 from benchmarks.processes import settle
 from benchmarks.workloads import fill
 

@@ -18,7 +18,7 @@ from typing import Final
 from benchmarks.cluster import NODE_NAMES, ThreeNodes
 from benchmarks.comparison import RECYCLING, Side, compare
 from benchmarks.crowds import Scale
-from benchmarks.loads import Load, Row, Target
+from benchmarks.old_loads import Load, Row, Target
 from benchmarks.processes import Crowd, cpu_s, settle
 from benchmarks.routes import subscription_rows, two_connected
 from benchmarks.workloads import fill

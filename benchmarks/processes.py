@@ -1,6 +1,7 @@
 """Builds and runs the C programs, and reads the CPU time and memory use of a process."""
 
 import json
+import os
 import subprocess
 import threading
 import time
@@ -16,8 +17,10 @@ NATS_HEADERS: Final = Path("/usr/include/nats")
 CPUCLOCK_SCHED: Final = 2
 
 GENERATOR_TIMEOUT_S: Final = 1800
-SETTLE_STEP_S: Final = 0.25
-SETTLE_CPU_S: Final = 0.02
+SETTLE_STEP_S: Final = 0.05
+SETTLE_STEPS: Final = 7
+"""The number of consecutive quiet steps after which a process is idle. They outlast the store's write interval."""
+SETTLE_CPU_S: Final = 0.005
 """CPU time per step up to which a process counts as quiet, seconds."""
 SETTLE_MAX_S: Final = 15.0
 
@@ -25,6 +28,7 @@ SETTLE_MAX_S: Final = 15.0
 def build() -> None:
     """Compiles the generator, the crowd and the responder into `out/`; raises CalledProcessError with gcc's text."""
     _compile("generator", "tally", "session", "wire")
+    _compile("traffic", "session", "wire", options=("-lm",))
     _compile("crowd", "session", "wire")
     _compile("responder", "wire")
 
@@ -41,7 +45,12 @@ def build_jetstream() -> None:
 def _compile(program: str, *parts: str, options: Sequence[str] = ()) -> None:
     OUT.mkdir(exist_ok=True)
     sources = [str(HERE / f"{name}.c") for name in (program, *parts)]
-    subprocess.run(["gcc", "-O2", "-Wall", "-Wextra", "-o", str(OUT / program), *sources, *options], check=True)
+    built = OUT / program
+    if built.exists() and built.stat().st_mtime > max(file.stat().st_mtime for file in HERE.glob("*.[ch]")):
+        return
+    partial = OUT / f"{program}.{os.getpid()}"  # Another process may be building or running the same program.
+    subprocess.run(["gcc", "-O2", "-Wall", "-Wextra", "-o", str(partial), *sources, *options], check=True)
+    partial.replace(built)
 
 
 def cpu_s(pid: int) -> float:
@@ -72,11 +81,12 @@ def settle(*pids: int) -> None:
     """Wait until each process is idle and has finished its deferred writes, for at most SETTLE_MAX_S."""
     deadline = time.monotonic() + SETTLE_MAX_S
     before = [cpu_s(pid) for pid in pids]
-    while time.monotonic() < deadline:
+    quiet_steps = 0
+    while quiet_steps < SETTLE_STEPS and time.monotonic() < deadline:
         time.sleep(SETTLE_STEP_S)
         now = [cpu_s(pid) for pid in pids]
-        if all(after - earlier <= SETTLE_CPU_S for earlier, after in zip(before, now, strict=True)):
-            return
+        is_quiet = all(after - earlier <= SETTLE_CPU_S for earlier, after in zip(before, now, strict=True))
+        quiet_steps = quiet_steps + 1 if is_quiet else 0
         before = now
 
 
@@ -110,6 +120,31 @@ class LoadProgram:
             _, errors = self._process.communicate()
             self._watchdog.cancel()
             raise GeneratorError(f"{' '.join(self.command)}: {line}{errors}")
+
+    def exchange(self, line: str) -> str:
+        """Send a line and return the line that the program prints in response. Raises GeneratorError if it exits."""
+        assert self._process.stdin is not None
+        assert self._process.stdout is not None
+        print(line, file=self._process.stdin, flush=True)
+        response: str = self._process.stdout.readline()
+        if not response:
+            self.finish()
+        return response
+
+    def finish(self) -> None:
+        """End the program's input and wait until it exits. Raises GeneratorError unless its status is 0."""
+        if self._process.returncode is None:
+            _, errors = self._process.communicate()
+            self._watchdog.cancel()
+            if self._process.returncode:
+                raise GeneratorError(f"{' '.join(self.command)}: status {self._process.returncode}: {errors}")
+
+    def kill(self) -> None:
+        """Kill the program unless it has finished."""
+        if self._process.returncode is None:
+            self._process.kill()
+            self._process.communicate()
+        self._watchdog.cancel()
 
     def go(self) -> None:
         """Lets it pass its barrier."""

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from benchmarks.loads import MAX_IN_FLIGHT, WINDOW, Row
+from benchmarks.old_loads import MAX_IN_FLIGHT, WINDOW, Row
 from tests.support.nats_process import nats_server_binary
 from tests.support.server_process import REPOSITORY
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
-from benchmarks.loads import Row
+from benchmarks.old_loads import Row
 from benchmarks.processes import cpu_s, memory, settle
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port

@@ -1,565 +1,233 @@
-"""Runs the benchmark: JSON lines on standard output, a table on standard error.
+"""Measures this server on realistic traffic, beside its Python fallback, JetStream and other servers.
 
-    python benchmarks/run.py [--store FILE|MEMORY] [--dir PATH] [--repeat N] [--quick] [--only GROUP,...]
-                             [--against DIR]
-    python benchmarks/run.py --only jetstream,limits,cluster,groups,failover,takeover,catchup,stability
-                             [--kills N] [--stops N] [--messages N]
-
-Starts a NATS server, the streaming server (with -ns, so that each process is accounted separately) and the trivial
-responder. Absolute values hold only for one machine at one time. The comparable values are the ratios to the responder,
-the ratios between the sides of a comparison, and the CPU time per message. The exit status is 1 if a generator got an
-error, a wrong reply or no reply.
+All systems run at the same time and take each load in turn, so that every round yields ratios that were measured
+within seconds of each other. A table goes to standard output. The exit status is 1 if a reply was wrong or missing.
 """
 
 import argparse
 import json
 import os
-import signal
+import platform
+import shlex
+import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import time
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypedDict
+from typing import Final
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from benchmarks import catchup, cluster_loads, crowds, failover, groups, jetstream, sql, takeover, workloads
-from benchmarks.cluster import CLUSTER_ID, NODE_NAMES, ThreeNodes
-from benchmarks.cluster_loads import cluster_target
-from benchmarks.comparison import RECYCLING, Side, compare
-from benchmarks.crowds import Scale
-from benchmarks.loads import Load, Row, Target, run_load
-from benchmarks.processes import GeneratorError, Responder, build, build_jetstream, settle
-from benchmarks.report import header, table
-from benchmarks.workloads import OUR_CLUSTER, YARDSTICK_CLUSTER
-from tests.support.ft_pair import FtPair
-from tests.support.nats_process import NatsProcess
-from tests.support.server_process import ServerProcess
+from benchmarks.loads import Load, Row, Target, Traffic, alternating
+from benchmarks.processes import GeneratorError, build, settle
+from benchmarks.results import summary
+from benchmarks.systems import CHANNEL_BYTES, JetStream, Streaming, System, checkout_server, prepare_checkout
+from tests.support.nats_process import nats_server_binary
+from tests.support.server_process import REPOSITORY
 
-NATS_CONFIGURATION = 'max_pending: 512MB\nwrite_deadline: "30s"\n'
-"""Four publishers with full windows of 1 KiB messages exceed the default max_pending (64 MB), causing a disconnect."""
+WARM_UP_S: Final = 0.3
 
-BASE_CLUSTER = "base"
-UNLIMITED = ("-mc", "0", "-msu", "0", "-mm", "0", "-mb", "0")
-"""Options for as many channels, subscriptions and messages as a row makes."""
 
-ENCRYPTED = ("--encryption_key", "benchmark")
+@dataclass(frozen=True, slots=True)
+class Case:
+    """One row of the benchmark."""
 
-GROUP_MEMBERS = 10
-FANOUT_SUBSCRIBERS = 4
-FANOUT_SUBSCRIPTIONS = 25
+    title: str
+    load: Load
+    nodes: int = 1
 
-COMPARED: Mapping[str, Mapping[str, Load]] = {
-    "sizes": workloads.SIZES,
-    "publishers": workloads.PUBLISHERS,
-    "channels": workloads.CHANNELS,
-    "sync": workloads.SYNC,
-    "replay": workloads.REPLAY,
-    "cluster": {name: load for name, load in cluster_loads.LOADS.items() if load.size == 1024},
+
+_VARIED: Final = Load(200, 1848)
+_SYNC: Final = Load(200, 2000, window=1)
+_SERVICES: Final = replace(_SYNC, publishers=200, channels=20, workers=3, queue=True)
+
+CASES: Final = {
+    "equal-128": Case("128 B, all equal", Load(128, 128)),
+    "varied-128": Case("64 to 192 B", Load(64, 192)),
+    "equal-1k": Case("1 KiB, all equal", Load(1024, 1024)),
+    "varied-1k": Case("200 to 1848 B", _VARIED),
+    "delivered": Case("200 to 1848 B, delivered and acked", replace(_VARIED, workers=1)),
+    "equal-8k": Case("8 KiB, all equal", Load(8192, 8192)),
+    "channels": Case("128 B, 1000 channels in turn", Load(channels=1000, in_turn=True)),
+    "sync-200": Case("200 sync publishers, 20 channels", _SERVICES),
+    "sync-200-one": Case("200 sync publishers, one channel", replace(_SERVICES, channels=1)),
+    "sync-1": Case("one sync publisher", _SYNC),
+    "paced": Case("2,000 messages/s at random times", replace(_SERVICES, publishers=100, rate=2000)),
+    "three-varied-1k": Case("three nodes, 200 to 1848 B", _VARIED, 3),
+    "three-sync-200": Case("three nodes, 200 sync publishers", _SERVICES, 3),
+    "three-sync-1": Case("three nodes, one sync publisher", _SYNC, 3),
 }
-"""The loads that --against can run on two checkouts."""
+
+SYSTEMS: Final = ("against", "compiled", "python", "original", "jetstream", "jetstream-fsync")
+"""The names of the systems, in the order in which they take a load."""
 
 
-class Benchmark:
-    """One run: its options, its NATS server, and the rows so far."""
+def systems_of(options: argparse.Namespace) -> dict[str, System]:
+    """The systems that the options select."""
+    limit = CHANNEL_BYTES // 4 if options.quick else CHANNEL_BYTES
+    known: dict[str, System] = {
+        "compiled": checkout_server(REPOSITORY, channel_bytes=limit),
+        "python": checkout_server(REPOSITORY, is_pure_python=True, channel_bytes=limit),
+        "jetstream": JetStream(is_syncing=False),
+        "jetstream-fsync": JetStream(is_syncing=True),
+    }
+    if options.against:
+        known["against"] = checkout_server(options.against, channel_bytes=limit)
+    if options.original:
+        known["original"] = Streaming((str(options.original),))
+    selected = {*options.systems, "against", "original"}
+    return {name: known[name] for name in SYSTEMS if name in known and name in selected}
 
-    def __init__(self, options: argparse.Namespace, nats: NatsProcess) -> None:
-        self.options = options
-        self.nats = nats
-        self.rows: list[Row] = []
 
-    @contextmanager
-    def server(
-        self, cluster_id: str = OUR_CLUSTER, *, options: Sequence[str] = (), checkout: Path | None = None
-    ) -> Iterator[ServerProcess]:
-        """A new server with an empty directory below --dir; of the code in `checkout`, or of this one."""
-        with tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir) as directory:
-            server = ServerProcess(
-                store=self.options.store,
-                directory=Path(directory) / "data",
-                nats_url=self.nats.url,
-                cluster_id=cluster_id,
-                options=options,
-                **server_code(checkout),
-            )
-            with server:
-                yield server
-
-    @contextmanager
-    def warm_server(
-        self, cluster_id: str = OUR_CLUSTER, *, options: Sequence[str] = (), checkout: Path | None = None
-    ) -> Iterator[ServerProcess]:
-        """A server that has stored some messages already."""
-        with self.server(cluster_id, options=options, checkout=checkout) as server:
-            workloads.fill(self.nats, "warmup", 20_000, cluster_id=cluster_id)
-            settle(server.pid)
-            yield server
+def measure(load: Load, running: Mapping[str, tuple[System, Target]], *, rounds: int, seconds: float) -> Row:
+    """Put one load on all systems in turn. A system that fails is listed in `errors`, and the others continue."""
+    runs: dict[str, list[Row]] = {name: [] for name in running}
+    errors: dict[str, str] = {}
 
     @contextmanager
-    def two_servers(
-        self, options: Sequence[str] = UNLIMITED, *, checkout: Path | None = None
-    ) -> Iterator[tuple[ServerProcess, ServerProcess]]:
-        """Start the baseline server, from the code in `checkout`, and the server to compare with it."""
-        with (
-            self.warm_server(BASE_CLUSTER, options=options, checkout=checkout) as base,
-            self.warm_server(options=options) as other,
-        ):
-            yield base, other
-
-    def target(self, server: ServerProcess) -> Target:
-        """The server as a target of loads."""
-        return Target(self.nats, server.pid, server.cluster_id)
-
-    def scaled(self, count: int) -> int:
-        """`count`, or a tenth of it with --quick."""
-        return count // 10 if self.options.quick else count
-
-    @property
-    def scale(self) -> Scale:
-        """The scale of the loads in comparisons."""
-        return Scale(20_000, 1, watch_s=1.0) if self.options.quick else Scale(200_000, 5)
-
-    def add(self, repeat: int, row: Row) -> None:
-        """Prints one row as a line of JSON and keeps it for the table."""
-        row = {"kind": "row", "store": self.options.store, "repeat": repeat, **row}
-        self.rows.append(row)
-        print(json.dumps(row), flush=True)
-        print(f"  {row['row']} #{repeat}", file=sys.stderr, flush=True)
-
-    # ---- groups of rows
-
-    def publishing(self, loads: Mapping[str, Load], number: int) -> None:
-        """Each load beside the same publishers at the trivial responder."""
-        with self.warm_server() as server, self.responder() as yardstick:
-            for index, (name, load) in enumerate(loads.items()):
-                count = workloads.message_count(load, self.scaled(400_000))
-                row = workloads.throughput(self.target(server), yardstick, name, load, count, f"row{index}")
-                self.add(number, row)
-
-    def sizes(self, number: int) -> None:
-        """One publisher, messages of several sizes."""
-        self.publishing(workloads.SIZES, number)
-
-    def publishers(self, number: int) -> None:
-        """Four publishers."""
-        self.publishing(workloads.PUBLISHERS, number)
-
-    def sync(self, number: int) -> None:
-        """Latency and rate of publishers with one publish outstanding each."""
-        self.publishing(workloads.SYNC, number)
-
-    def limits(self, number: int) -> None:
-        """The lower bound for any server: the NATS server, the kernel's copies, and a write and fsync of the data."""
-        with (
-            tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir) as directory,
-            self.warm_server(options=RECYCLING) as server,
-            self.responder() as receiver,
-            self.responder("writer", Path(directory) / "journal") as writer,
-        ):
-            ours = self.target(server)
-            self.write_steadily(ours, writer)
-            for size in workloads.MESSAGE_SIZES:
-                load = Load(size)
-                for name, limit in (("receives", receiver), ("receives, writes and syncs", writer)):
-                    row = compare(
-                        f"ours/what {name} {size} B",
-                        Side("limit", limit, load),
-                        Side("ours", ours, load),
-                        count=workloads.message_count(load, self.scale.count),
-                        pairs=self.scale.pairs,
-                        tag=f"limit{limit.cluster_id}{size}",
-                        is_recycling=True,
-                    )
-                    self.add(number, row)
-
-    def replay(self, number: int) -> None:
-        """A subscriber that reads what is stored."""
-        with self.warm_server(options=UNLIMITED) as server:
-            for index, (name, load) in enumerate(workloads.REPLAY.items()):
-                count, channel = workloads.message_count(load, self.scale.count), f"replay{index}"
-                workloads.fill(self.nats, channel, count)
-                settle(server.pid)
-                self.add(number, {"row": name, **run_load(self.target(server), load, channel, count)})
-
-    def memory(self, number: int) -> None:
-        """Resident memory by stored and by unacked messages."""
-        stored, unacked = (100_000, 20_000) if self.options.quick else (1_000_000, 100_000)
-        with self.server() as server:
-            self.add(number, workloads.stored_memory(server, self.nats, stored))
-        growth = []
-        for acked in (False, True):
-            with self.server() as server:
-                growth.append(workloads.delivered_memory(server, self.nats, unacked, acked=acked))
-        self.add(number, workloads.unacked_row(unacked, growth[0], growth[1]))
-
-    def restart(self, number: int) -> None:
-        """Time to the first PubAck after a restart."""
-        count = self.scaled(1_000_000)
-        with self.server() as server:
-            workloads.fill(self.nats, "memory", count)
-            for orderly in (False, True):
-                self.add(number, workloads.restart_row(server, count, orderly=orderly))
-
-    def queues(self, number: int) -> None:
-        """A queue group against a plain subscription."""
-        with self.warm_server() as server:
-            target = self.target(server)
-            for members in (1, GROUP_MEMBERS):
-                load = Load(128, subscribers=1, subscriptions=members, group="workers")
-                row = compare(
-                    f"group, {members} members",
-                    Side("plain", target, Load(128, subscribers=1)),
-                    Side("group", target, load),
-                    count=self.scale.count,
-                    pairs=self.scale.pairs,
-                    tag=f"group{members}",
-                )
-                self.add(number, row)
-
-    def fanout(self, number: int) -> None:
-        """Many subscriptions of one channel."""
-        load = Load(128, subscribers=FANOUT_SUBSCRIBERS, subscriptions=FANOUT_SUBSCRIPTIONS)
-        with self.warm_server() as server:
-            row = run_load(self.target(server), load, "fanout", self.scaled(20_000))
-            self.add(number, {"row": f"fan-out to {load.copies}", **row})
-
-    def channels(self, number: int) -> None:
-        """Publishing to many channels in turn, against one channel."""
-        with self.warm_server(options=UNLIMITED) as server:
-            target = self.target(server)
-            for name, load in workloads.CHANNELS.items():
-                row = compare(
-                    name,
-                    Side("one", target, Load(128), "single"),
-                    Side("many", target, load),
-                    count=self.scale.count,
-                    pairs=self.scale.pairs,
-                    tag=f"channels{load.channels}",
-                )
-                self.add(number, row)
-
-    def subscriptions(self, number: int) -> None:
-        """Idle subscriptions."""
-        self.idle_things(number, ("subscriptions",))
-
-    def idle(self, number: int) -> None:
-        """Idle clients and idle channels."""
-        self.idle_things(number, ("clients", "channels"))
-
-    def idle_things(self, number: int, kinds: Sequence[str]) -> None:
-        """Measure each kind at counts that grow tenfold. Idle CPU use is measured at the largest count."""
-        counts = (100, 1000) if self.options.quick else (100, 1000, 10_000)
-        for kind in kinds:
-            for count in counts:
-                watch_s = self.scale.watch_s if count == counts[-1] else 0.0
-                with self.two_servers() as (empty, crowded):
-                    row = crowds.idle_row(kind, count, self.nats, empty, crowded, replace(self.scale, watch_s=watch_s))
-                    self.add(number, row)
-
-    def durables(self, number: int) -> None:
-        """Offline durables."""
-        count, clients = (5_000, 50) if self.options.quick else (100_000, 1000)
-        with self.two_servers() as (empty, crowded):
-            for row in crowds.durable_rows(count, clients, self.nats, empty, crowded, self.scale):
-                self.add(number, row)
-
-    def encryption(self, number: int) -> None:
-        """Encryption at rest, against a server without it."""
-        with self.warm_server(BASE_CLUSTER) as plain, self.warm_server(options=ENCRYPTED) as encrypted:
-            for name, load in (("publish+ack", Load(128)), ("publish+deliver+ack", Load(128, subscribers=1))):
-                row = compare(
-                    f"encrypted, {name}",
-                    Side("plain", self.target(plain), load),
-                    Side("encrypted", self.target(encrypted), load),
-                    count=self.scale.count,
-                    pairs=self.scale.pairs,
-                    tag=f"encrypted{load.subscribers}",
-                )
-                self.add(number, row)
-
-    def against(self, group: str, number: int) -> None:
-        """One of COMPARED on the server, or three nodes, of another checkout and of this one."""
-        loads = COMPARED[group]
-        keeps_channels = any(load.keeps_channels for load in loads.values())
-        options = UNLIMITED if keeps_channels else RECYCLING
-        with ExitStack() as stack:
-            if group == "cluster":
-                old_nodes = stack.enter_context(self.three_nodes(options, BASE_CLUSTER, self.options.against))
-                old, new = cluster_target(old_nodes), cluster_target(stack.enter_context(self.three_nodes(options)))
-            else:
-                servers = stack.enter_context(self.two_servers(options, checkout=self.options.against))
-                old, new = (self.target(server) for server in servers)
-            if not keeps_channels:
-                self.write_steadily(old, new)
-            for index, (name, load) in enumerate(loads.items()):
-                row = compare(
-                    f"new/old, {name}",
-                    Side("old", old, load),
-                    Side("new", new, load),
-                    count=workloads.message_count(load, self.scale.count),
-                    pairs=self.scale.pairs,
-                    tag=f"against{index}",
-                    is_recycling=not keeps_channels,
-                )
-                self.add(number, row)
-
-    # ---- three nodes
-
-    @contextmanager
-    def three_nodes(
-        self, options: Sequence[str] = (), cluster_id: str = CLUSTER_ID, checkout: Path | None = None
-    ) -> Iterator[ThreeNodes]:
-        """Three new nodes with empty directories below --dir; the cluster has stored some messages already."""
-        with tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir) as directory:
-            nodes = ThreeNodes(
-                self.nats, Path(directory), cluster_id=cluster_id, options=options, **server_code(checkout)
-            )
-            with nodes:
-                workloads.fill(self.nats, "warmup", 20_000, cluster_id=nodes.cluster_id)
-                nodes.settle()
-                yield nodes
-
-    def write_steadily(self, *targets: Target) -> None:
-        """Store STEADY_COUNT messages on each target."""
-        for target in targets:
-            count = self.scaled(cluster_loads.STEADY_COUNT)
-            workloads.fill(self.nats, "steady", count, cluster_id=target.cluster_id)
-
-    def cluster(self, number: int) -> None:
-        """Throughput and latency of three nodes, against one."""
-        with self.warm_server(options=RECYCLING) as server, self.three_nodes(RECYCLING) as nodes:
-            one, three = self.target(server), cluster_target(nodes)
-            self.write_steadily(one, three)
-            for index, (name, load) in enumerate(cluster_loads.LOADS.items()):
-                leaderships = nodes.leaderships
-                row = compare(
-                    f"three nodes, {name}",
-                    Side("one", one, load),
-                    Side("three", three, load),
-                    count=workloads.message_count(load, self.scale.count),
-                    pairs=self.scale.pairs,
-                    tag=f"load{index}",
-                    is_recycling=True,
-                )
-                self.add(number, {**row, "leader_changes": nodes.leaderships - leaderships})
-
-    def jetstream(self, number: int) -> None:
-        """This server against JetStream, with one node and with three."""
-        for kind, variant in jetstream.VARIANTS.items():
-            with ExitStack() as stack:
-                directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir))
-                peer = stack.enter_context(jetstream.running(variant, Path(directory), NATS_CONFIGURATION))
-                if variant.replicas > 1:
-                    ours = cluster_target(stack.enter_context(self.three_nodes(RECYCLING)))
-                else:
-                    ours = self.target(stack.enter_context(self.warm_server(options=RECYCLING)))
-                self.write_steadily(ours)
-                for index, (name, load) in enumerate(jetstream.LOADS.items()):
-                    row = compare(
-                        f"ours/JetStream {kind}, {name}",
-                        Side("jetstream", peer, load, share=variant.share),
-                        Side("ours", ours, load),
-                        count=workloads.message_count(load, self.scale.count),
-                        pairs=self.scale.pairs,
-                        tag=f"peer{index}",
-                        is_recycling=True,
-                    )
-                    self.add(number, row)
-
-    def failover(self, number: int) -> None:
-        """The time without a PubAck after the leader stops."""
-        with self.three_nodes() as nodes:
-            self.add(number, failover.failover_row(nodes, signal.SIGKILL, self.options.kills))
-            self.add(number, failover.failover_row(nodes, signal.SIGTERM, self.options.stops))
-
-    def takeover(self, number: int) -> None:
-        """The time without a PubAck after the active server of an FT group stops."""
-        with (
-            tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir) as directory,
-            FtPair(self.nats.url, Path(directory)) as pair,
-        ):
-            self.add(number, takeover.takeover_row(pair, signal.SIGKILL, self.options.kills))
-            self.add(number, takeover.takeover_row(pair, signal.SIGTERM, self.options.stops))
-
-    def catchup(self, number: int) -> None:
-        """Memory of a leader, and how fast a follower catches up."""
-        count = self.scaled(self.options.messages)
-        with self.three_nodes() as nodes:
-            self.add(number, catchup.memory_row(nodes, count, "all alive"))
-        with self.three_nodes() as nodes:
-            away = nodes.followers()[0].name
-            nodes.nodes[away].stop()
-            row = catchup.memory_row(nodes, count, f"one of {len(NODE_NAMES)} dead")
-            self.add(number, row)
-            self.add(number, catchup.catch_up_row(nodes, away, row))
-            published = catchup.publish_while_away(nodes, away, count // 5, "short")
-            self.add(number, catchup.catch_up_row(nodes, away, published))
-
-    def stability(self, number: int) -> None:
-        """Whether the leader stays while all cores are busy."""
-        seconds = 5.0 if self.options.quick else 60.0
-        with self.three_nodes() as nodes:
-            row = cluster_loads.stability_row(nodes, seconds=seconds, count=self.scaled(200_000))
-            self.add(number, row)
-
-    def groups(self, number: int) -> None:
-        """Clusters that share a cluster id and divide its channels."""
-        with tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir) as directory:
-            for row in groups.rows(self.nats, Path(directory), self.scale, NATS_CONFIGURATION):
-                self.add(number, row)
-
-    def sql(self, number: int) -> None:
-        """The SQL store on each database, against the FILE store."""
-        scale = Scale(20_000, 1) if self.options.quick else Scale(60_000, 3)
-        with self.warm_server(BASE_CLUSTER) as base:
-            for driver in sql.SYNCED:
-                for row in sql.rows(self.target(base), self.nats, driver, scale):
-                    self.add(number, row)
-
-    @contextmanager
-    def responder(self, cluster_id: str = YARDSTICK_CLUSTER, file: Path | None = None) -> Iterator[Target]:
-        """The trivial responder as a target of loads."""
-        responder = Responder(self.nats.port, cluster_id, file)
+    def recording_errors(name: str) -> Iterator[None]:
         try:
-            yield Target(self.nats, responder.pid, cluster_id)
-        finally:
-            responder.stop()
+            yield
+        except GeneratorError as error:
+            errors.setdefault(name, str(error))
+
+    with ExitStack() as stack:
+        clients: dict[str, Traffic] = {}
+        for name, (system, target) in running.items():
+            stack.enter_context(recording_errors(name))  # for an error while the clients close
+            with recording_errors(name):
+                clients[name] = stack.enter_context(system.clients(target, load))
+                clients[name].send(seconds=min(seconds, WARM_UP_S))
+                system.clean_up(target)
+        settle(*(pid for _, target in running.values() for pid in target.pids))
+        for name in alternating(list(running), rounds):
+            system, target = running[name]
+            if name not in errors:
+                with recording_errors(name):
+                    runs[name].append(clients[name].measure(seconds=seconds))
+                    system.clean_up(target)
+    return {"runs": {name: rows for name, rows in runs.items() if name not in errors}, "errors": errors}
 
 
-GROUPS: Mapping[str, Callable[[Benchmark, int], None]] = {
-    "sizes": Benchmark.sizes,
-    "publishers": Benchmark.publishers,
-    "sync": Benchmark.sync,
-    "replay": Benchmark.replay,
-    "limits": Benchmark.limits,
-    "memory": Benchmark.memory,
-    "restart": Benchmark.restart,
-    "queues": Benchmark.queues,
-    "fanout": Benchmark.fanout,
-    "channels": Benchmark.channels,
-    "subscriptions": Benchmark.subscriptions,
-    "idle": Benchmark.idle,
-    "durables": Benchmark.durables,
-    "encryption": Benchmark.encryption,
-    "sql": Benchmark.sql,
-    "jetstream": Benchmark.jetstream,
-    "cluster": Benchmark.cluster,
-    "groups": Benchmark.groups,
-    "failover": Benchmark.failover,
-    "takeover": Benchmark.takeover,
-    "catchup": Benchmark.catchup,
-    "stability": Benchmark.stability,
-}
-ASKED_FOR = ("limits", "jetstream", "sql", "cluster", "groups", "failover", "takeover", "catchup", "stability")
-"""Benchmark groups that run only on request."""
-
-NEED_FILES = ("restart", "durables", *ASKED_FOR)
-"""Groups that restart a server on its directory, or need one on disk."""
+def measure_all(options: argparse.Namespace) -> Iterator[tuple[str, Row]]:
+    """Yield the result of each selected case. Each system is started once with one node, and once with three."""
+    for nodes in sorted({CASES[name].nodes for name in options.only}):
+        with tempfile.TemporaryDirectory(prefix="benchmark-", dir=options.dir) as directory, ExitStack() as stack:
+            running = {
+                name: (system, stack.enter_context(system.running(nodes, Path(directory).resolve() / name)))
+                for name, system in systems_of(options).items()
+            }
+            for name in options.only:
+                if (case := CASES[name]).nodes == nodes:
+                    result = measure(case.load, running, rounds=options.rounds, seconds=options.seconds)
+                    yield name, {"title": case.title, **result}
 
 
-class ServerCode(TypedDict):
-    """Which code a server runs."""
-
-    command: Sequence[str]
-    environment: Mapping[str, str] | None
-
-
-def server_code(checkout: Path | None) -> ServerCode:
-    """The code in `checkout`, or in this checkout. -P keeps the current directory off the other checkout's path."""
-    if checkout is None:
-        return {"command": [sys.executable, "-m", "server"], "environment": None}
+def conditions(options: argparse.Namespace, arguments: Sequence[str]) -> Row:
+    """The command, the commit, the machine and the versions."""
+    models = [line for line in Path("/proc/cpuinfo").read_text().splitlines() if line.startswith("model name")]
+    placeholders = {"--against": "CHECKOUT", "--original": "BINARY", "--dir": "DIRECTORY", "--json": "FILE"}
+    words = [part for word in arguments for part in word.split("=", 1)]
+    words = [placeholders.get(before, word) for before, word in zip(["", *words], words, strict=False)]
     return {
-        "command": [sys.executable, "-P", "-m", "server"],
-        "environment": {**os.environ, "PYTHONPATH": str(checkout)},
+        "command": shlex.join(["python", "benchmarks/run.py", *words]),
+        "date": time.strftime("%Y-%m-%d"),
+        "commit": _commit(REPOSITORY),
+        "rounds": options.rounds,
+        "seconds": options.seconds,
+        "processor": models[0].partition(":")[2].strip() if models else platform.machine(),
+        "cores": len(os.sched_getaffinity(0)),
+        "load_average": round(os.getloadavg()[0], 1),
+        "file_system": _output("findmnt", "-fno", "FSTYPE", "-T", options.dir or tempfile.gettempdir()),
+        "python": platform.python_version(),
+        "nats_server": _version(nats_server_binary(), "--version"),
+        "against": options.against and _commit(options.against),
+        "original": options.original and _version(options.original, "--version"),
     }
 
 
-def check_checkout(directory: Path) -> None:
-    """Raises ValueError unless the server would be run from `directory`."""
-    command = [sys.executable, "-P", "-c", "import server; print(server.__file__)"]
-    environment = {**os.environ, "PYTHONPATH": str(directory)}
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    if done.returncode or not Path(done.stdout.strip()).is_relative_to(directory):
-        raise ValueError(f"--against: {directory} has no server package: {done.stdout}{done.stderr}")
+def _commit(checkout: Path) -> str:
+    """The commit of a checkout, marked if files have changed. An exported tree goes by its directory's name."""
+    if not (checkout / ".git").exists():
+        return checkout.name
+    return _output("git", "-C", checkout, "describe", "--always", "--dirty", "--exclude=*", "--abbrev=8")
 
 
-def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
-    """The command line, checked."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--store", choices=("FILE", "MEMORY"), default="FILE")
-    parser.add_argument("--dir", help="where the servers' directories are made; default: the temporary folder")
-    parser.add_argument(
-        "--repeat", type=int, default=3, help="runs of every row, each on fresh servers; the table has medians"
-    )
-    parser.add_argument(
-        "--quick", action="store_true", help="a tenth of the messages: to see that it works, not to quote"
-    )
-    parser.add_argument(
-        "--only",
-        help=f"groups of rows, out of {','.join(GROUPS)}; default: all but {','.join(ASKED_FOR)}",
-    )
-    parser.add_argument("--kills", type=int, default=30, help="failover, takeover: how often the server is killed")
-    parser.add_argument("--stops", type=int, default=15, help="failover, takeover: how often it is stopped in order")
-    parser.add_argument("--messages", type=int, default=1_000_000, help="catchup: published while a follower is away")
-    parser.add_argument(
-        "--against",
-        type=Path,
-        help=f"another checkout: the rows on its server and on this one in turn; "
-        f"--only out of {','.join(COMPARED)}, default: sizes",
-    )
+def _output(*command: str | Path) -> str:
+    """What a command prints, or an empty string if it is not installed."""
+    if not shutil.which(command[0]):
+        return ""
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
+
+
+def _version(*command: str | Path) -> str:
+    """The first version number that a command prints."""
+    words = (word.strip("v,") for word in _output(*command).split())
+    return next((word for word in words if word[:1].isdigit()), "unknown")
+
+
+def parse(arguments: Sequence[str]) -> argparse.Namespace:
+    """Parse and check the command line."""
+    parser = argparse.ArgumentParser(description=__doc__, allow_abbrev=False)
+    selectable = [name for name in SYSTEMS if name not in ("against", "original")]
+
+    def names(option: str, text: str, allowed: Collection[str]) -> list[str]:
+        if unknown := [name for name in text.split(",") if name not in allowed]:
+            parser.error(f"{option}: {unknown[0]!r} is unknown, allowed are {','.join(allowed)}")
+        return [name for name in allowed if name in text.split(",")]
+
+    parser.add_argument("--only", metavar="LOAD,…", default=",".join(CASES), help=f"out of {', '.join(CASES)}")
+    parser.add_argument("--systems", metavar="NAME,…", help=f"out of {', '.join(selectable)}")
+    parser.add_argument("--against", type=Path, metavar="CHECKOUT", help="also measure another checkout")
+    parser.add_argument("--original", type=Path, metavar="BINARY", help="also measure the original server")
+    parser.add_argument("--rounds", type=int, help="measurements of each load on each system; default: 5")
+    parser.add_argument("--seconds", type=float, help="length of one measurement; default: 1")
+    parser.add_argument("--quick", action="store_true", help="default to --systems compiled --rounds 2 --seconds 0.5")
+    parser.add_argument("--dir", type=Path, help="where the servers store data; default: the temporary directory")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="write all measurements to this file")
     options = parser.parse_args(arguments)
-    allowed = COMPARED if options.against else GROUPS
-    if options.only is not None:
-        options.only = options.only.split(",")
-    else:
-        left_out = (*_left_out(options.store), *ASKED_FOR)
-        options.only = ["sizes"] if options.against else [one for one in GROUPS if one not in left_out]
-    unknown = sorted(set(options.only) - set(allowed))
-    if unknown:
-        parser.error(f"--only: {unknown} unknown, allowed are {','.join(allowed)}")
-    impossible = sorted(set(options.only) & set(_left_out(options.store)))
-    if impossible:
-        parser.error(f"--only: {impossible} need --store FILE")
-    for name in ("repeat", "kills", "stops", "messages"):
-        if getattr(options, name) < 1:
-            parser.error(f"--{name}: at least 1, not {getattr(options, name)}")
-    if options.against is not None:
-        options.against = options.against.resolve()
-        try:
-            check_checkout(options.against)
-        except ValueError as error:
-            parser.error(str(error))
+    defaults = ("compiled", 2, 0.5) if options.quick else (",".join(selectable), 5, 1.0)
+    for name, value in zip(("systems", "rounds", "seconds"), defaults, strict=True):
+        if getattr(options, name) is None:
+            setattr(options, name, value)
+    options.only = names("--only", options.only, CASES)
+    options.systems = names("--systems", options.systems, selectable)
+    if options.rounds < 1:
+        parser.error(f"--rounds: must be at least 1, not {options.rounds}")
+    if not 0.01 <= options.seconds <= 60:
+        parser.error(f"--seconds: must be from 0.01 to 60, not {options.seconds}")
+    for name, directory in (("--dir", options.dir), ("--json", options.json and options.json.parent)):
+        if directory and not directory.is_dir():
+            parser.error(f"{name}: {directory} is not a directory")
+    options.original = options.original and options.original.resolve()
+    if options.original and not shutil.which(options.original):
+        parser.error(f"--original: {options.original} is not an executable file")
+    options.against = options.against and options.against.resolve()
+    try:
+        for checkout in filter(None, (options.against, "compiled" in options.systems and REPOSITORY)):
+            prepare_checkout(checkout)
+    except ValueError as error:
+        parser.error(str(error))
     return options
 
 
-def _left_out(store: str) -> tuple[str, ...]:
-    return () if store == "FILE" else NEED_FILES
-
-
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the benchmarks and return the exit status."""
+def main(arguments: Sequence[str]) -> int:
+    """Run the benchmark and return the exit status."""
     options = parse(arguments)
     build()
-    if "jetstream" in options.only:
-        try:
-            build_jetstream()
-        except GeneratorError as error:
-            sys.exit(f"run.py: {error}")
-    print(json.dumps(header(options)), flush=True)
-    with NatsProcess(configuration=NATS_CONFIGURATION) as nats:
-        benchmark = Benchmark(options, nats)
-        for number in range(1, options.repeat + 1):
-            for name in options.only:
-                if options.against is None:
-                    GROUPS[name](benchmark, number)
-                else:
-                    benchmark.against(name, number)
-    print(table(benchmark.rows), file=sys.stderr)
-    return 1 if any(row["failed"] for row in benchmark.rows) else 0
+    results: Row = {**conditions(options, arguments), "loads": {}}
+    begin_s = time.monotonic()
+    for name, result in measure_all(options):
+        results["loads"][name] = result
+        print(f"{name}, after {time.monotonic() - begin_s:.0f} s\n{summary(result)}\n", flush=True)
+        if options.json:  # after every load, so that an interrupted run keeps its results
+            options.json.write_text(json.dumps(results) + "\n")
+    return int(any(result["errors"] for result in results["loads"].values()))
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))

@@ -19,9 +19,9 @@ from typing import Final
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.cluster import ThreeNodes
-from benchmarks.loads import Row
+from benchmarks.old_loads import Row
 from benchmarks.processes import build, cpu_s
-from benchmarks.run import NATS_CONFIGURATION, UNLIMITED, ServerCode, check_checkout, server_code
+from benchmarks.scenarios import NATS_CONFIGURATION, UNLIMITED, ServerCode, check_checkout, server_code
 from benchmarks.workloads import fill
 from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse
 from server.protocol.tokens import new_token

@@ -96,7 +96,7 @@ void wire_write(struct wire *wire)
     wire->out.length = wire->out_position = 0;
 }
 
-static void read_some(struct wire *wire)
+void wire_read(struct wire *wire)
 {
     if (wire->in_position) {
         wire->in.length -= wire->in_position;
@@ -124,7 +124,7 @@ void wire_pump(struct wire *wire, int timeout_ms)
     if (poller.revents & POLLOUT)
         wire_write(wire);
     if (poller.revents & (POLLIN | POLLERR | POLLHUP))
-        read_some(wire);
+        wire_read(wire);
 }
 
 /* Splits "MSG subject sid [reply] size"; returns the size, -1 if the line has another form. */

@@ -44,7 +44,9 @@ void buffer_format(struct buffer *buffer, const char *format, ...) __attribute__
 void wire_connect(struct wire *wire, int port, const char *name);
 /* Writes what waits, as far as the socket takes it. */
 void wire_write(struct wire *wire);
-/* The same, then waits up to timeout_ms for the socket, reads once. Ends the program if the server hangs up. */
+/* Reads once without waiting, which invalidates earlier frames. Ends the program if the server hangs up. */
+void wire_read(struct wire *wire);
+/* Writes, waits up to timeout_ms for the socket, and reads once. */
 void wire_pump(struct wire *wire, int timeout_ms);
 /* Takes the next whole frame out of what was read; answers PINGs itself. */
 enum frame_kind wire_next(struct wire *wire, struct frame *frame);

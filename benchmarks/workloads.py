@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from benchmarks.loads import WINDOW, Load, Row, Target, run_load
+from benchmarks.old_loads import WINDOW, Load, Row, Target, run_load
 from benchmarks.processes import Generator, Memory, memory, settle
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient

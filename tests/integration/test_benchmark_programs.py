@@ -10,13 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import jetstream, processes
+from benchmarks import old_jetstream as jetstream
+from benchmarks import processes
 from benchmarks.comparison import Side, compare, ratios
 from benchmarks.groups import channels_of, client_row, running, target_of
-from benchmarks.loads import Load, Row, Target, run_load
+from benchmarks.old_loads import Load, Row, Target, run_load
 from benchmarks.processes import Crowd, Generator, GeneratorError, Responder, build, build_jetstream, cpu_s
 from benchmarks.report import table
-from benchmarks.run import BASE_CLUSTER, Benchmark, main, parse
+from benchmarks.scenarios import BASE_CLUSTER, Benchmark, main, parse
 from server.protocol import stan_pb2 as pb
 from server.version import VERSION
 from tests.support.nats_process import NatsProcess

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from benchmarks.loads import Load, Target
+from benchmarks.old_loads import Load, Target
 from benchmarks.routes import cluster_section, free_routes
 from tests.support.nats_process import NatsProcess
 

@@ -1,0 +1,61 @@
+"""Reduces the measurements of a load to medians and paired ratios, and formats numbers."""
+
+import math
+import statistics
+from collections.abc import Sequence
+from typing import Any, Final
+
+Row = dict[str, Any]
+
+FIGURES: Final = {
+    "messages_per_s": "messages/s",
+    "server_us": "server µs",
+    "total_us": "with NATS µs",
+    "p50_us": "p50 µs",
+    "p99_us": "p99 µs",
+}
+"""The fields of a measurement that `summary` shows, with their headings."""
+
+
+def significant(value: float, digits: int = 2) -> str:
+    """Format a number that is not negative with the given number of significant digits."""
+    rounded = float(f"{value:.{digits}g}")
+    decimals = digits - 1 - math.floor(math.log10(rounded)) if rounded else 0
+    return f"{rounded:,.{max(0, decimals)}f}"
+
+
+def median(runs: Sequence[Row], figure: str) -> float:
+    """The median of one field over the rounds."""
+    return float(statistics.median(run[figure] for run in runs))
+
+
+def ratios(runs: Sequence[Row], base: Sequence[Row], figure: str) -> list[float]:
+    """One field of each round, divided by the same field of the base in the same round."""
+    return [one[figure] / other[figure] for one, other in zip(runs, base, strict=True)]
+
+
+def spread(values: Sequence[float]) -> str:
+    """The median and the range."""
+    return f"{significant(statistics.median(values))} ({significant(min(values))} to {significant(max(values))})"
+
+
+def aligned(lines: Sequence[Sequence[str]]) -> str:
+    """Format cells as a table for a terminal. Columns that have only a heading are left out."""
+    columns = [column for column in zip(*lines, strict=True) if any(column[1:])]
+    padded = [
+        [(cell.rjust if index else cell.ljust)(max(map(len, column))) for cell in column]
+        for index, column in enumerate(columns)
+    ]
+    return "\n".join("  ".join(cells).rstrip() for cells in zip(*padded, strict=True))
+
+
+def summary(result: Row) -> str:
+    """A table of the medians of one load, with each server's CPU time relative to the first server's."""
+    runs = result["runs"]
+    base = next((name for name, rows in runs.items() if "server_us" in rows[0]), "")
+    lines = [["", *FIGURES.values(), f"server µs ÷ {base}"]]
+    for name, rows in runs.items():
+        cells = [significant(median(rows, figure), 3) if figure in rows[0] else "" for figure in FIGURES]
+        is_comparable = name != base and "server_us" in rows[0]
+        lines.append([name, *cells, spread(ratios(rows, runs[base], "server_us")) if is_comparable else ""])
+    return "\n".join([aligned(lines), *(f"{name} FAILED: {text}" for name, text in result["errors"].items())])
