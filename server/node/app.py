@@ -5,6 +5,7 @@ This module is the composition root. It connects the components to each other an
 
 import asyncio
 import logging
+import os
 from functools import partial
 
 from raft.errors import RaftError
@@ -29,7 +30,7 @@ from server.node.raft_role import RaftRole
 from server.node.reload_plan import ReloadPlan
 from server.node.routing import ClientRouter
 from server.protocol.subjects import Subjects
-from server.runtime import garbage_collection
+from server.runtime import allocator, garbage_collection
 from server.runtime.background import start_in_thread
 from server.runtime.loop_load import LoadMeter
 from server.runtime.loop_timing import TimedSelector
@@ -133,6 +134,8 @@ class Server:
             self._ft_group.opened(data.incarnation)
         garbage_collection.resume()
         self._selector.watch()
+        if (release := allocator.tune(os.environ)) is not None:
+            self._stops.callback(allocator.IdleRelease(release, lambda: self._selector.busy_s, self._loop).stop)
         for line in banner.recovered_lines(options, data):
             logger.info("%s", line)
         await self._connect(router.connection)

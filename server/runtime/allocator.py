@@ -1,0 +1,75 @@
+"""Tunes the malloc of glibc for batches of large messages. Other C libraries are left as they are.
+
+By default, glibc returns the memory of a freed batch to the kernel, and the next batch faults the same pages in again.
+With higher thresholds the memory is reused. That does not raise the peak, but more stays resident after a burst, so
+free memory is released once the server is idle.
+"""
+
+import asyncio
+import os
+import sys
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from server.runtime.background import start_in_thread
+
+M_TRIM_THRESHOLD: Final = -1
+M_MMAP_THRESHOLD: Final = -3
+
+THRESHOLDS: Final = {M_MMAP_THRESHOLD: 8 * 1024 * 1024, M_TRIM_THRESHOLD: 32 * 1024 * 1024}
+"""The arguments of `mallopt`: the size from which an allocation gets its own mapping, which is above that of a full log
+entry, and the amount of free memory at the end of a heap from which it is returned to the kernel."""
+
+OPERATOR_SETTINGS: Final = ("MALLOC_MMAP_THRESHOLD_", "MALLOC_TRIM_THRESHOLD_")
+"""The environment variables with which an operator sets the same thresholds. They take precedence."""
+
+CHECK_S: Final = 2.0
+"""The interval between checks of whether the server is idle, in seconds."""
+
+IDLE_MAX_S: Final = 0.02
+"""The event loop is idle if it was busy for less than this many seconds between two checks."""
+
+WORK_MIN_S: Final = 0.5
+"""The busy time of the event loop, in seconds, that must accumulate before memory is released again."""
+
+
+def tune(environment: Mapping[str, str]) -> Callable[[], object] | None:
+    """Set the thresholds, and return a function that releases free memory in a thread.
+
+    Do nothing and return None if the C library is not glibc, or if `environment` configures the thresholds.
+    """
+    is_configured = "glibc.malloc" in environment.get("GLIBC_TUNABLES", "")
+    if sys.platform == "linux" and not is_configured and environment.keys().isdisjoint(OPERATOR_SETTINGS):
+        with suppress(ImportError, OSError, ValueError, AttributeError):
+            if os.confstr("CS_GNU_LIBC_VERSION"):
+                import ctypes  # noqa: PLC0415  some builds of Python lack it
+
+                library = ctypes.CDLL(None)
+                for parameter, value in THRESHOLDS.items():
+                    library.mallopt(parameter, value)
+                return partial(start_in_thread, partial(library.malloc_trim, ctypes.c_size_t(0)))
+    return None
+
+
+class IdleRelease:
+    """Calls `release` whenever the event loop has become idle after some work. `busy_s` returns its total busy time."""
+
+    def __init__(
+        self, release: Callable[[], object], busy_s: Callable[[], float], loop: asyncio.AbstractEventLoop
+    ) -> None:
+        self._release, self._busy_s, self._loop = release, busy_s, loop
+        self._checked_s = self._released_s = busy_s()
+        """The total busy time at the last check, and at the last release."""
+        self._timer = loop.call_later(CHECK_S, self._check)
+
+    def stop(self) -> None:
+        self._timer.cancel()
+
+    def _check(self) -> None:
+        self._timer = self._loop.call_later(CHECK_S, self._check)
+        before_s, self._checked_s = self._checked_s, self._busy_s()
+        if self._checked_s - before_s < IDLE_MAX_S and self._checked_s - self._released_s >= WORK_MIN_S:
+            self._released_s = self._checked_s
+            self._release()
