@@ -13,8 +13,8 @@ from contextlib import contextmanager
 from typing import Final
 
 from benchmarks.cluster import ThreeNodes
-from benchmarks.old_loads import WINDOW, Load, Row, Target
 from benchmarks.processes import Generator
+from benchmarks.uniform_loads import WINDOW, Load, Row, Target
 
 LOADS: Final = {
     f"{name} {size} B": load

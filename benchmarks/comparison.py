@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from benchmarks.old_loads import LATENCIES, Load, Row, Target, run_load
 from benchmarks.processes import settle
+from benchmarks.uniform_loads import LATENCIES, Load, Row, Target, run_load
 from benchmarks.workloads import fill
 
 CHANNEL_INACTIVITY_S: Final = 1

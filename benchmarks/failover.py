@@ -18,7 +18,7 @@ from itertools import pairwise
 from typing import Final
 
 from benchmarks.cluster import CLUSTER_ID, OPENED_TEXT, ThreeNodes
-from benchmarks.old_loads import Row
+from benchmarks.uniform_loads import Row
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 

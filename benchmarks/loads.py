@@ -110,12 +110,6 @@ def connected(target: Target, load: Load, channel: str) -> Iterator[Traffic]:
         traffic.kill()
 
 
-def run_load(target: Target, load: Load, channel: str, count: int) -> Row:
-    """Measure `count` messages of new clients."""
-    with connected(target, load, channel) as traffic:
-        return traffic.measure(count=count)
-
-
 def fill(nats: NatsProcess, cluster_id: str, channel: str, count: int, *, channels: int = 1, size: int = 128) -> None:
     """Store `count` messages in the channels `channel`.0, `channel`.1 and so on, in turn."""
     with connected(Target(nats, cluster_id), Load(size, size, channels=channels, in_turn=True), channel) as traffic:

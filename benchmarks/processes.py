@@ -13,7 +13,6 @@ from typing import Any, Final, Self
 
 HERE: Final = Path(__file__).resolve().parent
 OUT: Final = HERE / "out"
-NATS_HEADERS: Final = Path("/usr/include/nats")
 CPUCLOCK_SCHED: Final = 2
 
 GENERATOR_TIMEOUT_S: Final = 1800
@@ -26,20 +25,11 @@ SETTLE_MAX_S: Final = 15.0
 
 
 def build() -> None:
-    """Compiles the generator, the crowd and the responder into `out/`; raises CalledProcessError with gcc's text."""
+    """Compile the C programs into `out/` unless they are up to date. Raises CalledProcessError."""
     _compile("generator", "tally", "session", "wire")
     _compile("traffic", "session", "wire", options=("-lm",))
     _compile("crowd", "session", "wire")
     _compile("responder", "wire")
-
-
-def build_jetstream() -> None:
-    """Compiles the load program for JetStream; raises GeneratorError where the library of its client is missing."""
-    if not (NATS_HEADERS / "nats.h").exists():
-        raise GeneratorError(
-            f"jetstream needs the C client of NATS, Debian's package libnats-dev: no {NATS_HEADERS}/nats.h"
-        )
-    _compile("jetstream", "tally", "session", "wire", options=(f"-I{NATS_HEADERS}", "-lnats", "-lpthread"))
 
 
 def _compile(program: str, *parts: str, options: Sequence[str] = ()) -> None:
@@ -162,10 +152,10 @@ class LoadProgram:
 
 
 class Generator(LoadProgram):
-    """A publisher or subscriber: `generator.c`, or `jetstream.c`."""
+    """A publisher or subscriber: `generator.c`."""
 
-    def __init__(self, mode: str, *, program: str = "generator", **options: object) -> None:
-        super().__init__(program, mode, "--barrier", **options)
+    def __init__(self, mode: str, **options: object) -> None:
+        super().__init__("generator", mode, "--barrier", **options)
 
 
 class Crowd(LoadProgram):

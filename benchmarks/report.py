@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from benchmarks.old_loads import MAX_IN_FLIGHT, WINDOW, Row
+from benchmarks.results import aligned
+from benchmarks.uniform_loads import MAX_IN_FLIGHT, WINDOW, Row
 from tests.support.nats_process import nats_server_binary
 from tests.support.server_process import REPOSITORY
 
@@ -32,10 +33,8 @@ COLUMNS: Final = (
     ("us/deliv.", "our_us_per_delivery", "{:.2f}"),
     ("cores", "our_cores", "{:.2f}"),
     ("msgs/CPU-s", "messages_per_cpu_s", "{:,.0f}"),
-    ("/responder", "to_responder", "{:.2f}"),
     ("p50 us", "p50_us", "{:.0f}"),
     ("p99 us", "p99_us", "{:.0f}"),
-    ("p50/resp.", "p50_to_responder", "{:.2f}"),
     ("MiB", "resident_mib", "{:.0f}"),
     ("B/msg", "bytes_per_message", "{:.1f}"),
     ("B each", "bytes_each", "{:.0f}"),
@@ -76,7 +75,6 @@ def header(options: argparse.Namespace) -> Row:
         "kind": "run",
         "revision": _git(REPOSITORY, "rev-parse", "HEAD"),
         "modified": bool(_git(REPOSITORY, "status", "--porcelain")),
-        "against": options.against and (_git(options.against, "rev-parse", "HEAD") or str(options.against)),
         "machine": {
             "processor": processor[0].partition(":")[2].strip() if processor else platform.machine(),
             "cores": os.cpu_count(),
@@ -110,15 +108,7 @@ def table(rows: Sequence[Row]) -> str:
         groups[row["row"]].append(row)
     lines = [["", *(title for title, *_ in (*RATIO_COLUMNS, *COLUMNS)), "failed"]]
     lines += [[name, *_cells(group), str(sum(row["failed"] for row in group))] for name, group in groups.items()]
-    kept = [column for column in zip(*lines, strict=True) if any(column[1:])]
-    widths = [max(map(len, column)) for column in kept]
-    return "\n".join(
-        "  ".join(
-            cell.ljust(width) if i == 0 else cell.rjust(width)
-            for i, (cell, width) in enumerate(zip(line, widths, strict=True))
-        )
-        for line in zip(*kept, strict=True)
-    )
+    return aligned(lines)
 
 
 def _cells(group: Sequence[Row]) -> list[str]:

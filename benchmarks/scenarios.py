@@ -1,67 +1,42 @@
-"""Runs the benchmark: JSON lines on standard output, a table on standard error.
+"""Measures single features and failures: JSON lines on standard output, a table on standard error.
 
-    python benchmarks/run.py [--store FILE|MEMORY] [--dir PATH] [--repeat N] [--quick] [--only GROUP,...]
-                             [--against DIR]
-    python benchmarks/run.py --only jetstream,limits,cluster,groups,failover,takeover,catchup,stability
-                             [--kills N] [--stops N] [--messages N]
-
-Starts a NATS server, the streaming server (with -ns, so that each process is accounted separately) and the trivial
-responder. Absolute values hold only for one machine at one time. The comparable values are the ratios to the responder,
-the ratios between the sides of a comparison, and the CPU time per message. The exit status is 1 if a generator got an
-error, a wrong reply or no reply.
+The loads are messages of one size. Absolute values hold only for one machine at one time, so compare the ratios between
+the sides of a comparison. The exit status is 1 if a generator got an error, a wrong reply or no reply.
 """
 
 import argparse
 import json
-import os
 import signal
-import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import TypedDict
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks import catchup, cluster_loads, crowds, failover, groups, sql, takeover, workloads
-from benchmarks import old_jetstream as jetstream
 from benchmarks.cluster import CLUSTER_ID, NODE_NAMES, ThreeNodes
 from benchmarks.cluster_loads import cluster_target
 from benchmarks.comparison import RECYCLING, Side, compare
 from benchmarks.crowds import Scale
-from benchmarks.old_loads import Load, Row, Target, run_load
-from benchmarks.processes import GeneratorError, Responder, build, build_jetstream, settle
+from benchmarks.processes import Responder, build, settle
 from benchmarks.report import header, table
+from benchmarks.systems import NATS_CONFIGURATION, UNLIMITED
+from benchmarks.uniform_loads import Load, Row, Target, run_load
 from benchmarks.workloads import OUR_CLUSTER, YARDSTICK_CLUSTER
 from tests.support.ft_pair import FtPair
 from tests.support.nats_process import NatsProcess
-from tests.support.server_process import ServerProcess
-
-NATS_CONFIGURATION = 'max_pending: 512MB\nwrite_deadline: "30s"\n'
-"""Four publishers with full windows of 1 KiB messages exceed the default max_pending (64 MB), causing a disconnect."""
+from tests.support.server_process import INTERPRETER, ServerProcess
 
 BASE_CLUSTER = "base"
-UNLIMITED = ("-mc", "0", "-msu", "0", "-mm", "0", "-mb", "0")
-"""Options for as many channels, subscriptions and messages as a row makes."""
 
 ENCRYPTED = ("--encryption_key", "benchmark")
 
 GROUP_MEMBERS = 10
 FANOUT_SUBSCRIBERS = 4
 FANOUT_SUBSCRIPTIONS = 25
-
-COMPARED: Mapping[str, Mapping[str, Load]] = {
-    "sizes": workloads.SIZES,
-    "publishers": workloads.PUBLISHERS,
-    "channels": workloads.CHANNELS,
-    "sync": workloads.SYNC,
-    "replay": workloads.REPLAY,
-    "cluster": {name: load for name, load in cluster_loads.LOADS.items() if load.size == 1024},
-}
-"""The loads that --against can run on two checkouts."""
 
 
 class Benchmark:
@@ -73,10 +48,8 @@ class Benchmark:
         self.rows: list[Row] = []
 
     @contextmanager
-    def server(
-        self, cluster_id: str = OUR_CLUSTER, *, options: Sequence[str] = (), checkout: Path | None = None
-    ) -> Iterator[ServerProcess]:
-        """A new server with an empty directory below --dir; of the code in `checkout`, or of this one."""
+    def server(self, cluster_id: str = OUR_CLUSTER, *, options: Sequence[str] = ()) -> Iterator[ServerProcess]:
+        """A new server with an empty directory below --dir."""
         with tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir) as directory:
             server = ServerProcess(
                 store=self.options.store,
@@ -84,28 +57,24 @@ class Benchmark:
                 nats_url=self.nats.url,
                 cluster_id=cluster_id,
                 options=options,
-                **server_code(checkout),
+                command=INTERPRETER,
             )
             with server:
                 yield server
 
     @contextmanager
-    def warm_server(
-        self, cluster_id: str = OUR_CLUSTER, *, options: Sequence[str] = (), checkout: Path | None = None
-    ) -> Iterator[ServerProcess]:
+    def warm_server(self, cluster_id: str = OUR_CLUSTER, *, options: Sequence[str] = ()) -> Iterator[ServerProcess]:
         """A server that has stored some messages already."""
-        with self.server(cluster_id, options=options, checkout=checkout) as server:
+        with self.server(cluster_id, options=options) as server:
             workloads.fill(self.nats, "warmup", 20_000, cluster_id=cluster_id)
             settle(server.pid)
             yield server
 
     @contextmanager
-    def two_servers(
-        self, options: Sequence[str] = UNLIMITED, *, checkout: Path | None = None
-    ) -> Iterator[tuple[ServerProcess, ServerProcess]]:
-        """Start the baseline server, from the code in `checkout`, and the server to compare with it."""
+    def two_servers(self, options: Sequence[str] = UNLIMITED) -> Iterator[tuple[ServerProcess, ServerProcess]]:
+        """Start the baseline server and the server to compare with it."""
         with (
-            self.warm_server(BASE_CLUSTER, options=options, checkout=checkout) as base,
+            self.warm_server(BASE_CLUSTER, options=options) as base,
             self.warm_server(options=options) as other,
         ):
             yield base, other
@@ -131,26 +100,6 @@ class Benchmark:
         print(f"  {row['row']} #{repeat}", file=sys.stderr, flush=True)
 
     # ---- groups of rows
-
-    def publishing(self, loads: Mapping[str, Load], number: int) -> None:
-        """Each load beside the same publishers at the trivial responder."""
-        with self.warm_server() as server, self.responder() as yardstick:
-            for index, (name, load) in enumerate(loads.items()):
-                count = workloads.message_count(load, self.scaled(400_000))
-                row = workloads.throughput(self.target(server), yardstick, name, load, count, f"row{index}")
-                self.add(number, row)
-
-    def sizes(self, number: int) -> None:
-        """One publisher, messages of several sizes."""
-        self.publishing(workloads.SIZES, number)
-
-    def publishers(self, number: int) -> None:
-        """Four publishers."""
-        self.publishing(workloads.PUBLISHERS, number)
-
-    def sync(self, number: int) -> None:
-        """Latency and rate of publishers with one publish outstanding each."""
-        self.publishing(workloads.SYNC, number)
 
     def limits(self, number: int) -> None:
         """The lower bound for any server: the NATS server, the kernel's copies, and a write and fsync of the data."""
@@ -227,21 +176,6 @@ class Benchmark:
             row = run_load(self.target(server), load, "fanout", self.scaled(20_000))
             self.add(number, {"row": f"fan-out to {load.copies}", **row})
 
-    def channels(self, number: int) -> None:
-        """Publishing to many channels in turn, against one channel."""
-        with self.warm_server(options=UNLIMITED) as server:
-            target = self.target(server)
-            for name, load in workloads.CHANNELS.items():
-                row = compare(
-                    name,
-                    Side("one", target, Load(128), "single"),
-                    Side("many", target, load),
-                    count=self.scale.count,
-                    pairs=self.scale.pairs,
-                    tag=f"channels{load.channels}",
-                )
-                self.add(number, row)
-
     def subscriptions(self, number: int) -> None:
         """Idle subscriptions."""
         self.idle_things(number, ("subscriptions",))
@@ -281,43 +215,13 @@ class Benchmark:
                 )
                 self.add(number, row)
 
-    def against(self, group: str, number: int) -> None:
-        """One of COMPARED on the server, or three nodes, of another checkout and of this one."""
-        loads = COMPARED[group]
-        keeps_channels = any(load.keeps_channels for load in loads.values())
-        options = UNLIMITED if keeps_channels else RECYCLING
-        with ExitStack() as stack:
-            if group == "cluster":
-                old_nodes = stack.enter_context(self.three_nodes(options, BASE_CLUSTER, self.options.against))
-                old, new = cluster_target(old_nodes), cluster_target(stack.enter_context(self.three_nodes(options)))
-            else:
-                servers = stack.enter_context(self.two_servers(options, checkout=self.options.against))
-                old, new = (self.target(server) for server in servers)
-            if not keeps_channels:
-                self.write_steadily(old, new)
-            for index, (name, load) in enumerate(loads.items()):
-                row = compare(
-                    f"new/old, {name}",
-                    Side("old", old, load),
-                    Side("new", new, load),
-                    count=workloads.message_count(load, self.scale.count),
-                    pairs=self.scale.pairs,
-                    tag=f"against{index}",
-                    is_recycling=not keeps_channels,
-                )
-                self.add(number, row)
-
     # ---- three nodes
 
     @contextmanager
-    def three_nodes(
-        self, options: Sequence[str] = (), cluster_id: str = CLUSTER_ID, checkout: Path | None = None
-    ) -> Iterator[ThreeNodes]:
+    def three_nodes(self, options: Sequence[str] = (), cluster_id: str = CLUSTER_ID) -> Iterator[ThreeNodes]:
         """Three new nodes with empty directories below --dir; the cluster has stored some messages already."""
         with tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir) as directory:
-            nodes = ThreeNodes(
-                self.nats, Path(directory), cluster_id=cluster_id, options=options, **server_code(checkout)
-            )
+            nodes = ThreeNodes(self.nats, Path(directory), cluster_id=cluster_id, options=options, command=INTERPRETER)
             with nodes:
                 workloads.fill(self.nats, "warmup", 20_000, cluster_id=nodes.cluster_id)
                 nodes.settle()
@@ -346,29 +250,6 @@ class Benchmark:
                     is_recycling=True,
                 )
                 self.add(number, {**row, "leader_changes": nodes.leaderships - leaderships})
-
-    def jetstream(self, number: int) -> None:
-        """This server against JetStream, with one node and with three."""
-        for kind, variant in jetstream.VARIANTS.items():
-            with ExitStack() as stack:
-                directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="benchmark-", dir=self.options.dir))
-                peer = stack.enter_context(jetstream.running(variant, Path(directory), NATS_CONFIGURATION))
-                if variant.replicas > 1:
-                    ours = cluster_target(stack.enter_context(self.three_nodes(RECYCLING)))
-                else:
-                    ours = self.target(stack.enter_context(self.warm_server(options=RECYCLING)))
-                self.write_steadily(ours)
-                for index, (name, load) in enumerate(jetstream.LOADS.items()):
-                    row = compare(
-                        f"ours/JetStream {kind}, {name}",
-                        Side("jetstream", peer, load, share=variant.share),
-                        Side("ours", ours, load),
-                        count=workloads.message_count(load, self.scale.count),
-                        pairs=self.scale.pairs,
-                        tag=f"peer{index}",
-                        is_recycling=True,
-                    )
-                    self.add(number, row)
 
     def failover(self, number: int) -> None:
         """The time without a PubAck after the leader stops."""
@@ -431,22 +312,17 @@ class Benchmark:
 
 
 GROUPS: Mapping[str, Callable[[Benchmark, int], None]] = {
-    "sizes": Benchmark.sizes,
-    "publishers": Benchmark.publishers,
-    "sync": Benchmark.sync,
     "replay": Benchmark.replay,
     "limits": Benchmark.limits,
     "memory": Benchmark.memory,
     "restart": Benchmark.restart,
     "queues": Benchmark.queues,
     "fanout": Benchmark.fanout,
-    "channels": Benchmark.channels,
     "subscriptions": Benchmark.subscriptions,
     "idle": Benchmark.idle,
     "durables": Benchmark.durables,
     "encryption": Benchmark.encryption,
     "sql": Benchmark.sql,
-    "jetstream": Benchmark.jetstream,
     "cluster": Benchmark.cluster,
     "groups": Benchmark.groups,
     "failover": Benchmark.failover,
@@ -454,37 +330,11 @@ GROUPS: Mapping[str, Callable[[Benchmark, int], None]] = {
     "catchup": Benchmark.catchup,
     "stability": Benchmark.stability,
 }
-ASKED_FOR = ("limits", "jetstream", "sql", "cluster", "groups", "failover", "takeover", "catchup", "stability")
+ASKED_FOR = ("limits", "sql", "cluster", "groups", "failover", "takeover", "catchup", "stability")
 """Benchmark groups that run only on request."""
 
 NEED_FILES = ("restart", "durables", *ASKED_FOR)
 """Groups that restart a server on its directory, or need one on disk."""
-
-
-class ServerCode(TypedDict):
-    """Which code a server runs."""
-
-    command: Sequence[str]
-    environment: Mapping[str, str] | None
-
-
-def server_code(checkout: Path | None) -> ServerCode:
-    """The code in `checkout`, or in this checkout. -P keeps the current directory off the other checkout's path."""
-    if checkout is None:
-        return {"command": [sys.executable, "-m", "server"], "environment": None}
-    return {
-        "command": [sys.executable, "-P", "-m", "server"],
-        "environment": {**os.environ, "PYTHONPATH": str(checkout)},
-    }
-
-
-def check_checkout(directory: Path) -> None:
-    """Raises ValueError unless the server would be run from `directory`."""
-    command = [sys.executable, "-P", "-c", "import server; print(server.__file__)"]
-    environment = {**os.environ, "PYTHONPATH": str(directory)}
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    if done.returncode or not Path(done.stdout.strip()).is_relative_to(directory):
-        raise ValueError(f"--against: {directory} has no server package: {done.stdout}{done.stderr}")
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -505,34 +355,21 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--kills", type=int, default=30, help="failover, takeover: how often the server is killed")
     parser.add_argument("--stops", type=int, default=15, help="failover, takeover: how often it is stopped in order")
     parser.add_argument("--messages", type=int, default=1_000_000, help="catchup: published while a follower is away")
-    parser.add_argument(
-        "--against",
-        type=Path,
-        help=f"another checkout: the rows on its server and on this one in turn; "
-        f"--only out of {','.join(COMPARED)}, default: sizes",
-    )
     options = parser.parse_args(arguments)
-    allowed = COMPARED if options.against else GROUPS
     if options.only is not None:
         options.only = options.only.split(",")
     else:
         left_out = (*_left_out(options.store), *ASKED_FOR)
-        options.only = ["sizes"] if options.against else [one for one in GROUPS if one not in left_out]
-    unknown = sorted(set(options.only) - set(allowed))
+        options.only = [one for one in GROUPS if one not in left_out]
+    unknown = sorted(set(options.only) - set(GROUPS))
     if unknown:
-        parser.error(f"--only: {unknown} unknown, allowed are {','.join(allowed)}")
+        parser.error(f"--only: {unknown} unknown, allowed are {','.join(GROUPS)}")
     impossible = sorted(set(options.only) & set(_left_out(options.store)))
     if impossible:
         parser.error(f"--only: {impossible} need --store FILE")
     for name in ("repeat", "kills", "stops", "messages"):
         if getattr(options, name) < 1:
             parser.error(f"--{name}: at least 1, not {getattr(options, name)}")
-    if options.against is not None:
-        options.against = options.against.resolve()
-        try:
-            check_checkout(options.against)
-        except ValueError as error:
-            parser.error(str(error))
     return options
 
 
@@ -544,20 +381,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmarks and return the exit status."""
     options = parse(arguments)
     build()
-    if "jetstream" in options.only:
-        try:
-            build_jetstream()
-        except GeneratorError as error:
-            sys.exit(f"run.py: {error}")
     print(json.dumps(header(options)), flush=True)
     with NatsProcess(configuration=NATS_CONFIGURATION) as nats:
         benchmark = Benchmark(options, nats)
         for number in range(1, options.repeat + 1):
             for name in options.only:
-                if options.against is None:
-                    GROUPS[name](benchmark, number)
-                else:
-                    benchmark.against(name, number)
+                GROUPS[name](benchmark, number)
     print(table(benchmark.rows), file=sys.stderr)
     return 1 if any(row["failed"] for row in benchmark.rows) else 0
 

@@ -7,7 +7,7 @@ from typing import Final
 from benchmarks import workloads
 from benchmarks.comparison import Side, compare
 from benchmarks.crowds import Scale
-from benchmarks.old_loads import Load, Row, Target
+from benchmarks.uniform_loads import Load, Row, Target
 from tests.support.databases import new_server
 from tests.support.nats_process import NatsProcess
 from tests.support.server_process import ServerProcess

@@ -9,6 +9,7 @@ repeatedly.
 import argparse
 import asyncio
 import json
+import os
 import sys
 import tempfile
 import time
@@ -19,16 +20,16 @@ from typing import Final
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks.cluster import ThreeNodes
-from benchmarks.old_loads import Row
 from benchmarks.processes import build, cpu_s
-from benchmarks.scenarios import NATS_CONFIGURATION, UNLIMITED, ServerCode, check_checkout, server_code
+from benchmarks.systems import NATS_CONFIGURATION, UNLIMITED, Streaming, checkout_server, prepare_checkout
+from benchmarks.uniform_loads import Row
 from benchmarks.workloads import fill
 from server.protocol.stan_pb2 import SubscriptionRequest, SubscriptionResponse
 from server.protocol.tokens import new_token
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import page
 from tests.support.raw_client import RawClient
-from tests.support.server_process import ServerProcess
+from tests.support.server_process import REPOSITORY, ServerProcess
 
 ROWS: Final = ("cost", "joins", "cluster")
 CHANNEL: Final = "jobs"
@@ -117,8 +118,9 @@ async def joins_row(nats: NatsProcess, cluster_id: str) -> Row:
     }
 
 
-def rows(nats: NatsProcess, only: Sequence[str], code: ServerCode) -> Iterator[Row]:
+def rows(nats: NatsProcess, only: Sequence[str], program: Streaming) -> Iterator[Row]:
     """Each row on fresh servers with the FILE store."""
+    code: Row = {"command": program.command, "environment": {**os.environ, **program.environment}}
     for members in (50, 1000) if "cost" in only else ():
         with ServerProcess(store="FILE", nats_url=nats.url, options=UNLIMITED, monitoring=True, **code) as server:
             yield asyncio.run(cost_row(nats, server, members))
@@ -144,12 +146,12 @@ def main() -> None:
     if options.checkout is not None:
         options.checkout = options.checkout.resolve()
         try:
-            check_checkout(options.checkout)
+            prepare_checkout(options.checkout)
         except ValueError:
             parser.error(f"--checkout: {options.checkout} has no server package")
     build()
     with NatsProcess(configuration=NATS_CONFIGURATION) as nats:
-        for row in rows(nats, options.only, server_code(options.checkout)):
+        for row in rows(nats, options.only, checkout_server(options.checkout or REPOSITORY)):
             print(json.dumps(row), flush=True)
 
 

@@ -11,7 +11,7 @@ import time
 
 from benchmarks.cluster import last_logged_s
 from benchmarks.failover import INTERVAL_S, OUTAGE_MAX_S, Outage, SteadyPublisher, outage_of, outage_row
-from benchmarks.old_loads import Row
+from benchmarks.uniform_loads import Row
 from server.cluster.ft.group import ACTIVE_LINE
 from tests.support.ft_pair import FtPair
 from tests.support.raw_client import RawClient

@@ -1,17 +1,12 @@
-"""The standard benchmark rows: throughput, latency, memory and restart.
-
-Every publish row first runs the same generators against the trivial responder, so each ratio comes from one run.
-"""
+"""The scenarios of replay, memory and restart."""
 
 import asyncio
 import time
-from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final
 
-from benchmarks.old_loads import WINDOW, Load, Row, Target, run_load
 from benchmarks.processes import Generator, Memory, memory, settle
+from benchmarks.uniform_loads import WINDOW, Load, Row
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NoRespondersError
@@ -25,27 +20,8 @@ RETRY_S: Final = 0.02
 """Timeout of one attempt of the reconnecting publisher, seconds."""
 
 
-def _streams(sizes: Iterable[int], parties: int) -> dict[str, Load]:
-    """Return loads by name: `parties` publishers for each size, without subscribers and with equally many."""
-    return {
-        f"{'publish+deliver+ack' if subscribed else 'publish+ack'} {parties}x {size} B": Load(
-            size, publishers=parties, subscribers=parties * subscribed
-        )
-        for subscribed in (False, True)
-        for size in sizes
-    }
-
-
 MESSAGE_SIZES: Final = (128, 1024, 8192, 65536)
 
-SIZES: Final = _streams(MESSAGE_SIZES, 1)
-PUBLISHERS: Final = _streams((128, 1024), 4)
-CHANNELS: Final = {f"publish+ack to {number} channels": Load(128, channels=number) for number in (100, 1000)}
-SYNC: Final = {
-    f"sync publish {publishers}x {size} B": Load(size, publishers=publishers, synchronous=True)
-    for size in (128, 1024)
-    for publishers in (1, 16, 256)
-}
 REPLAY: Final = {
     "replay": Load(128, publishers=0, subscribers=1, replay=True),
     "replay beside a publisher": Load(128, publishers=1, subscribers=1, replay=True),
@@ -59,18 +35,6 @@ def message_count(load: Load, most: int) -> int:
     if load.synchronous:
         return min(most, most * load.publishers // 64)
     return most * 512 // max(load.size, 512)
-
-
-def throughput(ours: Target, yardstick: Target, name: str, load: Load, count: int, tag: str) -> Row:
-    """One row of publishers, beside what they reach with the responder."""
-    responder = run_load(yardstick, replace(load, subscribers=0), f"{tag}.yardstick", count)
-    row = run_load(ours, load, tag, count)
-    row["responder_per_s"] = responder["messages_per_s"]
-    row["to_responder"] = row["messages_per_s"] / responder["messages_per_s"]
-    if load.synchronous:
-        row |= {"responder_p50_us": responder["p50_us"], "p50_to_responder": row["p50_us"] / responder["p50_us"]}
-    row["failed"] += responder["failed"]
-    return {"row": name, "size": load.size, "publishers": load.publishers, "subscribers": load.subscribers, **row}
 
 
 def fill(

@@ -1,6 +1,7 @@
 """The benchmark programs over a real NATS server count every response, report every error and omit no client."""
 
 import asyncio
+import json
 import os
 import re
 import shutil
@@ -10,16 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import old_jetstream as jetstream
-from benchmarks import processes
+from benchmarks import document, loads, run
 from benchmarks.comparison import Side, compare, ratios
 from benchmarks.groups import channels_of, client_row, running, target_of
-from benchmarks.old_loads import Load, Row, Target, run_load
-from benchmarks.processes import Crowd, Generator, GeneratorError, Responder, build, build_jetstream, cpu_s
+from benchmarks.processes import Crowd, Generator, GeneratorError, Responder, build, cpu_s
 from benchmarks.report import table
-from benchmarks.scenarios import BASE_CLUSTER, Benchmark, main, parse
+from benchmarks.scenarios import parse
+from benchmarks.systems import JetStream, checkout_server
+from benchmarks.uniform_loads import Load, Row, Target, run_load
 from server.protocol import stan_pb2 as pb
-from server.version import VERSION
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NatsMessage, RawNats
@@ -131,31 +131,6 @@ def test_responder_writes_before_it_answers(nats: NatsProcess, tmp_path: Path) -
         responder.stop()
 
 
-@pytest.mark.parametrize("replicas", [1, 3])
-def test_jetstream_takes_the_same_loads(tmp_path: Path, replicas: int) -> None:
-    """Every message is acked to its publisher and delivered once; only the stream of the last channel is left."""
-    try:
-        build_jetstream()
-    except GeneratorError as error:
-        pytest.skip(str(error))
-    with jetstream.running(jetstream.Variant(replicas, "sync_interval: always"), tmp_path, "") as target:
-        for channel in ("first", "the.second"):
-            row = run_load(target, Load(100, subscribers=1), channel, 300)
-            assert (row["failed"], row["errors"], row["redelivered"]) == (0, {}, 0)
-            assert (row["messages"], row["received_least"], row["received_most"]) == (300, 300, 300)
-            assert row["total_us_per_message"] >= row["nats_us_per_message"] > 0
-    for store in range(replicas):
-        streams = (tmp_path / str(store)).glob("jetstream/*/streams/*")
-        assert [stream.name for stream in streams] == ["the-second"]
-
-
-def test_missing_library_is_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Without the NATS client library, the run exits before it starts anything and names the required package."""
-    monkeypatch.setattr(processes, "NATS_HEADERS", tmp_path)
-    with pytest.raises(SystemExit, match=r"Debian's package libnats-dev"):
-        main(["--only", "jetstream"])
-
-
 def test_members_share_the_messages(nats: NatsProcess, server: ServerProcess) -> None:
     """A queue group receives each message once, through any of its members."""
     load = Load(16, subscribers=1, subscriptions=4, group="workers")
@@ -184,7 +159,7 @@ def test_replay_reads_what_was_stored(nats: NatsProcess, server: ServerProcess) 
 def test_message_received_twice_counts_once(nats: NatsProcess) -> None:
     """A subscriber exits after the given number of distinct messages, and counts duplicates separately."""
 
-    async def run() -> Row:
+    async def exchange() -> Row:
         async with await RawNats.connect(nats.url) as fake:
             acks: list[int] = []
             received = asyncio.Event()
@@ -219,7 +194,7 @@ def test_message_received_twice_counts_once(nats: NatsProcess) -> None:
                 await received.wait()
             return {**result, "acks": acks}
 
-    result = asyncio.run(run())
+    result = asyncio.run(exchange())
     assert (result["status"], result["received"], result["different"], result["redelivered"]) == (0, 3, 2, 1)
     assert result["acks"] == [7, 7, 8]
 
@@ -334,8 +309,7 @@ def test_cpu_is_that_of_the_process() -> None:
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (["--only", "groups,crowds"], r"\['crowds'\] unknown, allowed are sizes,"),
-        (["--only", "sync,idle", "--against", str(REPOSITORY)], r"\['idle'\] unknown, allowed are .*,cluster\b"),
+        (["--only", "groups,crowds"], r"\['crowds'\] unknown, allowed are replay,"),
         (["--only", "durables", "--store", "MEMORY"], r"\['durables'\] need --store FILE"),
         (["--repeat", "0"], "at least 1, not 0"),
     ],
@@ -350,26 +324,64 @@ def test_wrong_arguments_are_refused(arguments: list[str], text: str, capsys: py
 def test_memory_store_leaves_restarts_out() -> None:
     """Without files there is nothing to restart on."""
     only = parse(["--store", "MEMORY"]).only
-    assert "sizes" in only
+    assert "replay" in only
     assert not {"restart", "durables"} & set(only)
 
 
-def test_other_checkout_needs_a_server(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """A directory is refused if running from it would start another checkout's server."""
-    with pytest.raises(SystemExit):
-        parse(["--against", str(tmp_path)])
-    assert "has no server package" in capsys.readouterr().err
+def test_traffic_is_acked_and_delivered(nats: NatsProcess, server: ServerProcess) -> None:
+    """A queue group gets a message once, and so does each plain subscription. A count or a time ends a run."""
+    target = loads.Target(nats, server.cluster_id, (server.pid,))
+    for is_queue, rate in ((False, 0), (True, 2000)):
+        load = loads.Load(8, 3000, publishers=5, window=1, channels=2, workers=2, queue=is_queue, rate=rate)
+        with loads.connected(target, load, "traffic") as traffic:
+            counted, timed = traffic.send(count=50), traffic.send(seconds=0.02)
+        assert counted["messages"] == 50
+        for row in (counted, timed):
+            assert row["delivered"] == row["messages"] * (1 if is_queue else 2) > 0
+            assert 0 < row["p50_us"] <= row["p99_us"]
+    with pytest.raises(GeneratorError, match="publish refused: stan: invalid publish request"):
+        loads.fill(nats, server.cluster_id, "refused.*", 1)
 
 
-def test_other_checkout_is_run(nats: NatsProcess, tmp_path: Path) -> None:
-    """The other checkout's server runs its own code, whatever the current directory contains."""
-    for package in ("server", "raft", "store"):
-        shutil.copytree(REPOSITORY / package, tmp_path / package, ignore=shutil.ignore_patterns("__pycache__"))
-    version = tmp_path / "server" / "version.py"
-    version.write_text(version.read_text().replace('VERSION: Final = "', 'VERSION: Final = "9.'))
-    options = parse(["--against", str(tmp_path), "--dir", str(tmp_path), "--store", "MEMORY"])
-    assert options.only == ["sizes"]
-    benchmark = Benchmark(options, nats)
-    with benchmark.two_servers(checkout=options.against) as (old, new):
-        assert f"[{BASE_CLUSTER}] version 9.{VERSION}" in old.log
-        assert f"] version {VERSION}" in new.log
+def test_traffic_rejects_a_foreign_delivery(nats: NatsProcess, server: ServerProcess) -> None:
+    """A delivery that the generator did not publish fails the run."""
+    with loads.connected(loads.Target(nats, server.cluster_id), loads.Load(workers=1), "foreign") as traffic:
+        loads.fill(nats, server.cluster_id, "foreign", 1, size=9)
+        with pytest.raises(GeneratorError, match="delivery: the payload differs"):
+            traffic.send(count=1)
+
+
+@pytest.mark.usefixtures("nats")
+def test_systems_take_the_same_load(tmp_path: Path) -> None:
+    """This server and JetStream each run every round, and deliver every message."""
+    ours, peer = checkout_server(REPOSITORY), JetStream(is_syncing=True)
+    with ours.running(1, tmp_path / "ours") as first, peer.running(1, tmp_path / "peer") as second:
+        load = loads.Load(200, 2000, publishers=3, window=1, channels=2, workers=2, queue=True)
+        result = run.measure(load, {"ours": (ours, first), "peer": (peer, second)}, rounds=2, seconds=0.01)
+    assert result["errors"] == {}
+    for rows in result["runs"].values():
+        assert [row["delivered"] == row["messages"] > 0 for row in rows] == [True, True]
+    assert all(0 < row["server_us"] < row["total_us"] for row in result["runs"]["ours"])
+
+
+def test_run_refuses_wrong_arguments(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """An unknown load is named, and so is a directory from which another checkout's server would be started."""
+    for arguments, text in ((["--only", "fast"], "'fast' is unknown"), (["--against", str(tmp_path)], "no server")):
+        with pytest.raises(SystemExit):
+            run.parse(arguments)
+        assert text in capsys.readouterr().err
+
+
+def test_documents_show_the_recorded_run() -> None:
+    """The pages match results.json, the README shows a load that this server loses, and a failed run is refused."""
+    results = json.loads(document.RESULTS.read_text())
+    for path, text in document.documents(results).items():
+        assert path.read_text() == text, "run benchmarks/document.py"
+    load = results["loads"]["equal-8k"]
+    for rate, is_shown in ((1e9, False), (1, True)):
+        for row in load["runs"]["compiled"]:
+            row["messages_per_s"] = rate
+        assert (load["title"] in document.documents(results)[REPOSITORY / "README.md"]) == is_shown
+    load["errors"] = {"python": "no reply"}
+    with pytest.raises(ValueError, match="equal-8k failed"):
+        document.documents(results)

@@ -1,4 +1,4 @@
-"""Runs one load of publishers and subscribers against a server and measures the rate and the CPU time.
+"""Runs the loads of the scenarios, whose messages have one size, and measures the rate and the CPU time.
 
 The CPU time of the server and of the NATS server is counted from the start of the load until the server is idle again,
 so it includes deferred writes.
@@ -75,10 +75,10 @@ class Load:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The system under load: a NATS server with this server or the responder. Without `pid`, it is JetStream."""
+    """The system under load: a NATS server with this server or the responder."""
 
     nats: NatsProcess
-    pid: int | None
+    pid: int
     cluster_id: str = ""
     others: tuple[int, ...] = ()
     """The PIDs of the other nodes: followers of this server, or NATS servers."""
@@ -86,7 +86,7 @@ class Target:
     @property
     def pids(self) -> tuple[int, ...]:
         """All server-side PIDs: first the NATS server, then the node that answers, then the other nodes."""
-        return (self.nats.pid, *([] if self.pid is None else [self.pid]), *self.others)
+        return (self.nats.pid, self.pid, *self.others)
 
 
 def run_load(target: Target, load: Load, channel: str, count: int) -> Row:
@@ -109,10 +109,9 @@ def run_load(target: Target, load: Load, channel: str, count: int) -> Row:
     row = _counted(published, received, total)
     row["nats_us_per_message"] = used[0] / total * 1e6
     row["total_us_per_message"] = sum(used) / total * 1e6
-    if target.pid is not None:
-        row |= _accounted(row, used[1], used[0], total * load.copies)
-        if target.others:
-            row |= _accounted_together(row, used[1:])
+    row |= _accounted(row, used[1], used[0], total * load.copies)
+    if target.others:
+        row |= _accounted_together(row, used[1:])
     return row
 
 
@@ -158,8 +157,6 @@ def _generator(
     mode: str, target: Target, channel: str, client: str, count: int, options: Mapping[str, object]
 ) -> Generator:
     shared = {"port": target.nats.port, "channel": channel, "client": client.replace(".", "-"), "count": count}
-    if target.pid is None:
-        return Generator(mode, program="jetstream", replicas=1 + len(target.others), **shared, **options)
     return Generator(mode, cluster=target.cluster_id, **shared, **options)
 
 
