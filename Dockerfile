@@ -4,13 +4,17 @@
 #
 # BASE_IMAGE must provide `python3`, version 3.11 or newer, with the `venv` module.
 ARG BASE_IMAGE=docker.io/library/python:3.13-slim-bookworm
+# BUILD_IMAGE is only needed for an offline build: the same Python as in BASE_IMAGE, with a C compiler and the headers.
+ARG BUILD_IMAGE=${BASE_IMAGE}
 
-FROM ${BASE_IMAGE} AS build
+FROM ${BUILD_IMAGE} AS build
 # These arguments allow an offline build. pip reads both from its environment.
 ARG PIP_NO_INDEX
 ARG PIP_FIND_LINKS
 ENV PATH=/opt/nats-streaming-server/bin:$PATH PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_REQUIRE_HASHES=1
 WORKDIR /build
+COPY deploy/docker/install_compiler.sh ./
+RUN [ -n "$PIP_NO_INDEX" ] || sh install_compiler.sh
 COPY requirements-build.lock requirements.lock ./
 RUN python3 -m venv /opt/nats-streaming-server \
     && python -m pip install -r requirements-build.lock \

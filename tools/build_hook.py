@@ -1,27 +1,50 @@
-"""A hatchling build hook that records the Git commit in each wheel and source archive. See pyproject.toml."""
+"""A hatchling build hook that compiles the C modules and records the Git commit. See pyproject.toml."""
 
 import runpy
+import tempfile
 from pathlib import Path
 from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
-class CommitHook(BuildHookInterface):
-    """Adds a commit file to the `server` package, unless the commit is unknown or the source archive has the file."""
+class BuildHook(BuildHookInterface):
+    """Adds the generated files to a wheel or source archive. hatchling defines the signatures of the public methods."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Write the commit to a temporary file, and include that file in the build."""
-        names = runpy.run_path(str(Path(self.root, "server", "version.py")))
-        commit = names["checked_out"](Path(self.root))
-        if commit and version != "editable":
-            self._file().parent.mkdir(parents=True, exist_ok=True)
-            self._file().write_text(f"{commit}\n")
-            build_data["force_include"][str(self._file())] = f"server/{names['COMMIT_FILE']}"
+        """Generate the files in a temporary directory, and include them in the build."""
+        self._scratch = tempfile.TemporaryDirectory()
+        scratch = Path(self._scratch.name)
+        is_editable = version == "editable"
+        names = [] if is_editable else self._record_commit(scratch)
+        if self.target_name == "wheel" and (modules := self._compile(scratch, is_in_place=is_editable)):
+            names += modules
+            build_data.update(infer_tag=True, pure_python=False)
+        build_data["force_include"].update({str(scratch / name): name for name in names})
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:  # noqa: ARG002
-        """Remove the temporary file. hatchling defines the signature."""
-        self._file().unlink(missing_ok=True)
+        """Remove the temporary directory."""
+        self._scratch.cleanup()
 
-    def _file(self) -> Path:
-        return Path(self.directory, ".commit")
+    def _record_commit(self, scratch: Path) -> list[str]:
+        """Write the commit file, unless the commit is unknown. A source archive has no `.git`, but has the file."""
+        names = runpy.run_path(str(Path(self.root, "server", "version.py")))
+        commit = names["checked_out"](Path(self.root))
+        if not commit:
+            return []
+        name = f"server/{names['COMMIT_FILE']}"
+        (scratch / "server").mkdir()
+        (scratch / name).write_text(f"{commit}\n")
+        return [name]
+
+    def _compile(self, scratch: Path, *, is_in_place: bool) -> list[str]:
+        """Compile all modules or none, and return the files in `scratch` that belong in the wheel."""
+        root = Path(self.root)
+        c_modules = runpy.run_path(str(root / "tools" / "c_modules.py"))
+        try:
+            if not is_in_place:
+                return c_modules["build"](root, scratch)
+            c_modules["build_in_place"](root)
+        except c_modules["CompileError"] as error:
+            self.app.display_warning(c_modules["warning"](error))
+        return []

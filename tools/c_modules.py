@@ -21,13 +21,16 @@ PACKAGES: Final = ("server", "raft", "store")
 # Without -Werror here, a call to a function that this Python version lacks would compile, and fail only on import.
 FLAGS: Final = ("-shared", "-fPIC", "-O2", "-DNDEBUG", "-fwrapv", "-Werror=implicit-function-declaration")
 
-FALLBACK: Final = "The server will use its Python implementation, which needs more CPU time per message."
-
 _record: Final = runpy.run_path(str(ROOT / "store" / "build_record.py"))
 
 
 class CompileError(Exception):
     """The modules cannot be built. The message says why."""
+
+
+def warning(error: CompileError) -> str:
+    """Return the text that tells the user about a failed build and its consequence."""
+    return f"WARNING: the server will run its slower Python inner loop, because the C modules were not built: {error}"
 
 
 def sources(root: Path) -> list[str]:
@@ -48,7 +51,10 @@ def build(root: Path, target: Path) -> list[str]:
     for source, module in modules.items():
         (target / module).parent.mkdir(parents=True, exist_ok=True)
         words = [*command, source, "-o", str(target.absolute() / module), *_words("LDFLAGS")]
-        done = subprocess.run(words, cwd=root, capture_output=True, text=True, errors="replace", check=False)
+        try:
+            done = subprocess.run(words, cwd=root, capture_output=True, text=True, errors="replace", check=False)
+        except OSError as error:
+            raise CompileError(f"cannot run {words[0]}: {error}") from error
         if done.returncode:
             raise CompileError(f"{shlex.join(words)} failed:\n{done.stdout}{done.stderr}".rstrip())
     (target / _record["RECORD"]).parent.mkdir(exist_ok=True)
@@ -95,4 +101,4 @@ if __name__ == "__main__":
     try:
         build_in_place(ROOT)
     except CompileError as error:
-        sys.exit(f"tools/compile: could not build the C modules: {error}")
+        sys.exit(warning(error))

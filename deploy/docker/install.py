@@ -26,6 +26,11 @@ def main() -> int:
     """Install from the working directory and return the exit status."""
     project = tomllib.loads(Path("pyproject.toml").read_text(encoding="utf-8"))
     library, commands = (Path(sysconfig.get_path(kind)) for kind in ("purelib", "scripts"))
+    c_modules = runpy.run_path("tools/c_modules.py")
+    try:
+        c_modules["build_in_place"](Path.cwd())
+    except c_modules["CompileError"] as error:
+        print(c_modules["warning"](error), file=sys.stderr)
     for package in project["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]:
         shutil.copytree(package, library / package)
         # The directory is read-only at run time, and startup takes twice as long without cached bytecode.

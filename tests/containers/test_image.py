@@ -36,6 +36,8 @@ async def test_without_arguments() -> None:
     with Container() as server:
         log = server.wait_log(READY)
         assert "Message store is MEMORY" in log
+        assert "Inner loop: compiled" in log
+        assert podman("exec", server.name, "sh", "-c", "command -v cc gcc || true") == ""
         commit = checked_out(ROOT) if (ROOT / ".git").is_dir() else ""  # a second working tree has it elsewhere
         assert f"Git commit: [{commit[:7] or 'not set'}]" in log
         assert fetch(f"http://{server.address}:8222/streaming/serverz").status == 200
