@@ -13,7 +13,7 @@ from typing import Final
 SUFFIX: Final = EXTENSION_SUFFIXES[0]
 """The suffix of compiled modules. It names the Python version and platform, so builds for several can coexist."""
 
-RECORD: Final = f"store/built{SUFFIX}.txt"
+RECORD: Final = Path("store", f"built{SUFFIX}.txt").as_posix()
 """The path of the record, relative to the directory that contains the packages."""
 
 

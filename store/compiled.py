@@ -25,4 +25,5 @@ def _is_built() -> bool:
     return True
 
 
-IS_COMPILED: Final = os.environ.get(PURE_PYTHON_VARIABLE, "") in {"", "0"} and _is_built()
+IS_PYTHON_FORCED: Final = os.environ.get(PURE_PYTHON_VARIABLE, "") not in {"", "0"}
+IS_COMPILED: Final = not IS_PYTHON_FORCED and _is_built()

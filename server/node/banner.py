@@ -9,6 +9,7 @@ from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
 from server.config.units import format_duration, friendly_bytes, quote
 from server.version import VERSION
+from store import compiled
 
 if TYPE_CHECKING:
     from server.storage.opening import Data
@@ -33,7 +34,16 @@ def opening_lines(cluster_id: str, server_id: str, commit: str) -> list[str]:
         f"ServerID: {server_id}",
         f"Python version: {platform.python_version()}",
         f"Git commit: [{commit}]",
+        f"Inner loop: {_inner_loop()}",
     ]
+
+
+def _inner_loop() -> str:
+    if compiled.IS_COMPILED:
+        return "compiled"
+    if compiled.IS_PYTHON_FORCED:
+        return f"Python ({compiled.PURE_PYTHON_VARIABLE} is set)"
+    return "Python (the C modules are not built, or are out of date)"
 
 
 def recovered_lines(options: Options, data: "Data") -> list[str]:

@@ -1,8 +1,10 @@
 """Generated files, lock files and shipped packages are consistent with their sources."""
 
+import os
 import re
 import subprocess
 import sys
+import tarfile
 import tomllib
 import zipfile
 from pathlib import Path
@@ -13,6 +15,8 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from server.version import COMMIT_FILE, checked_out
+from store.build_record import RECORD, SUFFIX
+from store.compiled import IS_PYTHON_FORCED
 from tests.architecture.checkout import PACKAGES, ROOT, files, relative
 
 PIN = re.compile(r"^([a-z0-9-]+)==(\S+?)(?: ; [^\\]+)?((?: \\\n    --hash=sha256:[0-9a-f]{64})+)$", re.MULTILINE)
@@ -30,10 +34,12 @@ def locked(name: str) -> dict[str, tuple[str, str]]:
     return {match[1]: (match[2], match[3]) for match in PIN.finditer(text)}
 
 
-def run(*arguments: str) -> None:
+def run(*arguments: str, **variables: str) -> str:
     """Run Python with these arguments at the top of the checkout. Its output becomes the failure message."""
-    done = subprocess.run([sys.executable, *arguments], cwd=ROOT, capture_output=True, text=True, check=False)
+    command = [sys.executable, *arguments]
+    done = subprocess.run(command, cwd=ROOT, env=os.environ | variables, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout + done.stderr
 
 
 @pytest.mark.parametrize("tool", ["tools/generate_protobuf.py", "tools/generate_reference.py"])
@@ -85,9 +91,10 @@ def test_locks_agree_with_each_other() -> None:
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the wheel of this checkout, built without a download."""
+    """Return the wheel of this checkout, built without a download. Compiler warnings are errors here."""
     folder = tmp_path_factory.mktemp("wheel")
-    run("-m", "hatchling", "build", "-t", "wheel", "-d", str(folder))
+    output = run("-m", "hatchling", "build", "-t", "wheel", "-d", str(folder), CFLAGS="-Wall -Wextra -Werror")
+    assert "WARNING" not in output or IS_PYTHON_FORCED, output
     (path,) = folder.glob("*.whl")
     return path
 
@@ -97,10 +104,24 @@ def test_wheel_holds_our_packages_and_nothing_else(wheel: Path) -> None:
     with zipfile.ZipFile(wheel) as archive:
         names = {name for name in archive.namelist() if ".dist-info/" not in name}
     expected = {relative(path) for path in files(*PACKAGES, suffix="") if path.is_file()}
+    expected = {name for name in expected if not name.endswith((".so", ".so.txt"))}  # left by tools/compile
+    if not wheel.name.endswith("-py3-none-any.whl"):
+        expected |= {RECORD, *(name.removesuffix(".c") + SUFFIX for name in expected if name.endswith(".c"))}
     if checked_out(ROOT):
         expected.add(f"server/{COMMIT_FILE}")
     assert {name.split("/")[0] for name in names} == set(PACKAGES)
     assert names == expected
+
+
+def test_build_without_a_working_compiler(tmp_path: Path) -> None:
+    """The wheel is pure and the build warns. Neither it nor the source archive has the checkout's compiled modules."""
+    output = run("-m", "hatchling", "build", "-t", "sdist", "-t", "wheel", "-d", str(tmp_path), CC="false")
+    assert "WARNING: the server will run its slower Python inner loop" in output
+    (pure,), (source,) = tmp_path.glob("*-py3-none-any.whl"), tmp_path.glob("*.tar.gz")
+    with zipfile.ZipFile(pure) as wheel, tarfile.open(source) as archive:
+        names = {name.partition("/")[2] for name in archive.getnames()}
+        assert [name for name in (*wheel.namelist(), *names) if name.endswith((".so", ".so.txt"))] == []
+    assert names >= {"tools/c_modules.py", *map(relative, files(*PACKAGES, suffix=".c"))}
 
 
 def test_wheel_holds_the_protobuf_files(wheel: Path) -> None:

@@ -50,7 +50,8 @@ def test_opening_lines() -> None:
     assert lines[0] == f"Starting nats-streaming-server[orders] version {VERSION}"
     assert lines[1] == f"ServerID: {'A' * 22}"
     assert re.fullmatch(r"Python version: 3\.\d+\.\d+\S*", lines[2])
-    assert lines[3:] == ["Git commit: [not set]"]
+    assert lines[3] == "Git commit: [not set]"
+    assert lines[4].startswith("Inner loop: ")
 
 
 @pytest.mark.parametrize(
