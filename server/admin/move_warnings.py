@@ -15,6 +15,8 @@ from server.config.units import format_duration, quote
 from server.errors import ServerError
 from server.protocol.data_api import UnknownRequestError
 from server.protocol.data_requests import DeadLetterSettings, ReadDeadLetterSettings
+from server.protocol.names import NAME_MAX_BYTES
+from server.protocol.subjects import OUTBOX_PREFIX
 
 REPLY_TIMEOUT_S: Final = 15.0
 """Seconds to wait for the recipient's settings."""
@@ -44,6 +46,11 @@ def differences(name: str, group: str, before: DeadLetterSettings, after: DeadLe
         effect = "" if after.dead_letters else ": messages that reach max_deliveries are dropped"
         own, former = quote(after.dead_letters), quote(before.dead_letters)
         yield f"{subject} dead_letters {own} {channel}, instead of {former}{effect}"
+    if after.max_deliveries and len(f"{OUTBOX_PREFIX}{group}.{after.dead_letters}".encode()) > NAME_MAX_BYTES:
+        yield (
+            f"group {quote(group)} can store dead letters {channel} only if it also owns {quote(after.dead_letters)}, "
+            f"because the name of an outbox for that channel would exceed {NAME_MAX_BYTES} bytes"
+        )
 
 
 async def warn(data: DataLink, name: str, group: str, before: DeadLetterSettings) -> None:

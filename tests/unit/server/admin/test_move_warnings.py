@@ -33,3 +33,10 @@ def test_only_stricter_limits_are_reported() -> None:
         'group "us" has max_inactivity 1s for channel "a", instead of no limit',
         'group "us" has max_subs 2 for channel "a", instead of 9',
     ]
+
+
+@pytest.mark.parametrize(("length", "count"), [(239, 0), (240, 1)])
+def test_dead_letter_channel_that_can_have_no_outbox(length: int, count: int) -> None:
+    """O799: the outbox is called `_STAN.outbox.us.` and the name."""
+    settings = DeadLetterSettings(max_deliveries=2, dead_letters="d" * length)
+    assert sum("would exceed 255 bytes" in one for one in differences("a", "us", settings, settings)) == count
