@@ -55,7 +55,8 @@ class Simulation:
         self.counts: Counter[str] = Counter()
         self.network = Network(self.time, self.random, self.disturb)
         self.network.places |= {f"c{number}": place for number, place in enumerate(profile.places)}
-        self.network.shared = {f"us{number}": f"eu{number}" for number in (1, 2, 3) if profile.shares_nats}
+        if profile.shares_nats:
+            self.network.shared = {f"us{one}": f"eu{min(one, profile.node_counts[0])}" for one in (1, 2, 3)}
         self.pace = Pace(profile.write_s, profile.snapshot_failure)
         self.loop = ProcessLoop(self.time, 0)
         """The event loop of all clients and operators."""
