@@ -9,6 +9,7 @@ import resource
 import sys
 from pathlib import Path
 
+import raft.journal.appender
 import raft.journal.writer
 from raft.errors import SyncFailedError
 from raft.journal.files import OpenJournal
@@ -59,8 +60,10 @@ async def run(journal: OpenJournal, count: int) -> None:
 def main() -> None:
     # The tests count system calls, so a stall must not give the writer time to prepare a spare segment.
     raft.journal.writer.PREPARE_IDLE_S = 3600
-    journal = open_small(Path(sys.argv[1]))
     limit = int(sys.argv[3])
+    if limit:  # direct writes cover whole pages, so the limit would refuse the very first one
+        raft.journal.appender.set_direct = lambda _descriptor, *, is_direct: False
+    journal = open_small(Path(sys.argv[1]))
     if limit:
         resource.setrlimit(resource.RLIMIT_FSIZE, (limit, limit))
     asyncio.run(run(journal, int(sys.argv[2])))
