@@ -49,11 +49,11 @@ class Release:
 
 OURS = Release(COMMIT)
 
-ANNOUNCED_LEVELS = {"e85ccaf": 3}
+ANNOUNCED_LEVELS = {"e85ccaf": 3, "9ceb8ae": 4}
 """The feature level of each earlier release that announces one."""
 
 
-@pytest.fixture(scope="module", params=["5f9db2a", "1a748bf", "e85ccaf"])
+@pytest.fixture(scope="module", params=["5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae"])
 def former(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     """An earlier release, from the history of this checkout."""
     commit = request.param
@@ -132,7 +132,7 @@ def known_to_both(store: Store) -> str:
     return digest(store)
 
 
-@pytest.mark.parametrize("former", ["1a748bf", "e85ccaf"], indirect=True)  # slow; the next test covers all releases
+@pytest.mark.parametrize("former", ["1a748bf", "9ceb8ae"], indirect=True)  # slow; the next test covers all releases
 def test_node_by_node(former: Release, tmp_path: Path) -> None:
     """Upgrade and downgrade: no acked message is lost, order is preserved, and duplicates are flagged.
 

@@ -28,7 +28,7 @@ from tests.support.three_nodes import BAD_LINE, ThreeNodes, bad_lines
 
 HERE = Path(__file__).parent
 EXPECTED = json.loads((HERE / "expected.json").read_text())
-KEYS = {"5f9db2a": "released", "1a748bf": "released-key", "e85ccaf": "released-key"}
+KEYS = {"5f9db2a": "released", "1a748bf": "released-key", "e85ccaf": "released-key", "9ceb8ae": "released-key"}
 """The encryption key of each release's data."""
 
 each_release = pytest.mark.parametrize("release", KEYS)

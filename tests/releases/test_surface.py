@@ -25,7 +25,7 @@ from tests.support.raw_client import RawClient
 from tests.support.server_process import REPOSITORY, ServerProcess
 
 
-@pytest.fixture(params=["5f9db2a", "1a748bf", "e85ccaf"])
+@pytest.fixture(params=["5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae"])
 def released(request: pytest.FixtureRequest) -> dict:
     """The recorded interface of a release."""
     return json.loads((Path(__file__).parent / request.param / "surface.json").read_text())
