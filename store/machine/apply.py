@@ -24,7 +24,7 @@ from store.machine import (  # noqa: F401  importing a module registers its hand
 )
 from store.machine.handlers import HANDLERS
 from store.machine.ports import BlockReader
-from store.machine.state import Result, State
+from store.machine.state import Channel, Result, State
 
 assert {*HANDLERS, Append} == set(get_args(Operation)), {*HANDLERS, Append} ^ set(get_args(Operation))
 
@@ -32,11 +32,14 @@ assert {*HANDLERS, Append} == set(get_args(Operation)), {*HANDLERS, Append} ^ se
 def apply_entry(state: State, entry: Entry, index: int, reader: BlockReader) -> list[Result]:
     """Apply the operations of `entry`, which has the log index `index`, and return one result per operation."""
     results: list[Result] = []
+    overfull: dict[int, Channel] = {}
     blocks = iter(messages.blocks_to_keep(entry) if entry.blocks else ())
     for operation in entry.operations:
         if type(operation) is Append:
-            results.append(messages.append(state, operation, next(blocks), index, reader, is_own=entry.is_own))
+            results.append(messages.append(state, operation, next(blocks), index, overfull, is_own=entry.is_own))
             continue
+        if overfull:
+            limits.enforce_all(state, overfull, reader)
         if operation.level > UNRECORDED_LEVEL:
             state.use_level(operation.level)
         handler, names = HANDLERS[type(operation)]
@@ -45,6 +48,8 @@ def apply_entry(state: State, entry: Entry, index: int, reader: BlockReader) -> 
             results.append(handler(state, operation, *[given[name] for name in names]))
         else:
             results.append(handler(state, operation))
+    if overfull:
+        limits.enforce_all(state, overfull, reader)
     is_clean_stop = bool(entry.operations) and type(entry.operations[-1]) is CleanStop
     cluster.end_entry(state, is_clean_stop=is_clean_stop)
     return results

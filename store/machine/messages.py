@@ -1,4 +1,4 @@
-"""Appends blocks of messages to channels (B200, B203). Pure, except that enforcing limits may read old blocks."""
+"""Appends blocks of messages to channels (B200, B203). Pure."""
 
 from typing import Final
 
@@ -6,9 +6,8 @@ from store.entries import block
 from store.entries.entry import Entry
 from store.entries.operations import Append
 from store.errors import InvariantError
-from store.machine import limits, refusals
-from store.machine.ports import BlockReader
-from store.machine.state import Refusal, Result, State
+from store.machine import refusals
+from store.machine.state import Channel, Refusal, Result, State
 from store.machine.tail import Block
 
 KEPT_SHARE: Final = 4
@@ -35,9 +34,11 @@ def blocks_to_keep(entry: Entry) -> list[bytes | memoryview]:
 
 
 def append(
-    state: State, operation: Append, data: bytes | memoryview, index: int, reader: BlockReader, *, is_own: bool = False
+    state: State, operation: Append, data: bytes | memoryview, index: int, overfull: dict[int, Channel], *, is_own: bool
 ) -> Result:
-    """Append a block to a channel, enforce the channel's limits, and return the new Block.
+    """Append a block to a channel, and return the new Block.
+
+    If the channel now exceeds its limits, it is added to `overfull` by ID, and the caller must enforce them.
 
     `is_own` means that this process has just encoded the block, so verification is skipped. This function runs once
     for each channel of each entry, so it avoids calls.
@@ -71,5 +72,5 @@ def append(
     changes.block_bytes += size
     bounds, held = channel.limits, channel.last_seq - channel.first_seq + 1
     if 0 < bounds.max_msgs < held or 0 < bounds.max_bytes < channel.total_bytes + bounds.message_overhead * held:
-        limits.enforce(state, channel, reader)
+        overfull[channel_id] = channel
     return created

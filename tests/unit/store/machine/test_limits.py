@@ -63,9 +63,10 @@ class DiskReader:
 
 
 limits = st.builds(Limits, st.integers(0, 12), st.integers(0, 400), st.sampled_from([0, 40]))
+block_sizes = st.lists(st.integers(0, 90), min_size=1, max_size=8)
 steps = st.lists(
     st.one_of(
-        st.lists(st.integers(0, 90), min_size=1, max_size=8).map(lambda sizes: ("publish", sizes)),
+        st.lists(block_sizes, min_size=1, max_size=3).map(lambda sizes: ("publish", sizes)),
         limits.map(lambda value: ("limits", value)),
         st.integers(0, 8).map(lambda number: ("expire", number)),
     ),
@@ -79,21 +80,24 @@ def test_is_the_naive_model(first_limits, todo, is_on_disk):
     """B326: the range, sizes and total equal those of removing messages one by one, for blocks in memory or on disk."""
     state, reader, model, index = State(), DiskReader(), Model(first_limits), 0
 
-    def apply(operation, blocks=()):
+    def apply(*operations, blocks=()):
         nonlocal index
         index += 1
-        (result,) = apply_entry(state, entry.decode(log_entry(index, [operation], blocks).data), index, reader)
-        assert not isinstance(result, Refusal)
+        results = apply_entry(state, entry.decode(log_entry(index, operations, blocks).data), index, reader)
+        assert not any(isinstance(result, Refusal) for result in results)
 
     apply(CreateChannel(1, "foo", first_limits))
     channel = state.channels["foo"]
     for kind, value in todo:
         if kind == "publish":
-            content = [message(channel.last_seq + 1 + i, data=b"x" * size) for i, size in enumerate(value)]
-            operation, data = append(1, channel.last_seq + 1, content)
-            reader.blocks.append((operation.first_seq, data))
-            apply(operation, [data])
-            model.publish([len(one) for one in content])
+            appends, seq = [], channel.last_seq + 1
+            for sizes in value:
+                content = [message(seq + i, data=b"x" * size) for i, size in enumerate(sizes)]
+                appends.append(append(1, seq, content))
+                reader.blocks.append((seq, appends[-1][1]))
+                model.publish([len(one) for one in content])
+                seq += len(sizes)
+            apply(*[operation for operation, _ in appends], blocks=[data for _, data in appends])
         elif kind == "limits":
             apply(SetLimits(1, value))
             model.limits = value
@@ -140,6 +144,14 @@ def test_other_limits_are_enforced_at_once_and_nothing_comes_back():
     assert machine.one(SetLimits(1, UNLIMITED)) is None
     assert machine.state.channels["foo"].first_seq == 7
     assert machine.one(SetLimits(9, UNLIMITED)) is UNKNOWN_CHANNEL
+
+
+def test_limits_are_enforced_before_the_next_operation_of_an_entry():
+    """O508: raising a limit later in the same entry does not keep the messages that an append has displaced."""
+    machine = Machine(CreateChannel(1, "foo", Limits(4, 0, 0)))
+    operation, data = append(1, 1, messages(1, 10))
+    machine.apply(operation, SetLimits(1, UNLIMITED), blocks=[data])
+    assert machine.state.channels["foo"].first_seq == 7
 
 
 def test_expiry_takes_the_newest_too():
