@@ -28,11 +28,14 @@ OPERATOR_SETTINGS: Final = ("MALLOC_MMAP_THRESHOLD_", "MALLOC_TRIM_THRESHOLD_")
 CHECK_S: Final = 2.0
 """The interval between checks of whether the server is idle, in seconds."""
 
-IDLE_MAX_S: Final = 0.02
-"""The event loop is idle if it was busy for less than this many seconds between two checks."""
+IDLE_MAX_S: Final = 0.15
+"""The event loop is idle if it was busy for less than this many seconds between two checks.
+
+The limit allows for heartbeats, which cost the leader of an idle cluster about 0.03 s.
+"""
 
 WORK_MIN_S: Final = 0.5
-"""The busy time of the event loop, in seconds, that must accumulate before memory is released again."""
+"""The busy time, in seconds, that must accumulate while the loop is not idle before memory is released again."""
 
 
 def tune(environment: Mapping[str, str]) -> Callable[[], object] | None:
@@ -60,8 +63,10 @@ class IdleRelease:
         self, release: Callable[[], object], busy_s: Callable[[], float], loop: asyncio.AbstractEventLoop
     ) -> None:
         self._release, self._busy_s, self._loop = release, busy_s, loop
-        self._checked_s = self._released_s = busy_s()
-        """The total busy time at the last check, and at the last release."""
+        self._checked_s = busy_s()
+        """The total busy time at the last check."""
+        self._worked_s = 0.0
+        """The busy time since the last release, without the intervals in which the loop was idle."""
         self._timer = loop.call_later(CHECK_S, self._check)
 
     def stop(self) -> None:
@@ -70,6 +75,8 @@ class IdleRelease:
     def _check(self) -> None:
         self._timer = self._loop.call_later(CHECK_S, self._check)
         before_s, self._checked_s = self._checked_s, self._busy_s()
-        if self._checked_s - before_s < IDLE_MAX_S and self._checked_s - self._released_s >= WORK_MIN_S:
-            self._released_s = self._checked_s
+        if (busy_s := self._checked_s - before_s) >= IDLE_MAX_S:
+            self._worked_s += busy_s
+        elif self._worked_s >= WORK_MIN_S:
+            self._worked_s = 0.0
             self._release()

@@ -31,3 +31,12 @@ def test_memory_is_released_once_after_each_burst():
     assert released == [4, 9]
     idle.stop()
     assert loop.timers() == []
+
+
+def test_heartbeats_of_a_cluster_neither_prevent_nor_cause_a_release():
+    loop, busy, released = MovedLoop(), [0.0], []
+    allocator.IdleRelease(lambda: released.append(len(busy) - 1), lambda: sum(busy), loop)
+    for busy_s in (1, *[0.04] * 50):
+        busy.append(busy_s)
+        loop.move(allocator.CHECK_S)
+    assert released == [2]
