@@ -8,8 +8,8 @@ Rules:
 
 - The repeated bytes equal those on the disk, so a torn write leaves each of their sectors as it was, whether the sector
   was written or not. The page cache rewrites whole pages in the same way.
-- Recovery and live readers treat the zeros after the last frame like preallocated space. The kernel drops the pages
-  that a reader has cached before a direct write to them returns.
+- Recovery and live readers treat the zeros after the last frame like preallocated space. A live reader sees every
+  completed write, because a direct write evicts its pages from the page cache before it returns.
 - Direct I/O is used only for synchronous writes. Without fsync (O418), the page cache is what makes writes fast.
 - If the file system refuses direct I/O, either for the file or for a write, the segment uses the page cache instead.
 """

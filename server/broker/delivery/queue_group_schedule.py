@@ -53,7 +53,7 @@ class QueueGroupSchedule:
         self._entries: PrunedHeap[Entry] = PrunedHeap(partial(_is_pending, holders))
         self._number = 0
         self.floor = 0
-        """The floor below which `forget_below` has nothing more to drop."""
+        """The argument of the last `forget_below` call that left nothing to drop. Repeating that call is needless."""
         self._epoch = FIRST_EPOCH
         self._valid_from: dict[int, int] = {}
         """For each slot (queue member number) whose member has left, the epoch (schedule version) from which its

@@ -101,7 +101,7 @@ class Incoming:
 
     identify: Callable[[ChannelRequest], Sender]
     is_closed: Callable[[str, ChannelRequest], bool]
-    """Whether the named connection, which has sent this publish, is closed."""
+    """Called with a connection and one of its publishes. Returns whether that connection is closed."""
     serve: Callable[[ChannelRequest, bool], None]
     """Called with each request to serve, and whether its client is known to have been registered when it sent it."""
     refuse: Callable[[ChannelRequest], None]
@@ -109,7 +109,10 @@ class Incoming:
     first_probe: int
     """A random positive number, so that markers for another leader's probes are recognized."""
     is_listening: bool = False
-    """Whether direct publishes were sent after the release. Until then they are ignored: the donor may have them."""
+    """Whether the recipient has subscribed to the channel's publishes, which it does after the release.
+
+    Until then it ignores direct publishes, because the donor may have stored them.
+    """
     settled: set[bytes] = field(default_factory=set)
     """The guids of the publishes of which one copy has arrived: a used forwarded one, or an unused direct one.
 
@@ -236,7 +239,7 @@ class Incoming:
                 self.refuse(request)
 
     def _meets_copy(self, guid: bytes) -> bool:
-        """Return whether the other copy of a publish has been dealt with. No third copy can come, so forget it."""
+        """Return whether the other copy of a publish has arrived, and forget the guid, since no third copy exists."""
         is_settled = guid in self.settled
         self.settled.discard(guid)
         return is_settled
