@@ -2,7 +2,8 @@
 
 Rules:
 
-- Completion is reported through `post` (such as `loop.call_soon_threadsafe`), never from within `submit`.
+- Completion is reported either by the result of `submit`, or later through `post` (such as
+  `loop.call_soon_threadsafe`). No callback runs within `submit`.
 - The first failure stops the writer: `on_failure` is posted once, and nothing more is written. A failed fsync is not
   retried, because the kernel may have dropped the dirty pages and would report the retry as successful.
 """
@@ -55,10 +56,11 @@ class JournalWriter(Protocol):
     def statistics(self) -> WriterStatistics:
         """Return the writer's statistics for monitoring. This scans the journal directory."""
 
-    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:
-        """Write and fsync a batch of records, then schedule `done(group)` on the event loop.
+    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> bool:
+        """Write and fsync a batch of records. Return True if it is already durable, in which case `done` is not called.
 
-        If `may_block` is true, the write may happen on the caller's thread.
+        Otherwise `done(group)` is scheduled on the event loop once it is. Only if `may_block` is true may the caller's
+        thread wait for the disk.
         """
 
     def close(self) -> None:
@@ -66,16 +68,10 @@ class JournalWriter(Protocol):
 
 
 class MemoryWriter:
-    """The writer for an in-memory journal. It stores nothing, and reports each batch as done immediately.
+    """The writer for an in-memory journal. It stores nothing, and reports each batch as done immediately."""
 
-    `post` is only called on the caller's thread, so it may be `loop.call_soon`.
-    """
-
-    def __init__(self, post: Post) -> None:
-        self._post = post
-
-    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:  # noqa: ARG002  never blocks
-        self._post(done, group)
+    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> bool:  # noqa: ARG002  nothing to write
+        return True
 
     def sync(self) -> None:
         """Do nothing: there are no files to fsync."""
@@ -94,7 +90,6 @@ class FileWriter:
     """Writes the journal in a daemon thread, which owns `files` and closes them when it exits.
 
     On a fast disk, small batches are written inline on the caller's thread. `post` must be thread-safe.
-    `post_here` is called only on the caller's thread, so it may be `loop.call_soon`.
     """
 
     def __init__(
@@ -102,7 +97,6 @@ class FileWriter:
         files: JournalFiles,
         *,
         post: Post,
-        post_here: Post,
         on_failure: Callable[[BaseException], object],
         rule: InlineRule | None = None,
         guard: Callable[[], None] | None = None,
@@ -110,7 +104,6 @@ class FileWriter:
         """Start the writer thread. `guard` is called before each write, and raises if writing is no longer allowed."""
         self._files = files
         self._post = post
-        self._post_here = post_here
         self._on_failure = on_failure
         self._rule = InlineRule() if rule is None else rule
         self._guard = guard
@@ -123,8 +116,8 @@ class FileWriter:
         self._thread = threading.Thread(target=self._run, name="journal-writer", daemon=True)
         self._thread.start()
 
-    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:
-        """Write and fsync a batch of records, then schedule `done(group)`. Do neither after a failure or `close`."""
+    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> bool:
+        """See `JournalWriter.submit`. After a failure or `close`, nothing is written or reported as durable."""
         if (
             may_block
             and self._rule.allows(group.record_bytes)
@@ -132,13 +125,14 @@ class FileWriter:
             and self._files_lock.acquire(blocking=False)
         ):
             try:
-                self._write(group, done, self._post_here)
+                return self._write(group)
             except BaseException as error:  # noqa: BLE001  # as in the thread: the owner must stop
-                self._post_here(self._on_failure, error)
+                self._post(self._on_failure, error)
             finally:
                 self._files_lock.release()
         else:
             self._jobs.put((group, done))
+        return False
 
     def sync(self) -> None:
         """Queue an fsync of everything written so far for the writer thread. A failure stops the writer."""
@@ -166,7 +160,9 @@ class FileWriter:
                     if isinstance(job, _Maintenance):
                         self._maintain(job)
                     else:
-                        self._write(*job, self._post)
+                        group, done = job
+                        if self._write(group):
+                            self._post(done, group)
                         self._files.recycle()
         except BaseException as error:  # noqa: BLE001  # whatever stopped the thread, the owner must stop too
             self._post(self._on_failure, error)
@@ -175,10 +171,10 @@ class FileWriter:
                 self._is_stopped = True  # set before closing, because the descriptor may be reused
                 self._files.close()
 
-    def _write(self, group: WriteGroup, done: Done, post: Post) -> None:
-        """Write and fsync a batch of records, then schedule `done(group)` with `post`. Requires `_files_lock`."""
+    def _write(self, group: WriteGroup) -> bool:
+        """Write and fsync a batch of records, or return False if writing has stopped. Requires `_files_lock`."""
         if self._is_stopped:
-            return
+            return False
         self._is_stopped = True  # stays set if an exception is raised below
         if self._guard is not None:
             self._guard()
@@ -189,7 +185,7 @@ class FileWriter:
         self._writes += 1
         self._write_s += duration_s
         self._is_stopped = False
-        post(done, group)
+        return True
 
     def _maintain(self, task: "_Maintenance") -> None:
         """Fsync or shrink the journal, as `task` specifies. The caller must hold `_files_lock`."""

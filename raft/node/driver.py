@@ -4,14 +4,16 @@ A *tick* is one run of the Raft logic (the core). There is no polling: the core 
 entries that the leader is waiting for, when responses allow a commit, when committed entries remain to be applied, or
 when a timeout expires. An idle standalone leader never wakes up.
 
-A *step* ticks the core if a tick is due, flushes the links (sends the messages buffered for other nodes), and starts a
-journal write. Only one write is in progress at a time. The links are flushed before the write starts, so that the
-followers' disks work in parallel with this one.
+A *step* does whatever is pending, in this order: it flushes the links (sends the messages buffered for other nodes),
+starts a journal write, sends the responses that waited for a finished write, and ticks the core if that is useful. The
+followers' disks therefore work in parallel with the leader's, and a follower responds before it applies entries. Only
+one write is in progress at a time.
 """
 
 import asyncio
 import math
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from raft.consensus.core import RaftCore
 from raft.engine import Role
@@ -21,6 +23,7 @@ from raft.peers.outbox import SyncedOutbox
 from raft.peers.peers import Peers
 from raft.snapshot.exchange import SnapshotExchange
 
+from .follow_ups import FollowUps
 from .lease_keeper import LeaseKeeper
 from .wakeup import Scheduler, Wakeup
 
@@ -39,6 +42,7 @@ class Driver:
         peers: Peers | None,
         exchange: SnapshotExchange | None,
         loop: Scheduler,
+        follow_ups: FollowUps,
         flush_links: Callable[[], None],
         timer_fired: Callable[[], None],
         fail: Callable[[BaseException], None],
@@ -57,62 +61,64 @@ class Driver:
         self._peers = peers
         self._exchange = exchange
         self._loop = loop
+        self._follow_ups = follow_ups
         self.flush_links = flush_links
         """Transmits the messages that the links have buffered."""
         self._timer_fired = timer_fired
         self._fail = fail
         self._wakeup = Wakeup(loop, self._on_timer)
+        self._timer_role = Role.FOLLOWER
+        """The role for whose deadlines the timer was last set."""
         self._is_writing = False
+        """Whether a journal write has started, and no step has processed its completion yet."""
+        self._written: WriteGroup | None = None
+        """The records of that write, once they are durable."""
         self._step_is_due = False
+        """Whether a step is scheduled or running."""
         self._tick_is_due = False
+        """Whether the next step must tick and set the timer, even if there is nothing to commit or apply."""
         self._is_about_to_flush = False
         """Whether `write` follows in this call, so that buffered messages need no step of their own."""
-        self._idle = asyncio.Event()
-        self._idle.set()
+        self._is_idle = True
+        """False from the start of a journal write until the entries that it committed are applied."""
+        self._became_idle: asyncio.Event | None = None
         self.is_closed = False
         """Whether the node has been closed or has failed."""
         self.ticks = self.writes = 0
 
     async def wait_idle(self) -> None:
         """Wait until no journal write is in progress and the entries that the writes committed are applied."""
-        await self._idle.wait()
+        if not self._is_idle:
+            self._became_idle = self._became_idle or asyncio.Event()
+            await self._became_idle.wait()
 
     def close(self) -> None:
         """Cancel the timer, and ignore all further requests for work."""
-        self.is_closed = True
+        self.is_closed = self._is_idle = True
         self._wakeup.set(None)
-        self._idle.set()
+        if self._became_idle is not None:
+            self._became_idle.set()
 
     def receive(self, frames: Iterable[bytes | memoryview]) -> None:
-        """Process `frames` from other nodes, then run any due Raft tick, send and write once for the whole batch."""
+        """Process `frames` from other nodes, then send, write and tick once for the whole batch."""
         if self._peers is not None and not self.is_closed:
-            has_backlog = self._step_is_due and self._consensus.has_committed_unapplied
-            self._step_is_due = True
-            try:
-                for frame in frames:
-                    self._peers.receive(frame)
-            finally:
-                # A short step costs no more than another loop iteration, so it runs now. With a backlog of entries to
-                # apply, the other nodes must get their responses first, and the step that is already scheduled ticks.
-                (self.write if has_backlog else self._step)()
+            self._follow_ups.run(partial(self._receive, self._peers, frames))
+
+    def _receive(self, peers: Peers, frames: Iterable[bytes | memoryview]) -> None:
+        # A scheduled step may be a time slice of a backlog to apply, and a loop iteration must not have two of those.
+        finish = self.write if self._step_is_due else self._step
+        self._step_is_due = True
+        try:
+            for frame in frames:
+                peers.receive(frame)
+        finally:
+            finish()
 
     def tick(self) -> None:
-        """Run the Raft logic now, then send the buffered messages, start a journal write and set the timer."""
-        self._tick_is_due = False
-        if self.is_closed:
-            return
-        self.ticks += 1
-        try:
-            self._core.tick()
-        except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
-            self._fail(error)
-            return
-        self.write()
-        if self._consensus.has_committed_unapplied:
-            self.tick_soon()
-        elif not self._is_writing:
-            self._idle.set()
-        self.set_timer()
+        """Run the Raft logic and set the timer: now, or in the step that is already scheduled."""
+        self._tick_is_due = True
+        if not self._step_is_due:
+            self._step()
 
     def tick_soon(self) -> None:
         """Schedule a tick of the Raft logic, followed by sending the buffered messages and writing the journal."""
@@ -120,10 +126,7 @@ class Driver:
         self.step_soon()
 
     def step_soon(self) -> None:
-        """Schedule the node's pending work to run once, after all other events of this loop iteration.
-
-        The work consists of a Raft tick if one is due, sending the buffered messages, and starting a journal write.
-        """
+        """Schedule one step, to run after all other events of this loop iteration."""
         if not self._step_is_due and not self.is_closed:
             self._step_is_due = True
             self._loop.call_soon(self._step)
@@ -143,6 +146,7 @@ class Driver:
         """Set the timer to the earliest deadline of the core, the links and the snapshot transfers."""
         if self.is_closed:
             return
+        self._timer_role = self._consensus.role
         deadline = self._core.next_deadline_s
         if self._peers is not None:
             deadline = min(deadline, self._peers.next_deadline())
@@ -158,34 +162,58 @@ class Driver:
         if self._peers is not None:
             self.flush_links()
         group = None if self._is_writing or self._log.synced == self._log.lsn else self._log.take()
-        if group is not None:
-            self._is_writing = True
-            self.writes += 1
-            self._idle.clear()
-            # A cluster leader must not block its event loop, or its queued deliveries would be sent late (R16).
-            is_idle = self._consensus.role is Role.FOLLOWER and self._lease.is_drained
-            self._writer.submit(group, self._written, may_block=is_idle or self._peers is None)
+        if group is None:
+            return
+        self._is_writing, self._is_idle = True, False
+        self.writes += 1
+        # A cluster leader must not block its event loop, or its queued deliveries would be sent late (R16).
+        may_block = self._peers is None or (self._consensus.role is Role.FOLLOWER and self._lease.is_drained)
+        if self._writer.submit(group, self._on_written, may_block=may_block):
+            self._written = group
+            if not self._step_is_due:
+                self._step_is_due = True
+                self._follow_ups.add(self._step)
 
-    def _written(self, group: WriteGroup) -> None:
-        """After a batch of journal records is fsynced, send the messages that waited, then commit and apply."""
-        self._is_writing = False
-        self._log.done(group)
-        self._is_about_to_flush = True
-        self._outbox.flush()
-        self.write()  # the disk writes the next records while these are applied
-        if self._consensus.can_advance:
-            self.tick()
-        elif not self._is_writing:
-            self._idle.set()
+    def _on_written(self, group: WriteGroup) -> None:
+        """Continue after the writer thread has fsynced a batch of journal records."""
+        self._written = group
+        if not self._step_is_due:
+            self._follow_ups.run(self._step)
 
     def _step(self) -> None:
-        self._step_is_due = False
+        """Send, write, commit and apply, and schedule another step if that leaves work."""
+        self._step_is_due = True
+        has_backlog = False
+        try:
+            if self._written is None:
+                self.write()
+            if self._written is not None and not self.is_closed:
+                self._log.done(self._written)
+                self._is_writing, self._written = False, None
+                self._outbox.flush()
+                self.write()  # the disk writes the next records while these are applied
+            was_due, self._tick_is_due = self._tick_is_due, False
+            if not self.is_closed and (was_due or self._consensus.can_advance):
+                self.ticks += 1
+                self._core.tick()
+                self.write()
+                has_backlog = self._consensus.has_committed_unapplied
+            if was_due or self._consensus.role is not self._timer_role:  # commits bring no deadline forward
+                self.set_timer()
+        except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
+            self._fail(error)
         if self.is_closed:
             return
-        if self._tick_is_due:
-            self.tick()
+        if has_backlog or self._tick_is_due:
+            self._loop.call_soon(self._step)  # the sockets are read between two time slices
+        elif self._written is not None:
+            self._follow_ups.add(self._step)
         else:
-            self.write()
+            self._step_is_due = False
+            self._is_idle = not self._is_writing
+            if self._is_idle and self._became_idle is not None:
+                self._became_idle.set()
+                self._became_idle = None
 
     def _on_timer(self) -> None:
         now = self._loop.time()

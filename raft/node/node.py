@@ -29,6 +29,7 @@ from raft.state_machine import PreparedSnapshot, StateMachine
 
 from .driver import Driver
 from .events import NodeEvents
+from .follow_ups import FollowUps
 from .leader_role import LeaderRole
 from .lease_keeper import LeaseKeeper
 from .messenger import Messenger
@@ -44,8 +45,8 @@ class RaftNode:
     """One member of a Raft cluster. Call `start`, then `propose` while `is_serving` is true, and finally `close`.
 
     All calls and callbacks run on the event loop's thread. The journal writer must report completion on that thread,
-    and never from inside `submit`. `loop` defaults to the running loop, and `random` to a generator that the system
-    seeds. Without `network`, the node is standalone.
+    and never call `done` inside `submit`. `loop` defaults to the running loop, and `random` to a generator that the
+    system seeds. Without `network`, the node is standalone.
 
     The constructor reconciles the Raft log with the last entry that the store has applied. It raises RecoveryError if
     the journal does not continue from the store's last entry, and SelfCheckError if PySyncObj is not the tested
@@ -73,6 +74,8 @@ class RaftNode:
         self._events = events
         self._loop = asyncio.get_running_loop() if loop is None else loop
         self._timing = Timing() if timing is None else timing
+        self.follow_ups = FollowUps(self._loop)
+        """The queue through which the owner can continue the work on an entry in the same loop iteration."""
         self._proposals = Proposals()
         self._trailing_bounds = TrailingBounds(0, 0) if network is None else trailing or TrailingBounds()
         # If not 0, the store lacks entries up to this index that the log lacks too, so it needs a snapshot.
@@ -148,6 +151,7 @@ class RaftNode:
             peers=self._peers,
             exchange=self._exchange,
             loop=self._loop,
+            follow_ups=self.follow_ups,
             flush_links=(lambda: None) if network is None else network.flush,
             timer_fired=lambda: self._leader_role.advance_admission_if_busy(),  # noqa: PLW0108  built below
             fail=self.fail,
@@ -455,7 +459,6 @@ class RaftNode:
             if isinstance(message, SnapshotMessage):
                 if self._exchange is not None:
                     self._exchange.handle(member, message)
-                self._driver.step_soon()
                 return
             self._core.receive(member, message)
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
@@ -465,7 +468,3 @@ class RaftNode:
             self._leader_role.response_received()
         if self._exchange is not None and self._missing_up_to and self.leader == member:
             self._exchange.fetch_snapshot(member, self._missing_up_to)
-        if self._consensus.can_advance:
-            self._driver.tick_soon()
-        else:
-            self._driver.step_soon()

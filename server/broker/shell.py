@@ -59,6 +59,12 @@ class Shell(Protocol):
     def call_soon(self, callback: Callable[[], object]) -> None:
         """Call `callback` in the next loop iteration."""
 
+    def follow_up(self, callback: Callable[[], object]) -> None:
+        """Call `callback` after the current event has been handled, in this loop iteration if it has been short.
+
+        Work that continues after a time slice must use `call_soon`, so that the sockets are read in between.
+        """
+
     def call_later(self, delay_s: float, callback: Callable[[], object]) -> Cancellable:
         """Call `callback` after `delay_s`."""
 

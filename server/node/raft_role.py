@@ -194,6 +194,7 @@ class RaftRole:
                     store=store,
                     connection=self._router.connection,
                     loop=self._loop,
+                    follow_ups=self.raft.follow_ups,
                     propose=self._gate.propose if store.is_commit_point else self.raft.propose,
                     limit_warnings=self._limit_warnings,
                     extensions=self._extensions,

@@ -103,7 +103,7 @@ class ClientRouter:
             self.connection.on_control(line)
         if self.leadership is not None:
             try:
-                self.leadership.finish_iteration()
+                self.leadership.shell.follow_ups.run(self.leadership.finish_iteration)
             except Exception as error:
                 logger.exception("failed to process client traffic")
                 self._on_fatal(error)

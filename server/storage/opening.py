@@ -131,7 +131,7 @@ def _open(
             journal_directory=None,
             recovered_channels=None,
             log=Log(),
-            writer=MemoryWriter(loop.call_soon),
+            writer=MemoryWriter(),
             store=store,
         )
 
@@ -148,7 +148,7 @@ def _open(
             journal_directory=None,
             recovered_channels=None if found.is_new else len(found.store.state.channels),
             log=found.log,
-            writer=MemoryWriter(loop.call_soon),
+            writer=MemoryWriter(),
             store=found.store,
         )
 
@@ -205,7 +205,6 @@ def _open_files(
         writer = FileWriter(
             journal.files,
             post=loop.call_soon_threadsafe,
-            post_here=loop.call_soon,
             on_failure=callbacks.on_fatal,
             rule=InlineRule(FAST_SYNC_S if options.cluster is None else FOLLOWER_FAST_SYNC_S),
             guard=directory.guard,

@@ -10,6 +10,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from raft.journal.inline_rule import FAST_SYNC_S
 from raft.journal.log import BASE_COMMAND, Log, LogEntry, WriteGroup
 from raft.journal.record import decode_records
 from raft.journal.replay import ReplayedLog
@@ -69,7 +70,7 @@ class DiskSpeed:
 
 
 class SimulatedWriter:
-    """Implements `JournalWriter`. Each group is durable after a random time, and reported in a later iteration."""
+    """Implements `JournalWriter`. Each group is durable after a random time, or at once if that is short."""
 
     def __init__(
         self,
@@ -89,14 +90,19 @@ class SimulatedWriter:
         self._tripwire = tripwire
         self._under_way: tuple[WriteGroup, Call] | None = None
 
-    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> None:
-        """Write `group`, then call `done`."""
+    def submit(self, group: WriteGroup, done: Done, *, may_block: bool) -> bool:
+        """Write `group`, then call `done`. Return True instead if it was written inline."""
         if self._loop.is_dead:
-            return
+            return False
         if self._under_way is not None:
             raise ViolationError("journal", "a group was submitted before the one before it was done")
-        call = self._time.later(self._speed.delay(self._random), self._written, group, done)
-        self._under_way = (group, call)
+        delay_s = self._speed.delay(self._random)
+        if may_block and delay_s < FAST_SYNC_S:
+            self._image.write(group)
+            self._tripwire("written")
+            return True
+        self._under_way = (group, self._time.later(delay_s, self._written, group, done))
+        return False
 
     def shrink(self) -> None:
         """Do nothing, because there are no files to delete."""

@@ -54,7 +54,7 @@ def count_calls(work: Callable[[], object]) -> Counter[str]:
 @pytest.mark.parametrize(("node_count", "leader_max", "follower_max"), [(1, 234, 0), (3, 438, 222)])
 def test_calls_per_synchronous_publish(node_count: int, leader_max: int, follower_max: int) -> None:
     """The limits are about 5% above the counts. The third lowest sample has no heartbeat or store transaction."""
-    with Scenario(0, Profile(node_counts=(node_count,), write_s=1.0)) as world:
+    with Scenario(0, Profile(node_counts=(node_count,), disk_s=(0.0001,), write_s=1.0)) as world:
         leader_id = world.begin().host.node_id
         client = Client(world, "me")
         world.do(client.connect())

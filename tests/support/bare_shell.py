@@ -1,5 +1,6 @@
 """A leader's shell without a broker, for tests of the shell and of single components."""
 
+from raft.node.follow_ups import FollowUps
 from server.node.leader.shell import LeaderShell
 from tests.support.leader_harness import FakeNats
 from tests.support.moved_loop import MovedLoop
@@ -20,6 +21,7 @@ class BareShell:
         self.shell = LeaderShell(
             self.loop, self.nats, lambda *_: 0, lambda: self.is_confirmed, self._now_ns, self._now_ns,
             self.fatal.append, self._finish, lambda: self.changes.append(self.shell.is_suspended),
+            FollowUps(self.loop),
         )  # fmt: skip
 
     def _now_ns(self) -> int:

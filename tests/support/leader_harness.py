@@ -16,6 +16,7 @@ from typing import NamedTuple, TypeVar
 from google.protobuf.message import Message
 
 from raft.errors import NotLeaderError
+from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Applied, Outcome, Unknown
 from server.broker.delivery.engine import DeliveryStatistics
 from server.broker.ingest.callbacks import admit_nothing, handle_nothing
@@ -368,6 +369,7 @@ class Leader:
                 store=self.store,
                 connection=self.nats,  # type: ignore[arg-type]
                 loop=self.loop,
+                follow_ups=FollowUps(self.loop),
                 propose=self.log.propose,
                 wall_ns=self.wall_ns,
                 monotonic_ns=self.monotonic_ns,

@@ -79,7 +79,9 @@ class Scheduler(Generic[S]):
     def submit(self, steps: Iterator[None]) -> None:
         """Queue a job, given as an iterator of steps, to run after all previously submitted jobs."""
         self._jobs.append(steps)
-        self._run_soon()
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self.shell.follow_up(self._run_scheduled)
 
     def wake(self, dispatcher: S) -> None:
         """Schedule the dispatcher to redeliver and send its subscription's messages, as soon as sending is possible.

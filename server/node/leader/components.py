@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Outcome
 from server.broker.delivery.context import Context
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
@@ -60,6 +61,7 @@ class NodeServices:
     store: Store
     connection: NatsConnection
     loop: asyncio.AbstractEventLoop
+    follow_ups: FollowUps
     propose: Callable[[Sequence[bytes], Callable[[Outcome], None], object], int]
     is_confirmed: Callable[[], bool]
     """Returns whether the leader's lease is valid (B401). It is called in every loop iteration, so it must be cheap."""

@@ -48,6 +48,7 @@ class Leadership:
         self.shell = LeaderShell(
             ports.loop, ports.connection, ports.propose, ports.is_confirmed, ports.monotonic_ns, ports.wall_ns,
             ports.on_fatal, on_finish=self._on_finish, on_lease_changed=self._on_lease_changed,
+            follow_ups=ports.follow_ups,
         )  # fmt: skip
         self.shell.at_end(self._stop_serving)
         self.listener = Listener(self.shell)

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
+from raft.node.follow_ups import FollowUps
 from raft.node.proposals import Outcome
 from server.nats.connection import NatsConnection
 from server.nats.outbox import Outbox
@@ -59,6 +60,7 @@ class LeaderShell:
     on_finish: Callable[[], None]
     """The end-of-iteration work, apart from the flush. It is called only while the lease is valid."""
     on_lease_changed: Callable[[], None]
+    follow_ups: FollowUps
     outbox: Outbox = field(init=False)
     is_suspended: bool = False
     resumed_ns: int = 0
@@ -177,6 +179,9 @@ class LeaderShell:
 
     def call_soon(self, callback: Callable[[], object]) -> None:
         self.loop.call_soon(self.run, callback)
+
+    def follow_up(self, callback: Callable[[], object]) -> None:
+        self.follow_ups.add(partial(self.run, callback))
 
     def call_later(self, delay_s: float, callback: Callable[[], object]) -> _Timer:
         timer = _Timer(self._timers)

@@ -25,9 +25,7 @@ def say(*words: object) -> None:
 async def run(journal: OpenJournal, count: int) -> None:
     loop = asyncio.get_running_loop()
     failure: asyncio.Future[BaseException] = loop.create_future()
-    writer = FileWriter(
-        journal.files, post=loop.call_soon_threadsafe, post_here=loop.call_soon, on_failure=failure.set_result
-    )
+    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=failure.set_result)
     log = journal.log
     first = log[-1][1] + 1 if len(log) else 1
     for index in range(first, first + count):
@@ -38,7 +36,8 @@ async def run(journal: OpenJournal, count: int) -> None:
         done: asyncio.Future[object] = loop.create_future()
         group = log.take()
         assert group is not None
-        writer.submit(group, done.set_result, may_block=True)
+        if writer.submit(group, done.set_result, may_block=True):
+            done.set_result(group)
         await asyncio.wait([done, failure], return_when=asyncio.FIRST_COMPLETED)
         if failure.done():
             break
@@ -51,7 +50,7 @@ async def run(journal: OpenJournal, count: int) -> None:
         log.add(b"late", log[-1][1] + 1, log[-1][2])
         late = log.take() if log.synced == log.lsn else group
         assert late is not None
-        writer.submit(late, lambda _: say("acked after a failure"), may_block=True)
+        assert not writer.submit(late, lambda _: say("acked after a failure"), may_block=True)
         say("failed", type(error).__name__, error.__cause__.errno)
     writer.close()
     say("closed")

@@ -31,9 +31,9 @@ async def written(writer, log) -> None:
     """Submit what the log has and wait until it is durable."""
     done = asyncio.get_running_loop().create_future()
     group = log.take()
-    writer.submit(group, done.set_result, may_block=True)
-    assert not done.done(), "completion never comes from inside submit"
-    assert await asyncio.wait_for(done, DEADLINE_S) is group
+    is_durable = writer.submit(group, done.set_result, may_block=True)
+    assert not done.done(), "the callback never runs inside submit"
+    assert is_durable or await asyncio.wait_for(done, DEADLINE_S) is group
     log.done(group)
 
 
@@ -49,7 +49,7 @@ async def test_group_is_durable_when_done(tmp_path):
     """When `done` is called the group is in the file: a copy taken at that moment recovers it."""
     journal = open_small(tmp_path / "j")
     loop = asyncio.get_running_loop()
-    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, post_here=loop.call_soon, on_failure=pytest.fail)
+    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail)
     for index in range(1, 12):
         journal.log.add(command(index), index, 1)
         await written(writer, journal.log)
@@ -72,7 +72,6 @@ async def test_close_writes_what_was_submitted(tmp_path):
     writer = FileWriter(
         journal.files,
         post=lambda call, argument: posted.append((call, argument)),
-        post_here=pytest.fail,
         on_failure=pytest.fail,
     )
     groups = []
@@ -95,7 +94,6 @@ async def test_trimmed_files_are_taken_out(tmp_path):
     writer = FileWriter(
         journal.files,
         post=asyncio.get_running_loop().call_soon_threadsafe,
-        post_here=asyncio.get_running_loop().call_soon,
         on_failure=pytest.fail,
     )
     for index in range(1, 41):
@@ -111,7 +109,7 @@ async def test_idle_writer_prepares_files(tmp_path):
     """While nothing comes, zeros are written ahead, and the next group is written all the same."""
     journal = open_small(tmp_path)
     loop = asyncio.get_running_loop()
-    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, post_here=loop.call_soon, on_failure=pytest.fail)
+    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail)
     await prepared(journal.files)
     journal.log.add(command(1), 1, 1)
     await written(writer, journal.log)
@@ -120,11 +118,11 @@ async def test_idle_writer_prepares_files(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_memory_writer_posts_done():
-    """A journal in memory is done at once, but not from inside `submit`."""
+async def test_memory_writer_is_done_at_once():
+    """A journal in memory is done at once."""
     log = Log()
     log.add(b"\0", 1, 0)
-    writer = MemoryWriter(asyncio.get_running_loop().call_soon)
+    writer = MemoryWriter()
     await written(writer, log)
     assert (log.durable_index, log.synced) == (1, 1)
     writer.close()
@@ -178,9 +176,7 @@ async def test_caller_and_thread_write_one_journal(tmp_path):
     journal = open_small(tmp_path)
     loop = asyncio.get_running_loop()
     rule = Alternating()
-    writer = FileWriter(
-        journal.files, post=loop.call_soon_threadsafe, post_here=loop.call_soon, on_failure=pytest.fail, rule=rule
-    )
+    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail, rule=rule)
     for index in range(1, 200):
         journal.log.add(command(index), index, 1)
         await written(writer, journal.log)
@@ -201,7 +197,6 @@ async def test_caller_that_may_not_block_does_not_write(tmp_path):
     writer = FileWriter(
         journal.files,
         post=asyncio.get_running_loop().call_soon_threadsafe,
-        post_here=pytest.fail,
         on_failure=pytest.fail,
         rule=AlwaysInline(),
     )
@@ -228,9 +223,7 @@ async def test_failure_of_the_caller_is_the_last_word_too(tmp_path):
     loop = asyncio.get_running_loop()
     failed = loop.create_future()
     rule = AlwaysInline()
-    writer = FileWriter(
-        journal.files, post=loop.call_soon_threadsafe, post_here=loop.call_soon, on_failure=failed.set_result, rule=rule
-    )
+    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=failed.set_result, rule=rule)
     journal.log.add(command(1), 1, 1)
     await written(writer, journal.log)
     before = contents(tmp_path)
@@ -238,11 +231,11 @@ async def test_failure_of_the_caller_is_the_last_word_too(tmp_path):
     with Path(os.devnull).open("rb") as unwritable:
         os.dup2(unwritable.fileno(), journal.files._descriptor)  # the next write gets EBADF
     journal.log.add(command(2), 2, 1)
-    writer.submit(journal.log.take(), pytest.fail, may_block=True)
+    assert not writer.submit(journal.log.take(), pytest.fail, may_block=True)
     error = await asyncio.wait_for(failed, DEADLINE_S)
     assert isinstance(error, SyncFailedError)
     assert isinstance(error.__cause__, OSError)
-    writer.submit(group_of(3), pytest.fail, may_block=True)
+    assert not writer.submit(group_of(3), pytest.fail, may_block=True)
     writer.close()
     await asyncio.sleep(0)
     assert contents(tmp_path) == before
@@ -283,11 +276,11 @@ def test_nothing_is_written_after_close(tmp_path):
     def post(*call):
         told.append(call)
 
-    writer = FileWriter(journal.files, post=post, post_here=post, on_failure=print, rule=AlwaysInline())
+    writer = FileWriter(journal.files, post=post, on_failure=print, rule=AlwaysInline())
     descriptor = journal.files._descriptor
     writer.close()
     reuse(descriptor, tmp_path / "other")
-    writer.submit(group_of(1), print, may_block=True)
+    assert not writer.submit(group_of(1), print, may_block=True)
     os.close(descriptor)
     assert (tmp_path / "other").read_bytes() == b""
     assert told == []
@@ -306,14 +299,14 @@ def test_nothing_is_written_after_the_thread_has_ended(tmp_path):
             raise RuntimeError("the loop is closed")
         call(argument)
 
-    writer = FileWriter(journal.files, post=post, post_here=post, on_failure=failures.put, rule=Scripted(first=1))
+    writer = FileWriter(journal.files, post=post, on_failure=failures.put, rule=Scripted(first=1))
     descriptor = journal.files._descriptor
     journal.log.add(command(1), 1, 1)
     writer.submit(journal.log.take(), print, may_block=True)
     assert str(failures.get(timeout=DEADLINE_S)) == "the loop is closed"
     writer.close()
     reuse(descriptor, tmp_path / "other")
-    writer.submit(group_of(2), print, may_block=True)
+    assert not writer.submit(group_of(2), print, may_block=True)
     os.close(descriptor)
     assert (tmp_path / "other").read_bytes() == b""
     assert failures.empty()
@@ -328,13 +321,12 @@ def test_guard_is_asked_before_each_write(tmp_path, may_block):
     writer = FileWriter(
         journal.files,
         post=lambda call, argument: call(argument),
-        post_here=lambda call, argument: call(argument),
         on_failure=failures.put,
         rule=AlwaysInline(),
         guard=(tmp_path / "nothing").stat,
     )
     journal.log.add(command(1), 1, 1)
-    writer.submit(journal.log.take(), pytest.fail, may_block=may_block)
+    assert not writer.submit(journal.log.take(), pytest.fail, may_block=may_block)
     assert isinstance(failures.get(timeout=DEADLINE_S), FileNotFoundError)
     writer.close()
     journal = open_small(tmp_path)
@@ -353,7 +345,7 @@ async def test_sync_without_a_group(tmp_path):
     """O549: asked for a sync, the thread does it between groups, and goes on; the figures count groups only."""
     journal = open_small(tmp_path)
     loop = asyncio.get_running_loop()
-    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, post_here=loop.call_soon, on_failure=pytest.fail)
+    writer = FileWriter(journal.files, post=loop.call_soon_threadsafe, on_failure=pytest.fail)
     journal.log.add(command(1), 1, 1)
     writer.sync()
     await written(writer, journal.log)
@@ -377,14 +369,13 @@ async def test_failed_sync_ends_the_writer(tmp_path, monkeypatch):
     writer = FileWriter(
         journal.files,
         post=loop.call_soon_threadsafe,
-        post_here=loop.call_soon,
         on_failure=failed.set_result,
     )
     writer.sync()
     assert isinstance(await asyncio.wait_for(failed, DEADLINE_S), SyncFailedError)
     done = []
     journal.log.add(command(1), 1, 1)
-    writer.submit(journal.log.take(), done.append, may_block=True)
+    assert not writer.submit(journal.log.take(), done.append, may_block=True)
     writer.close()
     await asyncio.sleep(0)
     assert done == []

@@ -501,7 +501,7 @@ def test_runs_on_an_asyncio_loop_with_a_journal_in_memory(new_log):
         node = RaftNode(
             member=member("a"),
             log=new_log(),
-            writer=MemoryWriter(asyncio.get_running_loop().call_soon),
+            writer=MemoryWriter(),
             state_machine=Store(),
             events=NodeEvents(leading=lambda term: leading.set(), lost=leading.clear, fatal=told.append),
         )

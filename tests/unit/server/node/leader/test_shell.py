@@ -26,6 +26,7 @@ def as_task(shell, work):
 
 KINDS = {
     "soon": lambda shell, work: shell.call_soon(work),
+    "follow-up": lambda shell, work: shell.follow_up(work),
     "later": lambda shell, work: shell.call_later(1, work),
     "timeout": lambda shell, work: shell.set_timeout(1, work),
     "slices": lambda shell, work: shell.schedule_in_slices(work() for _ in range(1)),
@@ -136,7 +137,7 @@ def test_graceful_stop_cancels_only_timers_and_tasks(bare, kind):
     bare.shell.stop()
     KINDS[kind](bare.shell, lambda: ran.append("after"))
     bare.loop.move(5)
-    assert ran == (["before", "after"] if kind in ("soon", "slices") else [])
+    assert ran == (["before", "after"] if kind in ("soon", "follow-up", "slices") else [])
 
 
 def test_output_is_checked_when_it_is_written(bare):

@@ -1,0 +1,60 @@
+"""Runs the stages of a log entry back to back, without returning to the event loop between them.
+
+A publish is proposed and written, then committed and applied, then delivered and acknowledged. A stage must not call
+the next one directly, because the caller's state is not yet consistent at that point. A loop iteration for each stage,
+however, costs a system call and more CPU time than a small stage itself. Each stage therefore queues the next as a
+*follow-up*, which runs as soon as the handler of the current event has returned.
+
+A follow-up may always be postponed to the next loop iteration, so nothing but speed may depend on when it runs.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from .wakeup import Scheduler
+
+FOLLOW_UPS_MAX: Final = 4
+"""The maximum number of follow-ups that run after one event. A log entry needs two."""
+
+FOLLOW_UP_WITHIN_S: Final = 0.002
+"""The time in seconds after the start of an event's handler within which a follow-up may start.
+
+Later ones wait for the next loop iteration, whose cost is negligible by then.
+"""
+
+
+class FollowUps:
+    """The queue of callbacks that run after the handler of the current event. There is one for each node."""
+
+    def __init__(self, loop: Scheduler) -> None:
+        self._loop = loop
+        self._queue: deque[Callable[[], object]] = deque()
+        self._is_running = False
+
+    def add(self, callback: Callable[[], object]) -> None:
+        """Call `callback` once the handler that `run` is running has returned, or else in the next loop iteration."""
+        if self._is_running:
+            self._queue.append(callback)
+        else:
+            self._loop.call_soon(callback)
+
+    def run(self, handler: Callable[[], object]) -> None:
+        """Call `handler`, and then its follow-ups and theirs, in order.
+
+        Only a callback of the event loop may call this, at a point where any other callback could run too.
+        """
+        assert not self._is_running
+        self._is_running = True
+        queue, clock = self._queue, self._loop.time
+        end_s = clock() + FOLLOW_UP_WITHIN_S
+        try:
+            handler()
+            for _ in range(FOLLOW_UPS_MAX):
+                if not queue or clock() >= end_s:
+                    break
+                queue.popleft()()
+        finally:
+            self._is_running = False
+            while queue:
+                self._loop.call_soon(queue.popleft())
