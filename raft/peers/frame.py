@@ -55,6 +55,12 @@ JOIN_BELOW_BYTES: Final = 16 * 1024
 Copying small buffers is cheaper than checksumming each one separately.
 """
 
+CHECKSUM_STEP_BYTES: Final = 64 * 1024
+"""Number of bytes of a memoryview that are checksummed at a time.
+
+The CRC library accepts only `bytes`. A copy of this size stays in the processor's cache, so it costs little.
+"""
+
 NODE_ID_CACHE_SIZE: Final = 256
 """Number of validated node IDs from frame headers that are cached, to avoid validating them for every frame."""
 
@@ -154,26 +160,26 @@ def fragment_max_bytes(max_bytes: int, source: Member, destination: str, *, is_a
     return max_bytes - _LENGTH.size - HEADER_FIXED_BYTES - string_bytes - (MAC_BYTES if is_authenticated else 0)
 
 
-def split_fragments(parts: Sequence[bytes | memoryview], limit: int) -> Iterator[list[bytes]]:
+def split_fragments(parts: Sequence[bytes | memoryview], limit: int) -> Iterator[list[bytes | memoryview]]:
     """Split the concatenation of `parts` into fragments of `limit` bytes, and yield each as a list of buffers.
 
-    The last fragment may be shorter. A `bytes` object that falls entirely within one fragment is not copied.
+    The last fragment may be shorter. Nothing is copied.
     """
-    buffers: list[bytes] = []
+    buffers: list[bytes | memoryview] = []
     remaining = limit
     for part in parts:
         start = 0
         while len(part) - start > remaining:
-            buffers.append(bytes(part[start : start + remaining]))
+            buffers.append(memoryview(part)[start : start + remaining])
             yield buffers
             start += remaining
             buffers, remaining = [], limit
-        buffers.append(bytes(part[start:]))
+        buffers.append(memoryview(part)[start:] if start else part)
         remaining -= len(part) - start
     yield buffers
 
 
-def encode_frame(header: Header, body: Sequence[bytes], key: bytes | None) -> list[bytes]:
+def encode_frame(header: Header, body: Sequence[bytes | memoryview], key: bytes | None) -> list[bytes | memoryview]:
     """Encode a frame as a list of buffers to be sent in order. An HMAC is appended if `key` is given."""
     body_size = sum(map(len, body))
     if body_size < JOIN_BELOW_BYTES * len(body):
@@ -193,7 +199,11 @@ def encode_frame(header: Header, body: Sequence[bytes], key: bytes | None) -> li
     ).SerializeToString()
     checksum = google_crc32c.value(encoded)
     for buffer in body:
-        checksum = google_crc32c.extend(checksum, buffer)
+        if type(buffer) is bytes:
+            checksum = google_crc32c.extend(checksum, buffer)
+            continue
+        for start in range(0, len(buffer), CHECKSUM_STEP_BYTES):
+            checksum = google_crc32c.extend(checksum, bytes(buffer[start : start + CHECKSUM_STEP_BYTES]))
     parts = [_LENGTH.pack(len(encoded) + _CHECKSUM.size) + encoded + _CHECKSUM.pack(_CHECKSUM_TAG, checksum), *body]
     if key is not None:
         code = hmac.new(key, digestmod=hashlib.sha256)

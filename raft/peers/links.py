@@ -250,7 +250,7 @@ class Links:
         if limit is None:
             return
         if size <= limit:
-            self._send_frame(peer, FrameKind.DATA, [*map(bytes, parts)])
+            self._send_frame(peer, FrameKind.DATA, parts)
             return
         count = -(-size // limit)
         for number, buffers in enumerate(split_fragments(parts, limit)):
@@ -403,12 +403,12 @@ class Links:
             self._drop(result.dropped, header)
         if result.is_gap:
             self._events.on_gap(header.source)
-        if result.message is None:
+        if result.fragments is None:
             if result.dropped is None:
                 self._events.on_fragment(header.source)
             return
         try:
-            message = decode(result.message)
+            message = decode(*result.fragments)
         except WireError as error:
             self._drops.note(DropReason.MALFORMED, f"message from {header.source.key!r}: {error}")
             return
@@ -504,7 +504,7 @@ class Links:
         return None
 
     def _send_frame(
-        self, peer: _Peer, kind: FrameKind, body: Sequence[bytes], *, number: int = 0, count: int = 1
+        self, peer: _Peer, kind: FrameKind, body: Sequence[bytes | memoryview], *, number: int = 0, count: int = 1
     ) -> None:
         header = Header(
             kind=kind,

@@ -49,11 +49,11 @@ class AcceptedHello:
 class FragmentResult:
     """The result of accepting a data frame.
 
-    `message` is the reassembled message if this frame completed it. `is_gap` is true if a loss must be reported.
+    `fragments` concatenate to the message if this frame completed it. `is_gap` is true if a loss must be reported.
     `dropped` is the reason if this fragment or an incomplete message had to be dropped.
     """
 
-    message: bytes | memoryview | None
+    fragments: list[bytes] | None
     is_gap: bool
     dropped: DropReason | None
 
@@ -71,9 +71,9 @@ class LinkSession:
     last_sequence: int = 0
     sequence_out: int = 0
     _replaced: deque[int] = field(default_factory=lambda: deque(maxlen=REPLACED_KEPT))
-    _buffer: bytearray = field(default_factory=bytearray, init=False)
+    _fragments: list[bytes] = field(default_factory=list, init=False)
+    _size: int = field(default=0, init=False)  # the total of `_fragments`, in bytes
     _fragment_count: int = field(default=0, init=False)  # of the message being reassembled; 0 if none
-    _next_fragment: int = field(default=0, init=False)
     _is_gap_reported: bool = field(default=False, init=False)  # reset when the next message starts
 
     def next_sequence(self) -> int:
@@ -127,17 +127,17 @@ class LinkSession:
             self._is_gap_reported = True
         if header.fragment_number == 0:
             return self._begin(header, body, is_gap=is_gap)
-        if header.fragment_number != self._next_fragment or header.fragment_count != self._fragment_count:
+        if header.fragment_number != len(self._fragments) or header.fragment_count != self._fragment_count:
             return self._discard_message(DropReason.FRAGMENT, is_gap=is_gap or not self._is_gap_reported)
-        if len(self._buffer) + len(body) > MESSAGE_MAX_BYTES:
+        self._size += len(body)
+        if self._size > MESSAGE_MAX_BYTES:
             return self._discard_message(DropReason.OVERSIZED, is_gap=True)
-        self._buffer += body
-        self._next_fragment += 1
-        if self._next_fragment < self._fragment_count:
+        fragments = self._fragments
+        fragments.append(body)
+        if len(fragments) < self._fragment_count:
             return FragmentResult(None, is_gap=False, dropped=None)
-        message = memoryview(self._buffer)
         self._discard_fragments()
-        return FragmentResult(message, is_gap=False, dropped=None)
+        return FragmentResult(fragments, is_gap=False, dropped=None)
 
     def _begin(self, header: Header, body: bytes, *, is_gap: bool) -> FragmentResult:
         """Handle the first fragment of a message, which may be its only one."""
@@ -147,9 +147,8 @@ class LinkSession:
             self._discard_fragments()
         self._is_gap_reported = False
         if header.fragment_count == 1:
-            return FragmentResult(body, is_gap=is_gap or is_unfinished, dropped=dropped)
-        self._buffer += body
-        self._fragment_count, self._next_fragment = header.fragment_count, 1
+            return FragmentResult([body], is_gap=is_gap or is_unfinished, dropped=dropped)
+        self._fragments, self._size, self._fragment_count = [body], len(body), header.fragment_count
         return FragmentResult(None, is_gap=is_gap or is_unfinished, dropped=dropped)
 
     def _discard_message(self, reason: DropReason, *, is_gap: bool) -> FragmentResult:
@@ -158,5 +157,5 @@ class LinkSession:
         return FragmentResult(None, is_gap=is_gap, dropped=reason)
 
     def _discard_fragments(self) -> None:
-        self._buffer = bytearray()
-        self._fragment_count = self._next_fragment = 0
+        self._fragments = []
+        self._size = self._fragment_count = 0

@@ -67,12 +67,16 @@ def encode(message: Message) -> list[bytes | memoryview]:
     return [_LENGTH.pack(len(data)) + data, *raw]
 
 
-def decode(data: bytes | memoryview) -> Message:
-    """Decode and validate a message. Its commands or chunk data are copied out of `data`.
+def decode(data: bytes | memoryview, *more: bytes) -> Message:
+    """Decode and validate the message that consists of the fragments `data` and `more`. It keeps no view of them.
 
     Raises WireError with the invalid field, its value and the allowed values.
     """
+    if more and len(data) < _LENGTH.size + int.from_bytes(data[: _LENGTH.size], "little"):
+        data, more = b"".join((data, *more)), ()  # the head itself is fragmented
     head, start = _read_head(data)
+    if more:  # without the head, the result is the command of a single entry, which needs no second copy
+        data, start = b"".join((memoryview(data)[start:], *more)), 0
     kind = head.WhichOneof("kind")
     if kind is None:
         raise WireError(f"cannot decode a Raft message: kind of message is unknown; allowed: {', '.join(_READERS)}")

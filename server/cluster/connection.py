@@ -9,7 +9,7 @@ from typing import Final, Unpack
 
 from server.cluster.subjects import RaftSubjects
 from server.config.cluster import PAYLOAD_RESERVE_BYTES
-from server.nats.connection import ConnectOptions
+from server.nats.connection import UNJOINED_MIN_BYTES, ConnectOptions
 from server.nats.lines import pub_head_or_log
 from server.nats.link import Link, new_inbox
 
@@ -71,10 +71,11 @@ class RaftConnection(Link):
             self.flush()
 
     def flush(self) -> None:
-        """Send the buffered payloads in one write. While NATS is disconnected they are lost, which Raft tolerates."""
+        """Send the buffered payloads. While NATS is disconnected they are lost, which Raft tolerates."""
         if self._parts:
+            write = self.connection.write if self._bytes < UNJOINED_MIN_BYTES else self.connection.write_large
             parts, self._parts, self._bytes = self._parts, [], 0
-            self.connection.write(parts)
+            write(parts)
 
     def _restarted(self) -> None:
         self._parts.clear()

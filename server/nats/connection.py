@@ -15,6 +15,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from itertools import groupby
 from typing import Any, Final, TypedDict
 
 from server.clock import monotonic_ns
@@ -38,6 +39,9 @@ WRITE_BUFFER_MAX: Final = 256 * 1024 * 1024
 
 At this point the NATS server has stopped reading.
 """
+
+UNJOINED_MIN_BYTES: Final = 256 * 1024
+"""Size from which a buffer is cheaper to send with a system call of its own than to copy, in bytes."""
 
 PING_INTERVAL_S: Final = 20.0
 """Interval between pings to the NATS server, in seconds."""
@@ -237,6 +241,16 @@ class NatsConnection:
             return False
         transport.write(b"".join(parts))
         return True
+
+    def write_large(self, parts: Sequence[bytes | memoryview]) -> None:
+        """Like `write`, but do not copy the parts of at least `UNJOINED_MIN_BYTES` in order to join them."""
+        transport = self._transport
+        if transport is None or transport.get_write_buffer_size() > WRITE_BUFFER_MAX:
+            return
+        for is_large, run in groupby(parts, key=lambda part: len(part) >= UNJOINED_MIN_BYTES):
+            for data in run if is_large else [b"".join(run)]:
+                if not transport.is_closing():
+                    transport.write(data)
 
     def subscribe(self, subject: str, *, only_new: bool = False) -> int:
         """Subscribe now and after every reconnect. Return the subscription ID that appears in MSG lines.

@@ -241,6 +241,7 @@ class Socket(Connection):
         self._loop = loop
         self._protocol = asyncio.Protocol()
         self._unread: list[bytes] = []
+        self._unfinished = b""
         self._is_reading = True
         self._is_read_scheduled = False
 
@@ -267,15 +268,18 @@ class Socket(Connection):
             data, self._unread = b"".join(self._unread), []
             self._protocol.data_received(data)
 
-    def write(self, data: bytes) -> None:
-        """Carry out complete protocol frames."""
-        position = 0
+    def write(self, written: bytes | memoryview) -> None:
+        """Carry out the protocol frames that are now complete. A write may end within a payload."""
+        data, self._unfinished, position = self._unfinished + written, b"", 0
         while self.is_up and position < len(data):
             end = data.index(b"\r\n", position)
-            words, position = data[position:end].decode().split(), end + 2
+            begin, words, position = position, data[position:end].decode().split(), end + 2
             match words:
                 case ["PUB", subject, *reply, size] if int(size) <= self._max_payload:
                     payload, position = data[position : position + int(size)], position + int(size) + 2
+                    if position > len(data):
+                        self._unfinished = data[begin:]
+                        return
                     if self._on_publish is not None:
                         self._on_publish(subject, payload)
                     self.network.publish(self, subject, "".join(reply), payload)

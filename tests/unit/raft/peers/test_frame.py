@@ -129,6 +129,7 @@ def test_a_body_in_parts_is_one_body(size, count, key):
     body = [bytes([at]) * size for at in range(count)]
     parts = encode_frame(DATA, body, key)
     assert b"".join(parts) == as_bytes(DATA, b"".join(body), key)
+    assert b"".join(encode_frame(DATA, [*map(memoryview, body)], key)) == b"".join(parts)
     if size >= JOIN_BELOW_BYTES:
         assert all(part is piece for part, piece in zip(parts[1:], body, strict=False))
 

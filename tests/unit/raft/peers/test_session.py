@@ -58,8 +58,12 @@ def receive(session: LinkSession, *frames: Frame) -> list[FragmentResult]:
     return arrivals
 
 
-def brought(message: bytes | None = None, *, is_gap: bool = False, dropped: DropReason | None = None) -> FragmentResult:
-    return FragmentResult(message, is_gap, dropped)
+def brought(*fragments: bytes, is_gap: bool = False, dropped: DropReason | None = None) -> FragmentResult:
+    return FragmentResult(list(fragments) or None, is_gap, dropped)
+
+
+def message_of(result: FragmentResult) -> bytes | None:
+    return None if result.fragments is None else b"".join(result.fragments)
 
 
 # ---- sessions
@@ -190,7 +194,7 @@ def slices(first: int, count: int, *, size: int = 4) -> list[Frame]:
 def test_slices_become_a_message(opened):
     """Consecutive slices are put together; messages follow one another in any mixture of sizes."""
     arrivals = receive(opened, *slices(2, 3), data(5, b"whole"), *slices(6, 2))
-    assert [arrival.message for arrival in arrivals] == [None, None, b"000011112222", b"whole", None, b"00001111"]
+    assert [message_of(arrival) for arrival in arrivals] == [None, None, b"000011112222", b"whole", None, b"00001111"]
     assert not any(arrival.is_gap or arrival.dropped for arrival in arrivals)
 
 
@@ -200,7 +204,7 @@ def test_a_message_with_a_lost_slice_is_dropped_and_told_once(opened, lost):
     frames = [*slices(2, 3), data(5, b"next"), data(6, b"last")]
     del frames[lost]
     arrivals = receive(opened, *frames)
-    assert [arrival.message for arrival in arrivals if arrival.message] == [b"next", b"last"]
+    assert [message_of(arrival) for arrival in arrivals if message_of(arrival)] == [b"next", b"last"]
     assert sum(arrival.is_gap for arrival in arrivals) == 1
     assert all(arrival.dropped in {None, DropReason.FRAGMENT} for arrival in arrivals)
 
@@ -248,16 +252,16 @@ def test_a_new_session_of_ours_tears_a_message(opened):
 def test_slices_in_any_other_order_are_dropped_and_told_once(opened, frames, messages):
     """Slices that do not follow one another never make a message; it is counted, and one gap is told."""
     arrivals = receive(opened, *frames)
-    assert [bytes(arrival.message) for arrival in arrivals if arrival.message] == messages
+    assert [message_of(arrival) for arrival in arrivals if message_of(arrival)] == messages
     assert sum(arrival.is_gap for arrival in arrivals) == 1
     assert DropReason.FRAGMENT in {arrival.dropped for arrival in arrivals}
-    assert receive(opened, data(9, number=0, count=2), data(10, number=1, count=2))[-1].message == b"bodybody"
+    assert receive(opened, data(9, number=0, count=2), data(10, number=1, count=2))[-1] == brought(b"body", b"body")
 
 
 def test_a_message_that_is_too_large_is_dropped(opened, monkeypatch):
     """Slices are put together up to the bound and not a byte beyond."""
     monkeypatch.setattr(session_module, "MESSAGE_MAX_BYTES", 12)
-    assert receive(opened, *slices(2, 3))[-1] == brought(b"000011112222")
+    assert receive(opened, *slices(2, 3))[-1] == brought(b"0000", b"1111", b"2222")
     arrivals = receive(opened, *slices(5, 5, size=4))
     assert arrivals[2:] == [
         brought(),
@@ -271,7 +275,7 @@ def test_the_bound_is_that_of_a_message(opened):
     """The largest message there is can be put together, a larger one cannot."""
     half = bytes(MESSAGE_MAX_BYTES // 2)
     arrivals = receive(opened, data(2, half, 0, 2), data(3, half, 1, 2))
-    assert len(arrivals[-1].message) == MESSAGE_MAX_BYTES
+    assert sum(map(len, arrivals[-1].fragments)) == MESSAGE_MAX_BYTES
     arrivals = receive(opened, data(4, half, 0, 3), data(5, half, 1, 3), data(6, b"x", 2, 3))
     assert arrivals[-1] == brought(is_gap=True, dropped=DropReason.OVERSIZED)
 
@@ -285,7 +289,7 @@ def test_what_was_cut_comes_together(message, limit):
     bodies = [b"".join(pieces) for pieces in split_fragments([message[:7], message[7:]], limit)]
     frames = [data(2 + at, body, at, len(bodies)) for at, body in enumerate(bodies)]
     arrivals = receive(session, *frames)
-    assert [arrival.message for arrival in arrivals] == [None] * (len(bodies) - 1) + [message]
+    assert [message_of(arrival) for arrival in arrivals] == [None] * (len(bodies) - 1) + [message]
 
 
 events = st.lists(st.tuples(st.sampled_from(["hello", "data"]), st.integers(1, 12), st.integers(0, 2)), max_size=40)
@@ -303,8 +307,8 @@ def test_whatever_order_frames_come_in_messages_come_in_theirs(frames):
             continue
         frame = data(sequence, str(sequence).encode().zfill(2), number if number < 2 else 0, 2 if number < 2 else 1)
         if session.drop_reason(frame.header, OURS) is None:
-            message = session.accept(frame).message
+            message = message_of(session.accept(frame))
             if message is not None:
-                body = bytes(message).decode()
+                body = message.decode()
                 sequences += [int(body[at : at + 2]) for at in range(0, len(body), 2)]
     assert sequences == sorted(set(sequences))

@@ -123,6 +123,16 @@ def as_bytes(message) -> bytes:
     return b"".join(encode(message))
 
 
+@pytest.mark.parametrize("message", EXAMPLES, ids=names)
+def test_fragments_are_decoded_like_the_whole_message(message):
+    """The first fragment may end within the length, the head or the raw bytes."""
+    data = as_bytes(message)
+    for cut in range(1, len(data)):
+        assert decode(data[:cut], data[cut : cut + 3], data[cut + 3 :]) == message
+        with pytest.raises(WireError):
+            decode(data[:cut], data[cut:-1])
+
+
 def message_of(head: pb.MessageHead, raw: bytes = b"") -> bytes:
     data = head.SerializeToString()
     return struct.pack("<I", len(data)) + data + raw

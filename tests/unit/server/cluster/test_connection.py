@@ -1,6 +1,7 @@
 """Covers server/cluster/connection.py with a real NATS server."""
 
 import asyncio
+from random import Random
 
 import pytest
 
@@ -34,9 +35,9 @@ async def test_much_is_sent_without_a_flush(nats: NatsProcess, cluster_id: str) 
     received: list[bytes] = []
     async with connected(nats.url, cluster_id, "a", on_payloads=received.extend) as a:
         assert a.max_bytes == 1024 * 1024 - PAYLOAD_RESERVE_BYTES
-        part = bytes(a.max_bytes)
+        part = Random(1).randbytes(a.max_bytes)
         for _ in range(-(-FLUSH_BYTES // a.max_bytes)):
-            a.send("a", [part])
+            a.send("a", [part[:5], memoryview(part)[5:-5], part[-5:]])
         await until(lambda: received == [part, part])
 
 
