@@ -132,11 +132,8 @@ class Configurations:
     def __init__(self, applied: Configuration | None) -> None:
         """`applied` is the configuration stored in the state machine, if there is one."""
         self._items: list[tuple[int, Configuration]] = [] if applied is None else [(0, applied)]
-
-    @property
-    def current(self) -> Configuration | None:
+        self.current = applied
         """The configuration in effect, or None if this node has never received one."""
-        return self._items[-1][1] if self._items else None
 
     @property
     def index(self) -> int:
@@ -147,12 +144,14 @@ class Configurations:
         """Record a configuration entry at `index`, which must be higher than that of every known configuration."""
         assert index > self.index
         self._items.append((index, configuration))
+        self.current = configuration
 
     def truncated(self, index: int) -> bool:
         """Drop the configurations at `index` and later, and return whether the current configuration changed."""
         count = len(self._items)
         while self._items and self._items[-1][0] >= index:
             self._items.pop()
+        self.current = self._items[-1][1] if self._items else None
         return len(self._items) != count
 
     def applied(self, index: int) -> None:
@@ -164,6 +163,7 @@ class Configurations:
         """Replace the configurations up to `index` with `applied`, the configuration of an installed snapshot."""
         kept = [item for item in self._items if item[0] > index]
         self._items = ([] if applied is None else [(0, applied)]) + kept
+        self.current = self._items[-1][1] if self._items else None
 
 
 def digest_of_peers(node_ids: Sequence[str]) -> int:

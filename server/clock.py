@@ -5,6 +5,7 @@ time.
 """
 
 import time
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Protocol
 
@@ -56,6 +57,11 @@ def now_ns() -> int:
 def monotonic_ns() -> int:
     """Return the monotonic time in nanoseconds, for code that has no `Clock`."""
     return time.monotonic_ns()
+
+
+def clock_functions() -> tuple[Callable[[], int], Callable[[], int]]:
+    """Return the equivalents of `now_ns` and `monotonic_ns` without a Python wrapper, for the path of a log entry."""
+    return time.time_ns, time.monotonic_ns
 
 
 def local_to_unix_times(reading_s: int) -> list[int]:

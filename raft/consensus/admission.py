@@ -93,11 +93,9 @@ class Admission:
 
         It does so after each response, new connection and timeout.
         """
-        return self._is_serving and bool(self._learners or self._changes or self._has_unseen_members())
-
-    def _has_unseen_members(self) -> bool:
         configuration = self.core.configuration
-        return configuration is not None and "" in [member.incarnation for member in configuration.members]
+        has_unseen_members = configuration is not None and "" in dict(configuration.members).values()
+        return self._is_serving and bool(self._learners or self._changes or has_unseen_members)
 
     def targets(self) -> list[str]:
         """Return the IDs of the non-members that the leader must keep contacting: learners and nodes being added."""

@@ -17,6 +17,7 @@
 import logging
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final
 
 from raft.engine import CONFIGURATION, Consensus, EnginePorts, RandomSource, Role, Timing
@@ -46,6 +47,8 @@ logger = logging.getLogger(__name__)
 
 UNAPPLIED_MAX_BYTES: Final = 256 * 1024 * 1024
 """The in-memory log size, in bytes, above which a follower that cannot apply entries stops accepting new ones."""
+
+_COMMAND: Final = attrgetter("command")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,7 +106,8 @@ class RaftCore:
         self._pre_votes = Ballot()
         self._votes = Ballot()
         self._stickiness = Stickiness(timing.election_min_s, clock())
-        self._sender: LogSender | None = None
+        self.sender: LogSender | None = None
+        """The leader's replication state, or None if this node is not the leader."""
         self._learners: tuple[Member, ...] = ()
         self._defers_until_s = float("-inf")  # after resigning, this node starts no election until then
         self._leader_term = 0  # the latest term in which this node heard from a leader or was the leader
@@ -170,11 +174,6 @@ class RaftCore:
         return [one for one in dict.fromkeys((*members, *self._learners)) if one != self.me]
 
     @property
-    def sender(self) -> LogSender | None:
-        """The leader's replication state, or None if this node is not the leader."""
-        return self._sender if self.consensus.is_leader else None
-
-    @property
     def lease_until_s(self) -> float:
         """The clock time at which the leader lease expires. Until then, no other node can become the leader (B401)."""
         sender, configuration = self.sender, self.configuration
@@ -210,7 +209,7 @@ class RaftCore:
     def next_deadline_s(self) -> float:
         """The clock time after which a tick is due even if no message arrives."""
         if self.consensus.is_leader:
-            alone = self._sender is None or not self._sender.progress()
+            alone = self.sender is None or not self.sender.progress()
             return float("inf") if alone else self.consensus.next_heartbeat_s
         return self.consensus.election_deadline_s
 
@@ -230,8 +229,8 @@ class RaftCore:
 
     def flush(self) -> None:
         """Send newly proposed entries to the followers."""
-        if (sender := self.sender) is not None:
-            sender.send(is_heartbeat=False)
+        if self.sender is not None:
+            self.sender.send(is_heartbeat=False)
 
     @property
     def is_alone(self) -> bool:
@@ -313,8 +312,8 @@ class RaftCore:
         self._ports.configuration_changed()
 
     def _set_sender_members(self) -> None:
-        if self._sender is not None:
-            self._sender.set_members(self.followers)
+        if self.sender is not None:
+            self.sender.set_members(self.followers)
 
     # ---- messages
 
@@ -354,7 +353,7 @@ class RaftCore:
         yet.
         """
         is_counted = self.configuration is None or member in self.configuration.members
-        return is_counted or (self._sender is not None and self._sender.find(member) is not None)
+        return is_counted or (self.sender is not None and self.sender.find(member) is not None)
 
     def _accepts_leader(self, member: Member, term: int) -> bool:
         """Return whether to handle a message from a leader of `term`. An outdated leader is sent the current term."""
@@ -387,7 +386,7 @@ class RaftCore:
         committed = max(self.consensus.commit_index, self.consensus.applied_index)
         # A log that can be neither applied nor trimmed must not grow without bound (R20).
         is_stuck = self._log.bytes_in_memory > UNAPPLIED_MAX_BYTES and not self._ports.may_apply()
-        if message.entries and (is_stuck or not self.claim_space(sum([len(one.command) for one in message.entries]))):
+        if message.entries and (is_stuck or not self.claim_space(sum(map(len, map(_COMMAND, message.entries))))):
             self.consensus.heartbeat(member, message.term)
             # Applying the entries that the log already has may free disk space.
             sent = [
@@ -408,7 +407,8 @@ class RaftCore:
             truncated = self._log.end_append()
         if truncated is not None and truncated <= committed:
             raise InvariantError(f"leader {member.key} of term {message.term} contradicts committed entry {truncated}")
-        self.consensus.raise_commit(min(committed, self.consensus.last_index))
+        if self.consensus.commit_index < committed:  # PySyncObj has adopted a lower index from the message
+            self.consensus.raise_commit(min(committed, self.consensus.last_index))
         self._track_configurations(message.entries, truncated)
 
     def _track_configurations(self, entries: list[LogEntry], truncated: int | None) -> None:
@@ -521,8 +521,8 @@ class RaftCore:
 
     def _send_appends(self) -> None:
         term = self.consensus.term
-        if self._sender is None or self._sender.term != term:
-            self._sender = LogSender(
+        if self.sender is None or self.sender.term != term:
+            self.sender = LogSender(
                 log=self._log,
                 term=term,
                 send=self._ports.send,
@@ -531,11 +531,11 @@ class RaftCore:
                 clock=self._clock,
             )
             self._set_sender_members()
-        self._sender.send(is_heartbeat=True)
+        self.sender.send(is_heartbeat=True)
 
     def _role_changed(self, old: Role, new: Role) -> None:
         if old is Role.LEADER:
-            self._sender = None
+            self.sender = None
             self._learners = ()
         if new is Role.LEADER:
             self._included(self.consensus.term)

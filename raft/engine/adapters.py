@@ -32,6 +32,17 @@ class PeerNode(Node, int):  # type: ignore[misc]  # pysyncobj has no types
     def __eq__(self, other: object) -> bool:
         return isinstance(other, PeerNode) and bool(self._id == other._id)
 
+    def __ne__(self, other: object) -> bool:
+        return self is not other and not self == other
+
+
+class PeerNodes(dict[Member, PeerNode]):
+    """The `PeerNode` of each member, which is created on first use."""
+
+    def __missing__(self, member: Member) -> PeerNode:
+        node = self[member] = PeerNode(member.key, member)
+        return node
+
 
 OWN_JOURNAL: Final = PeerNode("own journal")
 """The peer that represents this node in quorums. It acknowledges only what is fsynced (`raft.engine.kernel`)."""
@@ -44,6 +55,8 @@ class PortTransport(Transport):  # type: ignore[misc]  # pysyncobj has no types
     """A PySyncObj transport that passes outgoing messages to a callback. It manages no connections."""
 
     ready = True
+    receive: Callable[[PeerNode, StockMessage], None]
+    """PySyncObj's handler for incoming messages."""
 
     def __init__(self, send: Callable[[Member, StockMessage], None]) -> None:
         super().__init__(None, None, None)
@@ -55,8 +68,8 @@ class PortTransport(Transport):  # type: ignore[misc]  # pysyncobj has no types
             self._send(node.member, message)
         return True
 
-    def receive(self, node: PeerNode, message: StockMessage) -> None:
-        self._onMessageReceived(node, message)
+    def setOnMessageReceivedCallback(self, callback: Callable[[PeerNode, StockMessage], None]) -> None:  # noqa: N802
+        self.receive = callback
 
     def allow_election(self, *, is_allowed: bool) -> None:
         """Report a connection, or none. PySyncObj starts an election only while it is connected to a peer."""

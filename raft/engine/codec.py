@@ -16,16 +16,13 @@ METHOD_NUMBER: Final = 0
 """PySyncObj's number for `ReplicatedStore.apply`, the only replicated method."""
 
 
-class ProposedCommand:
+class ProposedCommand(tuple[bytes | memoryview, ...]):
     """The parts of a proposed entry. They are joined when PySyncObj puts the type byte before them."""
 
-    __slots__ = ("_parts",)
-
-    def __init__(self, parts: Sequence[bytes | memoryview]) -> None:
-        self._parts = parts
+    __slots__ = ()
 
     def __radd__(self, type_byte: bytes) -> bytes:
-        return b"".join((type_byte, *self._parts))
+        return b"".join((type_byte, *self))
 
 
 class CommittedCommand:

@@ -6,7 +6,6 @@ one thread. An election starts only through `elect`, so that a pre-vote can run 
 
 import logging
 import math
-from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, cast
 
@@ -25,9 +24,9 @@ from raft.messages import (
 from raft.state_machine import StateMachine
 
 from . import codec
-from .adapters import OWN_JOURNAL, PeerNode, PortTransport
-from .kernel import Kernel
-from .ports import Clock, EnginePorts, RandomSource, ResultCallback, Role, StockMessage, Timing
+from .adapters import OWN_JOURNAL, PeerNode, PeerNodes, PortTransport
+from .kernel import Kernel, library_field
+from .ports import Clock, EnginePorts, RandomSource, Role, StockMessage, Timing
 from .self_check import check
 
 SUCCESS: Final[int] = FAIL_REASON.SUCCESS
@@ -47,6 +46,15 @@ class Consensus:
     constructor raises SelfCheckError if the installed PySyncObj is not the tested version.
     """
 
+    commit_index: int = library_field("raftCommitIndex")
+    """The highest index known to be committed."""
+    applied_index: int = library_field("raftLastApplied")
+    """The index of the last applied entry. It advances after the callback of that entry's proposal."""
+    election_deadline_s: float = library_field("raftElectionDeadline")
+    next_heartbeat_s: float = library_field("newAppendEntriesTime")
+    """The clock time after which the leader's next tick sends heartbeats."""
+    is_taking_over: bool = library_field("transferInProgress")
+
     def __init__(
         self,
         *,
@@ -65,33 +73,36 @@ class Consensus:
         self._clock = clock
         self._random = random
         self._ports = ports
-        self._nodes: dict[Member, PeerNode] = {}
+        self._nodes = PeerNodes()
         self.role = Role.FOLLOWER
         self.is_leader = False
         """Whether this node has the leader role. It may serve only after it has applied the entry at `noop_index`."""
         self._round = 0
         self._is_forced = False
         self._transport = PortTransport(self._send)
-        self._install_hooks()
         syncobj.createJournal = _given_journal
         syncobj.pickle = codec
         # PySyncObj logs a critical error when an append repeats applied entries, although nothing is truncated.
         logging.getLogger(syncobj.__name__).disabled = True
         self._kernel = Kernel(
-            me=self._node(me),
+            me=self._nodes[me],
             transport=self._transport,
             log=log,
             store=store,
             ports=replace(ports, role_changed=self._role_changed),
             clock=clock,
+            random=random,
             timing=timing,
         )
         self._kernel.continue_after(store.last_applied()[0])
+        self.propose = self._kernel.propose
+        """Appends an entry that consists of the given parts to the leader's log, through the replicated method."""
+        self.tick = self._kernel.run_tick
+        """Commits, applies and sends whatever is due, but starts no election."""
 
     @property
     def term(self) -> int:
-        term: int = self._kernel.raftCurrentTerm
-        return term
+        return self._log.term
 
     @property
     def leader(self) -> Member | None:
@@ -105,18 +116,6 @@ class Consensus:
         return self._log[-1].index
 
     @property
-    def commit_index(self) -> int:
-        """The highest index known to be committed."""
-        index: int = self._kernel.raftCommitIndex
-        return index
-
-    @property
-    def applied_index(self) -> int:
-        """The index of the last applied entry. It advances after the callback of that entry's proposal."""
-        index: int = self._kernel.raftLastApplied
-        return index
-
-    @property
     def noop_index(self) -> int | None:
         """The index of this leader's no-op. Once it is applied, all entries committed in earlier terms are too."""
         return self._kernel.noop_index
@@ -124,62 +123,36 @@ class Consensus:
     @property
     def has_committed_unapplied(self) -> bool:
         """Whether the next tick has entries to apply."""
-        return self._kernel.has_committed_unapplied()
+        return self.commit_index > self.applied_index and self._ports.may_apply()
 
     @property
     def can_advance(self) -> bool:
         """Whether the next tick has entries to commit or to apply."""
-        return self._kernel.is_tick_useful() or self._kernel.has_committed_unapplied()
-
-    @property
-    def is_taking_over(self) -> bool:
-        return self._kernel.is_taking_over()
-
-    def propose(self, parts: Sequence[bytes | memoryview], callback: ResultCallback | None = None) -> None:
-        """Append an entry that consists of `parts` to the leader's log, through the replicated method.
-
-        The entry is not sent to the followers yet. This method may be called from the callback of another proposal.
-        """
-        self._install_hooks()
-        self._kernel.propose(parts, callback)
-
-    def tick(self) -> None:
-        """Commit, apply and send whatever is due, but start no election. Exceptions from the store propagate."""
-        self._install_hooks()
-        self._kernel.run_tick()
+        return (self.is_leader and self._kernel.can_commit()) or self.has_committed_unapplied
 
     def elect(self) -> None:
         """Start an election now: after a won pre-vote, in a leadership transfer, or as the only member."""
-        self._is_forced = self._kernel.is_taking_over()  # PySyncObj clears the flag before it requests votes
+        self._is_forced = self.is_taking_over  # PySyncObj clears the flag before it requests votes
         self._kernel.set_election_deadline(-math.inf)
         self._transport.allow_election(is_allowed=True)
         self.tick()
         self._transport.allow_election(is_allowed=False)
         self._is_forced = False
         # The own vote may count before its fsync, because the vote requests and every commit wait for that fsync.
-        self._transport.receive(OWN_JOURNAL, {"type": "response_vote", "term": self.term})
+        self._kernel.receive(OWN_JOURNAL, {"type": "response_vote", "term": self.term})
 
     def postpone_election(self) -> None:
         """Restart the election timeout with a new random duration."""
         shortest, longest = self._timing.election_min_s, self._timing.election_max_s
         self._kernel.set_election_deadline(self._clock() + shortest + (longest - shortest) * self._random.random())
 
-    @property
-    def election_deadline_s(self) -> float:
-        return self._kernel.election_deadline_s()
-
-    @property
-    def next_heartbeat_s(self) -> float:
-        """The clock time after which the leader's next tick sends heartbeats."""
-        return self._kernel.next_heartbeat_s()
-
     # Messages from other members. `RaftCore` filters them first.
 
     def append(self, leader: Member, message: AppendEntries) -> None:
         """Handle a leader's entries or heartbeat, and send a response that echoes the message's serial number."""
         self._round = message.round
-        self._receive(
-            leader,
+        self._kernel.receive(
+            self._nodes[leader],
             {
                 "type": "append_entries",
                 "term": message.term,
@@ -192,12 +165,12 @@ class Consensus:
 
     def heartbeat(self, leader: Member, term: int) -> None:
         """Record that the leader of `term` is alive, without changing the log or sending a response."""
-        self._receive(leader, {"type": "append_entries", "term": term, "commit_index": 0})
+        self._kernel.receive(self._nodes[leader], {"type": "append_entries", "term": term, "commit_index": 0})
 
     def vote_request(self, candidate: Member, message: VoteRequest) -> None:
         """Handle a candidate's vote request, and send a response if the vote is granted."""
-        self._receive(
-            candidate,
+        self._kernel.receive(
+            self._nodes[candidate],
             {
                 "type": "request_vote",
                 "term": message.term,
@@ -208,26 +181,27 @@ class Consensus:
 
     def vote_response(self, voter: Member, message: VoteResponse) -> None:
         """Count a vote for this candidate. The caller must filter out repeated votes, and those of non-members."""
-        self._receive(voter, {"type": "response_vote", "term": message.term})
+        self._kernel.receive(self._nodes[voter], {"type": "response_vote", "term": message.term})
 
     def timeout_now(self, leader: Member, message: TimeoutNow) -> None:
         """Handle the leader's request to take over, which makes an election due immediately."""
-        self._receive(leader, {"type": "timeout_now", "term": message.term})
+        self._kernel.receive(self._nodes[leader], {"type": "timeout_now", "term": message.term})
 
     def term_seen(self, member: Member, term: int) -> None:
         """Move to the later `term` as a follower, without voting for any node."""
-        self._receive(member, {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": NO_TERM})
+        request: StockMessage = {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": NO_TERM}
+        self._kernel.receive(self._nodes[member], request)
 
     # Updates from membership changes, replication and snapshots.
 
     def set_configuration(self, configuration: Configuration | None) -> None:
         """Set the members that count towards quorums from now on."""
         members = () if configuration is None else configuration.members
-        self._kernel.set_voters(OWN_JOURNAL if member == self._me else self._node(member) for member in members)
+        self._kernel.set_voters(OWN_JOURNAL if member == self._me else self._nodes[member] for member in members)
 
     def acknowledged(self, member: Member, index: int) -> None:
         """Record that a voting member has responded in this term, and that its log is durable up to `index`."""
-        self._kernel.acknowledged(self._node(member), index, self._clock())
+        self._kernel.acknowledged(self._nodes[member], index, self._clock())
 
     def raise_commit(self, index: int) -> None:
         """Raise the commit index to at least `index`, which must not be beyond the end of the log."""
@@ -244,10 +218,6 @@ class Consensus:
         self.role, self.is_leader = new, new is Role.LEADER
         self._ports.role_changed(old, new)
 
-    def _receive(self, member: Member, message: StockMessage) -> None:
-        self._install_hooks()
-        self._transport.receive(self._node(member), message)
-
     def _send(self, member: Member, message: StockMessage) -> None:
         match message:
             case {"type": "request_vote", "term": int(term), "last_log_index": int(index), "last_log_term": int(last)}:
@@ -262,17 +232,6 @@ class Consensus:
                 raise InvariantError(
                     f"PySyncObj sent an unexpected {message['type']} message; allowed: votes and append responses"
                 )
-
-    def _node(self, member: Member) -> PeerNode:
-        node = self._nodes.get(member)
-        if node is None:
-            node = self._nodes[member] = PeerNode(member.key, member)
-        return node
-
-    def _install_hooks(self) -> None:
-        # The hooks are PySyncObj's module globals, shared by all nodes of the process.
-        syncobj.monotonicTime = self._clock
-        syncobj.random = self._random
 
 
 def _given_journal(journal: Log) -> Log:

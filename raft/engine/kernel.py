@@ -6,14 +6,16 @@ peers correct that. `COUNTERWEIGHT` never responds, and so cancels the library's
 that place while the node is a member, and acknowledges an entry once it is fsynced. For n members, of which k have
 acknowledged, the library's rule `1 + k > (n + 2) / 2` then equals Raft's `k > n / 2`.
 
-Accessors are methods rather than properties, because `SyncObj.__init__` reads every attribute while many are unset.
+PySyncObj reads its clock and its random numbers from module globals, which all nodes of a process share. Each call into
+the library therefore sets them first.
 """
 
 import math
 from collections.abc import Iterable, Sequence
-from typing import Final
+from operator import attrgetter
+from typing import Any, Final
 
-from pysyncobj import SyncObj, SyncObjConf
+from pysyncobj import SyncObj, SyncObjConf, syncobj
 
 from raft.journal.log import Log
 from raft.state_machine import StateMachine
@@ -21,10 +23,15 @@ from raft.state_machine import StateMachine
 from .adapters import COUNTERWEIGHT, OWN_JOURNAL, NullPoller, PeerNode, PortTransport
 from .apply_feed import feed
 from .machine import ReplicatedStore
-from .ports import Clock, EnginePorts, ResultCallback, Role, Timing
+from .ports import Clock, EnginePorts, RandomSource, ResultCallback, Role, StockMessage, Timing
 
 _ROLES: Final = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
 _ALONE: Final = {OWN_JOURNAL, COUNTERWEIGHT}
+
+
+def library_field(name: str) -> Any:
+    """Return a read-only property for `Consensus` that reads a private field of its kernel, without a Python call."""
+    return property(attrgetter(f"_kernel._SyncObj__{name}"))
 
 
 class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
@@ -35,7 +42,6 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
     _SyncObj__raftLastApplied: int
     _SyncObj__raftElectionDeadline: float
     _SyncObj__newAppendEntriesTime: float
-    _SyncObj__transferInProgress: bool
 
     def __init__(
         self,
@@ -46,12 +52,15 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         store: StateMachine,
         ports: EnginePorts,
         clock: Clock,
+        random: RandomSource,
         timing: Timing,
     ) -> None:
+        self._transport = transport
         self._ports = ports
         self._log = log
         self._store = store
         self._clock = clock
+        self._hooks = syncobj.monotonicTime, syncobj.random = clock, random
         self._machine = ReplicatedStore(store)
         self.role = Role.FOLLOWER
         self.noop_index: int | None = None
@@ -71,13 +80,21 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         super().__init__(me, [COUNTERWEIGHT], conf, consumers=[self._machine], transport=transport)
         self._poller = NullPoller()
 
-    def propose(self, parts: Sequence[bytes | memoryview], callback: ResultCallback | None) -> None:
-        """Call the replicated method, and have PySyncObj log the call now instead of in its next tick."""
+    def propose(self, parts: Sequence[bytes | memoryview], callback: ResultCallback | None = None) -> None:
+        """Call the replicated method, and have PySyncObj log the call now instead of in its next tick.
+
+        The entry is not sent to the followers yet. This method may be called from the callback of another proposal.
+        """
+        syncobj.monotonicTime, syncobj.random = self._hooks
         assert self.role is Role.LEADER  # a follower would forward the call
         last = self._log[-1]
         self._machine.apply(parts, callback=callback)
         while self._log[-1] is last:  # the library returns early if the process was paused
             self._checkCommandsToApply()
+
+    def receive(self, node: PeerNode, message: StockMessage) -> None:
+        syncobj.monotonicTime, syncobj.random = self._hooks
+        self._transport.receive(node, message)
 
     def continue_after(self, index: int) -> None:
         """Record that the store contains all entries up to `index`, after a restart or a snapshot."""
@@ -104,37 +121,28 @@ class Kernel(SyncObj):  # type: ignore[misc]  # pysyncobj has no types
         self._SyncObj__lastResponseTime[node] = now_s
 
     def run_tick(self) -> None:
-        """Run one PySyncObj tick, which commits, applies and sends as needed."""
+        """Run one PySyncObj tick, which commits, applies and sends as needed. The store's exceptions propagate."""
+        syncobj.monotonicTime, syncobj.random = self._hooks
         if self.role is Role.LEADER:
             self.acknowledged(OWN_JOURNAL, self._log.durable_index, math.inf)
         self.doTick()
 
-    def has_committed_unapplied(self) -> bool:
-        return self._SyncObj__raftCommitIndex > self._SyncObj__raftLastApplied and self._ports.may_apply()
-
-    def is_tick_useful(self) -> bool:
+    def can_commit(self) -> bool:
         """Return whether this leader has enough new acknowledgements for a tick to commit something."""
         committed = self._SyncObj__raftCommitIndex
-        if self.role is not Role.LEADER or committed == self._log[-1].index:
+        if committed == self._log[-1].index:
             return False
         matches, nodes = self._SyncObj__raftMatchIndex, self._SyncObj__otherNodes
         if nodes == _ALONE:
             return committed < self._log.durable_index
         self.acknowledged(OWN_JOURNAL, self._log.durable_index, math.inf)
-        return 2 * len([node for node in nodes if matches[node] > committed]) >= len(nodes)
-
-    def election_deadline_s(self) -> float:
-        return self._SyncObj__raftElectionDeadline
+        count = 0
+        for node in nodes:
+            count += matches[node] > committed
+        return 2 * count >= len(nodes)
 
     def set_election_deadline(self, deadline_s: float) -> None:
         self._SyncObj__raftElectionDeadline = deadline_s
-
-    def is_taking_over(self) -> bool:
-        return self._SyncObj__transferInProgress
-
-    def next_heartbeat_s(self) -> float:
-        """Return the clock time at which the leader must send its next heartbeats."""
-        return self._SyncObj__newAppendEntriesTime
 
     def _on_state_changed(self, old: int, new: int) -> None:
         self.role = _ROLES[new]

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from raft.consensus.admission import Admission
 from raft.consensus.core import RaftCore
 from raft.errors import NotLeaderError
+from raft.journal.log import Log
 from raft.messages import TimeoutNow
 
 from .driver import Driver
@@ -23,10 +24,11 @@ from .proposals import Done, Proposals
 class LeaderRole:
     """Does a node's work as Raft leader, from its election until it steps down. One object serves all terms."""
 
-    def __init__(  # keyword-only collaborators
+    def __init__(  # noqa: PLR0913  # keyword-only collaborators
         self,
         *,
         core: RaftCore,
+        log: Log,
         driver: Driver,
         messenger: Messenger,
         lease: LeaseKeeper,
@@ -36,6 +38,7 @@ class LeaderRole:
         configure_peers: Callable[[], None],
     ) -> None:
         self._core = core
+        self._log = log
         self._consensus = core.consensus
         self._driver = driver
         self._messenger = messenger
@@ -54,15 +57,14 @@ class LeaderRole:
         """Whether proposals are refused because the node is shutting down or transferring leadership."""
 
     def begin_if_ready(self, applied_index: int) -> None:
-        """Start serving clients if this node is the leader and has applied the no-op entry that begins its term."""
-        if self._consensus.is_leader and not self.is_serving and not self.is_stopped:
-            noop_index = self._consensus.noop_index
-            if noop_index is not None and applied_index >= noop_index:
-                self.is_serving = True
-                self._lease.begin()
-                self._admission.begin()
-                self._events.leading(self._consensus.term)
-                self._lease.update()
+        """Start serving clients if this newly elected leader has applied the no-op entry that begins its term."""
+        noop_index = self._consensus.noop_index
+        if not self.is_stopped and noop_index is not None and applied_index >= noop_index:
+            self.is_serving = True
+            self._lease.begin()
+            self._admission.begin()
+            self._events.leading(self._consensus.term)
+            self._lease.update()
 
     def end(self) -> None:
         """Stop serving as leader, and report an outcome to every pending proposal, membership change and transfer."""
@@ -75,13 +77,20 @@ class LeaderRole:
         if self._transfer is not None:
             self._transfer.finish()
 
-    def propose(self, parts: Sequence[bytes | memoryview], done: Done, encoded_from: object) -> int:
-        """Append an entry, send it to the followers, start the journal write, and return the entry's index."""
+    def propose(self, parts: Sequence[bytes | memoryview], done: Done, encoded_from: object = None) -> int:
+        """Append an entry that consists of `parts`, send it, start the journal write, and return the entry's index.
+
+        `done` is called once with the outcome, after this method has returned. The last argument is the object that was
+        encoded into `parts`, which the state machine receives so that it need not decode the entry.
+
+        May be called from `done` and from `leading`. Raises NotLeaderError, and logs no entry, unless the node is
+        serving.
+        """
         if not self.is_serving or self.is_stopped:
             leader = self._consensus.leader
             raise NotLeaderError(None if self.is_stopped or leader is None else leader.node_id)
-        index = self._consensus.last_index + 1
-        self._consensus.propose(parts, self._proposals.add(index, self._consensus.term, done, encoded_from))
+        index = self._log[-1].index + 1
+        self._consensus.propose(parts, self._proposals.add(index, self._log.term, done, encoded_from))
         self._driver.replicate()
         return index
 
@@ -92,7 +101,8 @@ class LeaderRole:
         self._lease.answered()
         if self._transfer is not None:
             self._request_takeover()
-        self.advance_admission_if_busy()
+        if self._admission.is_busy:
+            self.advance_admission()
 
     def advance_admission_if_busy(self) -> None:
         if self._admission.is_busy:

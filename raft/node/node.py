@@ -9,7 +9,7 @@ After the first failure, the node reports the error to `fatal`, and applies, pro
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from random import Random, SystemRandom
 
 from raft.consensus.admission import Admission, MembershipCallback
@@ -33,7 +33,7 @@ from .follow_ups import FollowUps
 from .leader_role import LeaderRole
 from .lease_keeper import LeaseKeeper
 from .messenger import Messenger
-from .proposals import Done, Proposals
+from .proposals import Proposals
 from .statistics import NodeStatistics, peer_statistics
 from .wakeup import Scheduler
 
@@ -158,6 +158,7 @@ class RaftNode:
         )
         self._leader_role: LeaderRole = LeaderRole(
             core=self._core,
+            log=log,
             driver=self._driver,
             messenger=self._messenger,
             lease=self._lease,
@@ -166,6 +167,10 @@ class RaftNode:
             events=events,
             configure_peers=self._configure_peers,
         )
+        self.propose = self._leader_role.propose
+        """Appends an entry to the log and replicates it. See `LeaderRole.propose`."""
+        self.receive = self._driver.receive
+        """Handles packets from other Raft nodes. Responses that need no fsync are sent before it returns."""
         self._configure_peers()
 
     # ---- state
@@ -258,17 +263,6 @@ class RaftNode:
         self._configure_peers()
         self.start()
 
-    def propose(self, parts: Sequence[bytes | memoryview], done: Done, encoded_from: object = None) -> int:
-        """Append an entry that consists of `parts` to the log, and return its index.
-
-        `done` is called once with the outcome, after this method has returned. The last argument is the object that was
-        encoded into `parts`, which the state machine receives so that it need not decode the entry.
-
-        May be called from `done` and from `leading`. Raises NotLeaderError, and logs no entry, unless the node is
-        serving.
-        """
-        return self._leader_role.propose(parts, done, encoded_from)
-
     def trim(self, durable_index: int) -> None:
         """Trim the journal up to `durable_index`, the store's last durable entry, and resume applying if it paused.
 
@@ -332,10 +326,6 @@ class RaftNode:
             self._peers.set_hello_targets(node_ids, peers_digest)
             self._configure_peers()
 
-    def receive(self, frames: Iterable[bytes | memoryview]) -> None:
-        """Handle packets received from other Raft nodes. Responses that need no fsync are sent before this returns."""
-        self._driver.receive(frames)
-
     def link_restarted(self) -> None:
         """Restart the sessions with the other nodes, because the connection was lost or replaced.
 
@@ -391,7 +381,8 @@ class RaftNode:
         self._trailing.applied(index, len(entries), size)
         if has_configuration:
             self._leader_role.advance_admission()
-        self._leader_role.begin_if_ready(index)
+        if self._consensus.is_leader and not self._leader_role.is_serving:
+            self._leader_role.begin_if_ready(index)
 
     def _role_changed(self, old: Role, new: Role) -> None:
         engine_logger.info("role changed from=%s to=%s term=%d", old.name, new.name, self._consensus.term)

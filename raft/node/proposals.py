@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from raft.engine import SUCCESS, ResultCallback
 
@@ -17,7 +17,7 @@ from raft.engine import SUCCESS, ResultCallback
 class Applied:
     """The outcome of an entry that was committed and applied. `result` is the state machine's result for it."""
 
-    result: object
+    result: Any
 
 
 @dataclass(frozen=True, slots=True)

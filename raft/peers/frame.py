@@ -26,7 +26,7 @@ from raft.membership import GENESIS_BYTES, Member, check_member
 from raft.space import SpaceLevel
 
 from . import wire_pb2 as pb
-from .wire import MESSAGE_MAX_BYTES, check_integer
+from .wire import INTEGER_MAX, MESSAGE_MAX_BYTES, check_integers
 
 FRAME_FORMAT_VERSION: Final = 1
 """Version of the frame format. Frames of any other version are rejected."""
@@ -151,6 +151,7 @@ def derive_key(secret: bytes, cluster_id: str) -> bytes:
     return hmac.digest(secret, _KEY_LABEL + cluster_id.encode(), hashlib.sha256)
 
 
+@lru_cache(maxsize=NODE_ID_CACHE_SIZE)
 def fragment_max_bytes(max_bytes: int, source: Member, destination: str, *, is_authenticated: bool) -> int:
     """Return the largest body size for which a frame fits in `max_bytes`.
 
@@ -275,18 +276,26 @@ def _checked(encoded: pb.FrameHeader) -> Header:
         )
     source = _checked_source(encoded.source_node_id, encoded.source_incarnation)
     _checked_destination(encoded.destination_node_id)
-    count = check_integer("fragment_count", encoded.fragment_count, 1, FRAGMENTS_MAX if kind is FrameKind.DATA else 1)
-    check_integer("body_size", encoded.body_size, 1 if kind is FrameKind.DATA else 0, MESSAGE_MAX_BYTES)
-    return Header(
+    is_data = kind is FrameKind.DATA
+    header = Header(
         kind=kind,
         source=source,
-        source_session=check_integer("source_session", encoded.source_session, 1),
+        source_session=encoded.source_session,
         destination=encoded.destination_node_id,
-        destination_session=check_integer("destination_session", encoded.destination_session),
-        sequence=check_integer("sequence", encoded.sequence, 1),
-        fragment_number=check_integer("fragment_number", encoded.fragment_number, 0, count - 1),
-        fragment_count=count,
+        destination_session=encoded.destination_session,
+        sequence=encoded.sequence,
+        fragment_number=encoded.fragment_number,
+        fragment_count=encoded.fragment_count,
     )
+    check_integers(
+        ("fragment_count", header.fragment_count, 1, FRAGMENTS_MAX if is_data else 1),
+        ("body_size", encoded.body_size, 1 if is_data else 0, MESSAGE_MAX_BYTES),
+        ("source_session", header.source_session, 1, INTEGER_MAX),
+        ("destination_session", header.destination_session, 0, INTEGER_MAX),
+        ("sequence", header.sequence, 1, INTEGER_MAX),
+        ("fragment_number", header.fragment_number, 0, header.fragment_count - 1),
+    )
+    return header
 
 
 @lru_cache(maxsize=NODE_ID_CACHE_SIZE)

@@ -96,6 +96,13 @@ def check_integer(field: str, value: int, low: int = 0, high: int = INTEGER_MAX)
     return value
 
 
+def check_integers(*fields: tuple[str, int, int, int]) -> None:
+    """Call `check_integer` with each tuple of arguments, but without a call for those that are valid."""
+    for field, value, low, high in fields:
+        if not low <= value <= high:
+            check_integer(field, value, low, high)
+
+
 def _read_head(data: _Raw) -> tuple[pb.MessageHead, int]:
     """Decode a message's protobuf head, and return it with the offset at which the raw bytes start."""
     if len(data) < _LENGTH.size:
@@ -138,10 +145,15 @@ def _write_append(head: pb.MessageHead, message: AppendEntries) -> Sequence[_Raw
 
 def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntries:
     head = message.append
-    term = check_integer("term", head.term)
-    previous_index = check_integer("previous_index", head.previous_index, 1)
-    previous_term = check_integer("previous_term", head.previous_term, 0, term)
-    terms, sizes = list(head.terms), list(head.sizes)
+    term, previous_index, previous_term = head.term, head.previous_index, head.previous_term
+    commit_index, round_number, terms, sizes = head.commit_index, head.round, head.terms[:], head.sizes[:]
+    check_integers(
+        ("term", term, 0, INTEGER_MAX),
+        ("previous_index", previous_index, 1, INTEGER_MAX - len(sizes)),
+        ("previous_term", previous_term, 0, term),
+        ("commit_index", commit_index, 0, INTEGER_MAX),
+        ("round", round_number, 0, INTEGER_MAX),
+    )
     _check_terms(terms, previous_term, term)
     if len(sizes) != len(terms):
         raise WireError(
@@ -156,7 +168,6 @@ def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntri
             f"wrong length of entry data:"
             f" raw bytes of an append: {len(data) - start}; allowed: {sum(sizes)}, the sum of its sizes"
         )
-    check_integer("previous_index", previous_index, 1, INTEGER_MAX - len(sizes))
     entries: list[LogEntry] = []
     index = previous_index
     for size, entry_term in zip(sizes, terms, strict=True):
@@ -169,14 +180,7 @@ def _read_append(message: pb.MessageHead, data: _Raw, start: int) -> AppendEntri
             )
         entries.append(LogEntry(command, index, entry_term))
         start = end
-    return AppendEntries(
-        term=term,
-        commit_index=check_integer("commit_index", head.commit_index),
-        previous_index=previous_index,
-        previous_term=previous_term,
-        round=check_integer("round", head.round),
-        entries=entries,
-    )
+    return AppendEntries(term, commit_index, previous_index, previous_term, round_number, entries)
 
 
 def _check_terms(terms: list[int], previous: int, last: int) -> None:

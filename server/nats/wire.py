@@ -54,7 +54,7 @@ class Wire(asyncio.Protocol):
         """Whether any bytes have arrived since the owner last reset this flag."""
         self.reason = ""
         """The first known reason for closing the transport, such as an -ERR line. Empty if there is none yet."""
-        self._read_at_most(READ_BYTES)
+        transport.max_size = READ_BYTES  # type: ignore[attr-defined]  # only plain socket transports use it
 
     def data_received(self, data: bytes) -> None:
         """Pass the bytes to the parser unchanged. If the parser raises an exception, abort the connection."""
@@ -62,23 +62,22 @@ class Wire(asyncio.Protocol):
             return
         self.has_received = True
         if data:
-            self._read_at_most(READ_BYTES if len(data) < READ_BYTES else READ_MAX_BYTES)
-        if self._continuation is not None:
-            self._continuation.cancel()
-            self._continuation = None
+            size = READ_BYTES if len(data) < READ_BYTES else READ_MAX_BYTES
+            self._transport.max_size = size  # type: ignore[attr-defined]  # only plain socket transports use it
+        continued, self._continuation = self._continuation, None
+        if continued is not None:
+            continued.cancel()
         try:
             if self._on_data(data):
                 self._continuation = asyncio.get_running_loop().call_soon(self.data_received, b"")
-            self._update_reading()
+            if self._continuation is not continued:
+                self._update_reading()
         except ProtocolError as error:
             logger.error("%s", error)  # noqa: TRY400  the message is enough, without a traceback
             self.abort(str(error))
         except Exception as error:
             logger.exception("reading from the NATS server failed")
             self.abort(f"{type(error).__name__}: {error}")
-
-    def _read_at_most(self, size: int) -> None:
-        self._transport.max_size = size  # type: ignore[attr-defined]  # only plain socket transports use it
 
     def pause_reading(self) -> None:
         self._is_paused = True

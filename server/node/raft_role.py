@@ -12,7 +12,7 @@ from raft.membership import GENESIS_BYTES, Configuration, Member
 from raft.node import NodeEvents, RaftNode
 from server.broker.ingest.commit_gate import CommitGate
 from server.broker.retention.limit_warnings import LimitWarnings
-from server.clock import monotonic_ns, now_ns
+from server.clock import clock_functions
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.ft.group import FtGroup
 from server.cluster.node import ClusterNode
@@ -185,6 +185,7 @@ class RaftRole:
 
     async def _promote(self, term: int) -> None:
         store, ft_group, check_lease = self._data.store, self._ft_group, self.raft.check_lease
+        wall_ns, monotonic_ns = clock_functions()
         try:
             self._space.leading()
             self._router.leadership = leadership = Leadership(
@@ -203,7 +204,7 @@ class RaftRole:
                     missed=None if self._exchange is None else self._exchange.missed,
                     is_clustered=self._cluster is not None,
                     is_confirmed=check_lease if ft_group is None else lambda: check_lease() and ft_group.is_certain,
-                    wall_ns=now_ns,
+                    wall_ns=wall_ns,
                     monotonic_ns=monotonic_ns,
                     on_fatal=self.raft.fail,
                     on_unreadable=self._on_unreadable,

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from server.broker.ingest.callbacks import admit_nothing, handle_nothing
 from server.broker.ingest.core import Core
-from server.clock import now_ns
+from server.clock import clock_functions
 from server.monitoring.source import Traffic
 from server.nats.connection import DEFAULT_MAX_PAYLOAD, ConnectOptions, NatsConnection
 from server.node.leader.leadership import Leadership
@@ -30,6 +30,7 @@ class ClientRouter:
         `on_fatal` must also stop the Raft node, because a node that cannot serve must not remain the leader.
         """
         self._on_fatal = on_fatal
+        self._wall_ns, _ = clock_functions()
         self.leadership: Leadership | None = None
         """The components that serve clients while this node is the leader, or None if it is not the leader."""
         self.refusal = ""
@@ -98,16 +99,19 @@ class ClientRouter:
         A ProtocolError propagates to the connection, which then reconnects.
         """
         core = self.core
-        core.feed(data, now_ns())
-        for line in core.take_control():
-            self.connection.on_control(line)
-        if self.leadership is not None:
-            try:
-                self.leadership.shell.follow_ups.run(self.leadership.finish_iteration)
-            except Exception as error:
-                logger.exception("failed to process client traffic")
-                self._on_fatal(error)
-        return core.work_left <= 0 or (self.leadership is not None and self.leadership.shell.is_catching_up)
+        core.feed(data, self._wall_ns())
+        if core.control:
+            for line in core.take_control():
+                self.connection.on_control(line)
+        if self.leadership is None:
+            return core.work_left <= 0
+        shell = self.leadership.shell
+        try:
+            shell.follow_ups.run(shell.finish_iteration)
+        except Exception as error:
+            logger.exception("failed to process client traffic")
+            self._on_fatal(error)
+        return core.work_left <= 0 or shell.is_catching_up
 
     def _connected(self) -> None:
         self.connects += 1

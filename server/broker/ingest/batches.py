@@ -100,8 +100,6 @@ class Batches:
     _cost: int = 0
     """Estimated time to apply the channel creations and operations collected for the next log entry, as a multiple of
     the time for one ordinary client request."""
-    _bytes: int = 0
-    """Estimated size in bytes of the operations collected so far for the next log entry."""
     _full: deque[EntryBatch] = field(default_factory=deque)
     _progress_wanted: bool = False
     _progress_timer: Cancellable | None = None
@@ -159,7 +157,7 @@ class Batches:
             done(Refusal(responses.WAITED_TOO_LONG))
             return
         self._cost += cost
-        self._bytes += _bytes_of(operation)
+        self.core.batch.size += _bytes_of(operation)
         self.core.charge((cost - 1) * REQUEST_WORK)
         self._operations.append(PendingOperation(operation, done, self.shell.monotonic_ns() / 1e9 + wait_max_s))
         self.shell.finish_soon()
@@ -212,7 +210,7 @@ class Batches:
     @property
     def waiting_bytes(self) -> int:
         """The approximate size of the backlog: client input that is not yet in a log entry."""
-        return self._open_bytes + (sum(batch.size for batch in self._full) if self._full else 0)
+        return self.core.batch.size + (sum(batch.size for batch in self._full) if self._full else 0)
 
     def waiting(self, channel: LiveChannel) -> Iterator[tuple[int, list[bytes]]]:
         """Yield (first sequence, messages) for each unproposed batch with messages of `channel`, newest first."""
@@ -223,16 +221,12 @@ class Batches:
                 if one is channel:
                     yield first_seq, messages
 
-    @property
-    def _open_bytes(self) -> int:
-        return self.core.batch.size + self._bytes
-
     # ---- used by the proposer
 
     def close_if_full(self) -> bool:
         """If the batch being filled is full, queue it for proposal to Raft, start a new one, and return True."""
         is_full = (
-            self._open_bytes >= BATCH_MAX_BYTES
+            self.core.batch.size >= BATCH_MAX_BYTES
             or len(self.core.batch.channels) >= CHANNELS_MAX
             or self._cost >= REQUESTS_MAX
         )
@@ -292,12 +286,12 @@ class Batches:
 
     def _close(self) -> EntryBatch:
         """Return the messages and operations collected so far as the batch for one log entry, and start a new batch."""
-        size = self._open_bytes
+        size = self.core.batch.size
         messages, acks = self.core.batch.take()
         batch = EntryBatch(size, self._creations, messages, self._operations, acks, self.core.batch.timestamp_ns)
         self._creations = []
         self._operations = []
-        self._cost = self._bytes = self._confirmed_acks = 0
+        self._cost = self._confirmed_acks = 0
         return batch
 
     # ---- scheduling

@@ -81,9 +81,9 @@ class Core(LineParser):
         self._chunks: list[bytes] = []
         self._missing_bytes: int = 0
         # Output for the caller of `feed`: other control lines, error PubAcks and windows that have received acks.
-        self._control: list[bytes] = []
-        self._replies: list[bytes] = []
-        self._touched: list[AckWindow] = []
+        self.control: list[bytes] = []
+        self.replies: list[bytes] = []
+        self.touched: list[AckWindow] = []
         # Totals for monitoring (O322): decoded publishes, including refused ones, and their payload bytes.
         self.received_count: int = 0
         self.received_bytes: int = 0
@@ -105,7 +105,7 @@ class Core(LineParser):
 
     def reset_connection(self) -> None:
         """Discard partly read input and unhandled control lines, because the NATS connection was replaced."""
-        self._control = []
+        self.control = []
         self._rest = b""
         self._chunks = []
         self._missing_bytes = 0
@@ -129,8 +129,8 @@ class Core(LineParser):
         self.observe(Observer())
         self._clear_routes()
         self.batch.take()
-        self._replies = []
-        self._touched = []
+        self.replies = []
+        self.touched = []
 
     def charge(self, work: int) -> None:
         """Count `work` more units against the budget of the current socket read. A negative number is a refund."""
@@ -148,17 +148,17 @@ class Core(LineParser):
 
     def take_control(self) -> list[bytes]:
         """Remove and return the control lines that do not introduce a message, such as PING."""
-        control, self._control = self._control, []
+        control, self.control = self.control, []
         return control
 
     def take_replies(self) -> list[bytes]:
         """Remove and return the NATS messages that refuse publishes."""
-        replies, self._replies = self._replies, []
+        replies, self.replies = self.replies, []
         return replies
 
     def take_touched(self) -> list[AckWindow]:
         """Remove and return the windows that have received acks."""
-        touched, self._touched = self._touched, []
+        touched, self.touched = self.touched, []
         for window in touched:
             window.is_touched = False
         return touched
@@ -222,7 +222,7 @@ class Core(LineParser):
             return end
         text, start = data[pos:line_end], line_end + 2
         if not text.startswith((b"MSG ", b"HMSG ")):
-            self._control.append(text)
+            self.control.append(text)
             return start
         line = self.parse_line(text)
         stop = start + parse_size(text.rpartition(b" ")[2], text)
@@ -283,7 +283,7 @@ class Core(LineParser):
         """
         payload = PubAck(guid=guid, error=text).SerializeToString()
         if len(payload) <= self.max_payload and (head := pub_head_or_log(reply)):
-            self._replies.append(frame(head, payload))
+            self.replies.append(frame(head, payload))
 
     def general_ack(self, window: AckWindow, payload: bytes) -> None:
         """Process one ack with the protobuf runtime; drop it if it is malformed or for another channel (B110, B111)."""
@@ -299,4 +299,4 @@ class Core(LineParser):
         """Note that a subscription's acks changed in this socket read, so that its delivery is checked afterwards."""
         if not window.is_touched:
             window.is_touched = True
-            self._touched.append(window)
+            self.touched.append(window)

@@ -16,7 +16,7 @@ class OpenBatch:
         self.acks: list[bytes] = []
         """Byte strings that concatenate to the NATS messages that acknowledge the publishes."""
         self.size: int = 0
-        """The approximate size of the messages and PubAcks, in bytes."""
+        """The approximate size of the messages, the PubAcks and the operations for the same entry, in bytes."""
         self.timestamp_ns: int = 0
         """The timestamp that new messages get, in Unix nanoseconds. It never decreases (B203)."""
         self.timestamp_field: bytes = b"(\0"

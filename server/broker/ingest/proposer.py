@@ -12,7 +12,8 @@ import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, cast
+from operator import attrgetter
+from typing import Final
 
 from raft.constants import ENTRY_MAX_BYTES
 from raft.errors import NotLeaderError
@@ -44,6 +45,8 @@ MESSAGE_MAX_BYTES: Final = 48 * 1024 * 1024
 rest of its batch."""
 
 assert BATCH_MAX_BYTES + MESSAGE_MAX_BYTES + 8 * 1024 * 1024 < ENTRY_MAX_BYTES
+
+_LEVEL: Final = attrgetter("level")
 
 
 @dataclass(slots=True)
@@ -135,7 +138,7 @@ class Proposer:
 
     def _propose(self, sealed: _Sealed) -> None:
         # Every entry passes here, including the operations that `Batches.add` has not checked.
-        if refusal := self.batches.claim_level(max([one.level for one in sealed.operations])):
+        if refusal := self.batches.claim_level(max(map(_LEVEL, sealed.operations))):
             self._fail(InvariantError(f"an entry would have stopped a cluster member: {refusal}"))
             return
         parts = entry.encode(sealed.operations, sealed.blocks, self.shell.wall_ns())
@@ -226,7 +229,7 @@ class Proposer:
             waiting = [done for _, done in sealed.waiters]
             self._refuse(sealed.batch.creations, waiting, sealed.batch.acks, responses.OUTCOME_UNKNOWN)
             return
-        results = cast("list[Result]", outcome.result)
+        results: list[Result] = outcome.result
         violation = _invariant_violation(sealed, results)
         if violation is not None:
             self._fail(InvariantError(violation))

@@ -200,9 +200,10 @@ class Leadership:
     def _on_finish(self) -> None:
         """Queue the parser's replies, resume delivery to subscribers that sent acks, and propose the open batch."""
         core, components = self._ports.core, self.components
-        self.shell.outbox.parts += core.take_replies()
-        if touched := core.take_touched():
-            components.engine.take_acks(touched)
+        if core.replies:
+            self.shell.outbox.parts += core.take_replies()
+        if core.touched:
+            components.engine.take_acks(core.take_touched())
         components.proposer.kick()
         if components.engine.has_progress:
             components.batches.want_progress()

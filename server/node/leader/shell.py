@@ -146,8 +146,14 @@ class LeaderShell:
 
     def run(self, callback: Callable[[], object]) -> None:
         """Call `callback` now and do the end-of-iteration work, or hold it."""
-        self.run_or_hold(callback)
-        self._call(self._finish)
+        try:
+            if not self._held and self.confirm():
+                callback()
+            elif not self.is_ended:
+                self._held.append(callback)
+            self._finish()
+        except Exception as error:  # noqa: BLE001  as in `_call`
+            self.on_fatal(error)
 
     def _call(self, callback: Callable[[], object]) -> None:
         try:
@@ -166,7 +172,8 @@ class LeaderShell:
     def _finish(self) -> None:
         if not (self.is_suspended or self.is_ended):
             self.on_finish()
-            self._flush()
+            if self.outbox.parts:
+                self._flush()
 
     def finish_soon(self) -> None:
         if not self._is_finish_scheduled:

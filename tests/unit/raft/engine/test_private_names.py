@@ -22,15 +22,15 @@ def stock_global(name, value):
         def __setattr__(self, key, replacement):
             setattr(syncobj, key, value if key == name else replacement)
 
-    return [(consensus, "syncobj", Module()), (consensus, "check", lambda module: None)]
+    return [(consensus, "syncobj", Module()), (kernel, "syncobj", Module()), (consensus, "check", lambda module: None)]
 
 
 def stock_method(name):
     return [(Kernel, name, getattr(SyncObj, name))]
 
 
-def without(name, result=None):
-    return [(Kernel, name, lambda *_: result)]
+def without(name):
+    return [(Kernel, name, lambda *_: None)]
 
 
 def only_sets(attribute):
@@ -98,7 +98,7 @@ NEEDS = {
     ),
     "_SyncObj__raftElectionDeadline": (without("set_election_deadline"), raft_rules.test_cluster_of_one_elects_itself),
     "_SyncObj__transferInProgress": (
-        without("is_taking_over", result=False),
+        [(consensus.Consensus, "is_taking_over", False)],
         raft_rules.test_request_to_take_over_begins_a_forced_election,
     ),
     "_poller": ([(kernel, "NullPoller", poller.SelectPoller)], raft_rules.test_a_tick_polls_no_socket),

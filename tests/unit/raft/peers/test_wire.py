@@ -294,7 +294,7 @@ MALFORMED = {
     "term above": (append(terms=[4, 6]), "term of an entry 6; allowed: 4 to 5"),
     "falling within": (append(b"\0" * 3, terms=[4, 3, 5], sizes=[1] * 3), "term of an entry 3; allowed: 4 to 5"),
     "previous term above": (append(previous_term=6), "previous_term 6; allowed: 0 to 5"),
-    "previous index 0": (append(previous_index=0), f"previous_index 0; allowed: 1 to {INTEGER_MAX}"),
+    "previous index 0": (append(previous_index=0), f"previous_index 0; allowed: 1 to {INTEGER_MAX - 2}"),
     "indexes run over": (append(previous_index=INTEGER_MAX - 1), f"previous_index {INTEGER_MAX - 1}; allowed: 1 to"),
     "append term": (append(term=TOO_LARGE), f"term {TOO_LARGE}; allowed: 0 to {INTEGER_MAX}"),
     "append commit": (append(commit_index=TOO_LARGE), f"commit_index {TOO_LARGE}; allowed"),

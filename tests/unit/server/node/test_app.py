@@ -22,6 +22,7 @@ from server.node import app, launch, raft_role, routing
 from server.node.app import Server
 from server.node.early_start import EarlyStart
 from server.node.leader.leadership import Leadership
+from server.node.leader.shell import LeaderShell
 from server.node.shutdown import EXIT_FATAL
 from server.protocol import stan_pb2 as pb
 from server.runtime.loop_timing import TimedSelector
@@ -210,7 +211,7 @@ async def test_nothing_is_served_after_a_bug(serving, monkeypatch, caplog):
     """O196: a failed loop iteration may have corrupted the state, so the role ends, whatever still arrives."""
     node, server, _ = serving
     with monkeypatch.context() as patched:
-        patched.setattr(Leadership, "finish_iteration", lambda _leadership: 1 // 0)
+        patched.setattr(LeaderShell, "finish_iteration", lambda _shell: 1 // 0)
         publish(server)
     assert node.shutdown.status.result() == EXIT_FATAL
     assert await acks_after_another_publish(server) == 1
