@@ -7,6 +7,7 @@ one thread. An election starts only through `elect`, so that a pre-vote can run 
 import logging
 import math
 from dataclasses import replace
+from operator import attrgetter
 from typing import Final, cast
 
 from pysyncobj import FAIL_REASON, syncobj
@@ -46,6 +47,7 @@ class Consensus:
     constructor raises SelfCheckError if the installed PySyncObj is not the tested version.
     """
 
+    term: int = cast("int", property(attrgetter("_kernel.raftCurrentTerm")))
     commit_index: int = library_field("raftCommitIndex")
     """The highest index known to be committed."""
     applied_index: int = library_field("raftLastApplied")
@@ -99,10 +101,6 @@ class Consensus:
         """Appends an entry that consists of the given parts to the leader's log, through the replicated method."""
         self.tick = self._kernel.run_tick
         """Commits, applies and sends whatever is due, but starts no election."""
-
-    @property
-    def term(self) -> int:
-        return self._log.term
 
     @property
     def leader(self) -> Member | None:

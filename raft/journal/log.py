@@ -95,8 +95,7 @@ class Log(list[LogEntry]):
         """Log sequence number: the count of records produced since startup."""
         self.synced = 0
         """Log sequence number up to which all records are on stable storage. It never exceeds `lsn`."""
-        self.term = term
-        """The current Raft term, which PySyncObj records here whenever it changes."""
+        self._term = term
         self._voted_for = voted_for
 
         self._is_appending = False
@@ -155,15 +154,15 @@ class Log(list[LogEntry]):
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803
         """Record the current term, and the candidate that this node voted for in it."""
-        if term < self.term:
-            raise InvariantError(f"cannot lower the current Raft term from {self.term} to {term}")
-        if (term, votedForNodeId) != (self.term, self._voted_for):
-            self.term, self._voted_for = term, votedForNodeId
+        if term < self._term:
+            raise InvariantError(f"cannot lower the current Raft term from {self._term} to {term}")
+        if (term, votedForNodeId) != (self._term, self._voted_for):
+            self._term, self._voted_for = term, votedForNodeId
             self._emit(encode_vote(term, votedForNodeId))
 
     def getCurrentTerm(self) -> int:  # noqa: N802
         """Return the current term, which is 0 before the first election."""
-        return self.term
+        return self._term
 
     def getVotedForNodeId(self) -> str | None:  # noqa: N802
         """Return the candidate that this node voted for in the current term, or None."""
@@ -306,7 +305,7 @@ class Log(list[LogEntry]):
             last_index=last_index,
             is_reset=self._is_reset,
         )
-        self._before = StateRecord(self.term, self._voted_for, self.first_index, last_index + 1)
+        self._before = StateRecord(self._term, self._voted_for, self.first_index, last_index + 1)
         self._taken, self._taken_index = group, last_index
         self._is_reset = False
         return group

@@ -90,7 +90,7 @@ class LeaderRole:
             leader = self._consensus.leader
             raise NotLeaderError(None if self.is_stopped or leader is None else leader.node_id)
         index = self._log[-1].index + 1
-        self._consensus.propose(parts, self._proposals.add(index, self._log.term, done, encoded_from))
+        self._consensus.propose(parts, self._proposals.add(index, self._consensus.term, done, encoded_from))
         self._driver.replicate()
         return index
 

@@ -360,6 +360,11 @@ def test_restart_remembers_the_vote():
     assert (engine.sent, engine.vote) == ([], (3, member("b").key))
 
 
+def test_term_is_at_least_that_of_the_last_entry():
+    """A journal that was reset to the store's last entry has recorded no term of its own."""
+    assert Engine(others="bc", log=Log([(NO_OP, 1, 0), (NO_OP, 2, 3)])).consensus.term == 3
+
+
 def test_restart_commits_nothing_beyond_what_was_applied():
     """The commit index from before a restart is not trusted. The journal's tail must be committed again."""
     log = Log([(NO_OP, 1, 0), *((REGULAR + b"%d" % index, index, 1) for index in range(2, 10))], term=1)
