@@ -155,7 +155,7 @@ class Store:
 
     def is_full(self) -> bool:
         """Return whether so much data is unwritten that `apply` would block until the backend catches up."""
-        return self.pending_bytes > self._pending_max_bytes
+        return self._writing_bytes + self.state.changes.block_bytes > self._pending_max_bytes
 
     def configuration(self) -> bytes:
         """Return the data of the last applied Raft configuration entry, or b"" if there has been none."""
@@ -167,13 +167,14 @@ class Store:
         Raises:
             StoreError: the node must stop. The store will not write anything applied since the last transaction.
         """
-        self._check_usable()
+        if self._thread_id != threading.get_ident() or self._is_closed or self._broken is not None:
+            self._check_usable()
         results: list[list[Result]] = []
         has_backlog = False
         try:
             for entry in entries:
                 results.append(self._apply_one(entry))
-                has_backlog = self._collect_part()
+                has_backlog = self._writer.is_idle and self._collect_part()
         except BaseException as error:
             self._broken = error
             raise
@@ -184,7 +185,7 @@ class Store:
     def _apply_one(self, entry: EncodedEntry) -> list[Result]:
         if entry.index != self._index + 1:
             raise InvariantError(f"cannot apply entry {entry.index}: the last applied entry is {self._index}")
-        while self.is_full():
+        while self._writing_bytes + self.state.changes.block_bytes > self._pending_max_bytes:  # as in `is_full`
             self._wait()
         results: list[Result] = []
         if entry.is_configuration:

@@ -1,4 +1,4 @@
-/* The loops over the messages of a block. packing.py is the reference implementation, and documents the functions. */
+/* The loops over messages, blocks and Append operations. packing.py is the reference, and documents the functions. */
 
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
@@ -6,6 +6,16 @@
 #include <string.h>
 
 #define LENGTH_BYTES 4
+#define HEADER_BYTES 8
+#define LOST_TAG 0x28
+
+#define VERSION_TAG 0x08
+#define TIME_TAG 0x10
+#define OPERATION_TAG 0x1a
+#define APPEND_TAG 0x2a
+#define APPEND_FIELDS 5 /* They are varints with the numbers 1 to 5, and only the last one is signed. */
+#define APPEND_HEAD_BYTES 4
+#define APPEND_MAX_BYTES (APPEND_HEAD_BYTES + APPEND_FIELDS * 11)
 
 static uint32_t length_at(const Py_buffer *table, Py_ssize_t index)
 {
@@ -26,29 +36,33 @@ static int sum_lengths(const Py_buffer *table, uint64_t *sum)
     return 0;
 }
 
-static PyObject *pack(PyObject *Py_UNUSED(module), PyObject *argument)
+static PyObject *pack(PyObject *Py_UNUSED(module), PyObject *arguments)
 {
-    PyObject *messages = PySequence_Fast(argument, "messages must be a sequence");
-    if (!messages)
+    PyObject *messages;
+    Py_ssize_t max_bytes;
+    if (!PyArg_ParseTuple(arguments, "On:pack", &messages, &max_bytes) ||
+        !(messages = PySequence_Fast(messages, "messages must be a sequence")))
         return NULL;
-    PyObject *table = NULL, *content = NULL, *result = NULL;
+    PyObject *body = NULL;
     /* Allocating bytes runs no Python code, so the sequence cannot change between the two loops. */
     Py_ssize_t count = PySequence_Fast_GET_SIZE(messages), size = 0;
     for (Py_ssize_t i = 0; i < count; i++) {
         Py_ssize_t length = PyBytes_Size(PySequence_Fast_GET_ITEM(messages, i));
         if (length < 0)
             goto done;
-        if ((uint64_t)length > UINT32_MAX || length > PY_SSIZE_T_MAX - size) {
-            PyErr_SetString(PyExc_OverflowError, "the messages are too large for a block");
+        if ((uint64_t)length > UINT32_MAX) {
+            PyErr_SetString(PyExc_OverflowError, "a message is too large for a block");
             goto done;
         }
-        size += length;
+        if (max_bytes < LENGTH_BYTES || length > max_bytes - size - LENGTH_BYTES) {
+            body = PyBytes_FromStringAndSize(NULL, 0);
+            goto done;
+        }
+        size += LENGTH_BYTES + length;
     }
-    if (!(table = PyBytes_FromStringAndSize(NULL, count * LENGTH_BYTES)) ||
-        !(content = PyBytes_FromStringAndSize(NULL, size)))
+    if (!(body = PyBytes_FromStringAndSize(NULL, size)))
         goto done;
-    unsigned char *lengths = (unsigned char *)PyBytes_AS_STRING(table);
-    char *out = PyBytes_AS_STRING(content);
+    unsigned char *lengths = (unsigned char *)PyBytes_AS_STRING(body), *out = lengths + count * LENGTH_BYTES;
     for (Py_ssize_t i = 0; i < count; i++) {
         PyObject *message = PySequence_Fast_GET_ITEM(messages, i);
         size_t length = (size_t)PyBytes_GET_SIZE(message);
@@ -57,12 +71,9 @@ static PyObject *pack(PyObject *Py_UNUSED(module), PyObject *argument)
         memcpy(out, PyBytes_AS_STRING(message), length);
         out += length;
     }
-    result = PyTuple_Pack(2, table, content);
 done:
-    Py_XDECREF(table);
-    Py_XDECREF(content);
     Py_DECREF(messages);
-    return result;
+    return body;
 }
 
 static PyObject *split_content(const Py_buffer *table, const Py_buffer *content)
@@ -113,8 +124,208 @@ static PyObject *content_bytes(PyObject *Py_UNUSED(module), PyObject *argument)
     return status < 0 ? NULL : PyLong_FromUnsignedLongLong(sum);
 }
 
+/* ---- merging blocks */
+
+typedef struct {
+    Py_buffer view;
+    Py_ssize_t begin; /* the offset of the first message */
+} Block;
+
+/* Open the block at `index`. Returns -1 with an exception set on failure. Otherwise the caller releases its view. */
+static int open_block(PyObject *blocks, Py_ssize_t index, Block *block)
+{
+    PyObject *item = PySequence_GetItem(blocks, index);
+    int status = item ? PyObject_GetBuffer(item, &block->view, PyBUF_SIMPLE) : -1;
+    Py_XDECREF(item);
+    if (status < 0)
+        return -1;
+    if (block->view.len >= HEADER_BYTES) {
+        uint64_t begin = HEADER_BYTES + (uint64_t)length_at(&block->view, 0) * LENGTH_BYTES;
+        block->begin = (Py_ssize_t)begin;
+        if (begin <= (uint64_t)block->view.len)
+            return 0;
+    }
+    PyBuffer_Release(&block->view);
+    PyErr_SetString(PyExc_ValueError, "a block is shorter than its header and table");
+    return -1;
+}
+
+static PyObject *run_end(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PyObject *blocks;
+    Py_ssize_t start, max_bytes, end;
+    if (!PyArg_ParseTuple(arguments, "O!nn:run_end", &PyList_Type, &blocks, &start, &max_bytes))
+        return NULL;
+    long long size = HEADER_BYTES;
+    int is_run_lost = 0;
+    for (end = start; end < PyList_GET_SIZE(blocks); end++) {
+        Block block;
+        if (open_block(blocks, end, &block) < 0)
+            return NULL;
+        int is_lost = block.begin < block.view.len && ((const char *)block.view.buf)[block.begin] == LOST_TAG;
+        size += block.view.len - HEADER_BYTES;
+        PyBuffer_Release(&block.view);
+        if (end > start && (size > max_bytes || is_lost != is_run_lost))
+            break;
+        is_run_lost = is_lost;
+    }
+    return PyLong_FromSsize_t(end);
+}
+
+static PyObject *join_blocks(PyObject *Py_UNUSED(module), PyObject *argument)
+{
+    Py_ssize_t count = PySequence_Size(argument), opened = 0, table_bytes = 0, size = 0;
+    if (count < 0)
+        return NULL;
+    Block *blocks = PyMem_Calloc((size_t)count, sizeof(Block));
+    if (!blocks)
+        return PyErr_NoMemory();
+    PyObject *body = NULL;
+    while (opened < count) {
+        if (open_block(argument, opened, &blocks[opened]) < 0)
+            goto done;
+        const Block *block = &blocks[opened++];
+        if (block->view.len > PY_SSIZE_T_MAX - size) {
+            PyErr_NoMemory();
+            goto done;
+        }
+        table_bytes += block->begin - HEADER_BYTES;
+        size += block->view.len - HEADER_BYTES;
+    }
+    if (!(body = PyBytes_FromStringAndSize(NULL, size)))
+        goto done;
+    char *table = PyBytes_AS_STRING(body), *content = table + table_bytes;
+    for (const Block *block = blocks; block < blocks + count; block++) {
+        const char *data = block->view.buf;
+        memcpy(table, data + HEADER_BYTES, (size_t)(block->begin - HEADER_BYTES));
+        memcpy(content, data + block->begin, (size_t)(block->view.len - block->begin));
+        table += block->begin - HEADER_BYTES;
+        content += block->view.len - block->begin;
+    }
+done:
+    while (opened)
+        PyBuffer_Release(&blocks[--opened].view);
+    PyMem_Free(blocks);
+    return body ? Py_BuildValue("nN", table_bytes / LENGTH_BYTES, body) : NULL;
+}
+
+/* ---- Append operations in an envelope */
+
+/* Write the envelope's field for one row. Returns the end of the output, or NULL with an exception set. */
+static unsigned char *write_append(unsigned char *head, PyObject *row)
+{
+    if (!PyTuple_Check(row) || PyTuple_GET_SIZE(row) != APPEND_FIELDS) {
+        PyErr_SetString(PyExc_TypeError, "a row must be a tuple of 5 integers");
+        return NULL;
+    }
+    unsigned char *out = head + APPEND_HEAD_BYTES;
+    for (int number = 1; number <= APPEND_FIELDS; number++) {
+        PyObject *item = PyTuple_GET_ITEM(row, number - 1);
+        uint64_t value = number < APPEND_FIELDS ? PyLong_AsUnsignedLongLong(item) : (uint64_t)PyLong_AsLongLong(item);
+        if (value == UINT64_MAX && PyErr_Occurred())
+            return NULL;
+        if (!value)
+            continue;
+        *out++ = (unsigned char)(number << 3);
+        for (; value > 0x7f; value >>= 7)
+            *out++ = (unsigned char)(value | 0x80);
+        *out++ = (unsigned char)value;
+    }
+    head[0] = OPERATION_TAG;
+    head[1] = (unsigned char)(out - head - 2);
+    head[2] = APPEND_TAG;
+    head[3] = (unsigned char)(out - head - APPEND_HEAD_BYTES);
+    return out;
+}
+
+static PyObject *write_appends(PyObject *Py_UNUSED(module), PyObject *argument)
+{
+    PyObject *rows = PySequence_Tuple(argument);
+    if (!rows)
+        return NULL;
+    Py_ssize_t count = PyTuple_GET_SIZE(rows);
+    unsigned char *begin = PyMem_Calloc((size_t)count, APPEND_MAX_BYTES), *out = begin;
+    if (!begin)
+        PyErr_NoMemory();
+    for (Py_ssize_t i = 0; out && i < count; i++)
+        out = write_append(out, PyTuple_GET_ITEM(rows, i));
+    PyObject *result = out ? PyBytes_FromStringAndSize((const char *)begin, out - begin) : NULL;
+    PyMem_Free(begin);
+    Py_DECREF(rows);
+    return result;
+}
+
+/* Returns the end of the varint at `at`, or NULL if it is truncated or exceeds 64 bits. */
+static const unsigned char *read_varint(const unsigned char *at, const unsigned char *end, uint64_t *value)
+{
+    *value = 0;
+    for (int shift = 0; at < end && (shift < 63 || *at <= 1); shift += 7) {
+        *value |= (uint64_t)(*at & 0x7f) << shift;
+        if (*at++ < 0x80)
+            return at;
+    }
+    return NULL;
+}
+
+/* Returns the end of the envelope's field at `at`, or NULL unless it is an Append that has only the known fields. */
+static const unsigned char *read_append(const unsigned char *at, const unsigned char *end, uint64_t *values)
+{
+    if (end - at < APPEND_HEAD_BYTES || at[0] != OPERATION_TAG || at[1] > 0x7f || at[2] != APPEND_TAG ||
+        at[1] != at[3] + 2 || at[3] > end - at - APPEND_HEAD_BYTES)
+        return NULL;
+    end = at + APPEND_HEAD_BYTES + at[3];
+    at += APPEND_HEAD_BYTES;
+    for (int number = 1; number <= APPEND_FIELDS; number++) {
+        values[number - 1] = 0;
+        if (at < end && *at == number << 3 && !(at = read_varint(at + 1, end, &values[number - 1])))
+            return NULL;
+    }
+    return at == end ? end : NULL;
+}
+
+/* Returns the end of the envelope's field at `at`, or NULL if it is unknown or incomplete. */
+static const unsigned char *skip_field(const unsigned char *at, const unsigned char *end)
+{
+    uint64_t value;
+    if (at == end || (*at != VERSION_TAG && *at != TIME_TAG && *at != OPERATION_TAG))
+        return NULL;
+    const unsigned char *next = read_varint(at + 1, end, &value);
+    if (!next || *at != OPERATION_TAG)
+        return next;
+    return value <= (uint64_t)(end - next) ? next + value : NULL;
+}
+
+static PyObject *find_appends(PyObject *Py_UNUSED(module), PyObject *envelope)
+{
+    Py_ssize_t size = PyBytes_Size(envelope), position = 0;
+    PyObject *rows = size < 0 ? NULL : PyList_New(0);
+    if (!rows)
+        return NULL;
+    const unsigned char *data = (const unsigned char *)PyBytes_AS_STRING(envelope), *end = data + size;
+    const unsigned char *first = data, *at, *next;
+    uint64_t values[APPEND_FIELDS];
+    for (; !read_append(first, end, values) && (next = skip_field(first, end)); first = next)
+        position += *first == OPERATION_TAG;
+    for (at = first; (next = read_append(at, end, values)); at = next) {
+        PyObject *row = Py_BuildValue("KKKKL", (unsigned long long)values[0], (unsigned long long)values[1],
+                                      (unsigned long long)values[2], (unsigned long long)values[3],
+                                      (long long)values[4]);
+        int status = row ? PyList_Append(rows, row) : -1;
+        Py_XDECREF(row);
+        if (status < 0) {
+            Py_DECREF(rows);
+            return NULL;
+        }
+    }
+    return Py_BuildValue("Nnnn", rows, position, (Py_ssize_t)(first - data), (Py_ssize_t)(at - data));
+}
+
 static PyMethodDef functions[] = {
-    {"pack", pack, METH_O, NULL},
+    {"pack", pack, METH_VARARGS, NULL},
+    {"run_end", run_end, METH_VARARGS, NULL},
+    {"join_blocks", join_blocks, METH_O, NULL},
+    {"write_appends", write_appends, METH_O, NULL},
+    {"find_appends", find_appends, METH_O, NULL},
     {"unpack", unpack, METH_VARARGS, NULL},
     {"content_bytes", content_bytes, METH_O, NULL},
     {NULL, NULL, 0, NULL},

@@ -6,26 +6,29 @@ The layout is `u32 count | u32 CRC-32C of the rest | count x u32 length | messag
 import struct
 import sys
 from array import array
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterator, Sequence
 from functools import reduce
 from typing import Final
 
 import google_crc32c
 
 from store.compiled import IS_COMPILED
+from store.constants import BLOCK_MAX_BYTES
 from store.entries import message
 from store.errors import CorruptionError
 
 if IS_COMPILED:
-    from store.entries._packing import content_bytes, pack, unpack
+    from store.entries._packing import content_bytes, join_blocks, pack, run_end, unpack
 else:
-    from store.entries.packing import content_bytes, pack, unpack
+    from store.entries.packing import content_bytes, join_blocks, pack, run_end, unpack
 
 HEADER: Final = struct.Struct("<II")
 LENGTH_BYTES: Final = 4
 LENGTH_CODE: Final = "I"
 _UNCOPIED_MIN_BYTES: Final = 1024
 """The size below which copying a byte string is cheaper than handling it separately or through a memoryview."""
+_SMALL_BODY_BYTES: Final = 16 * 1024
+"""The size up to which copying all messages of a block is cheaper than handling them one by one."""
 _IS_LITTLE_ENDIAN: Final = sys.byteorder == "little"
 assert array(LENGTH_CODE).itemsize == LENGTH_BYTES
 _checksum, _extend = google_crc32c.value, google_crc32c.extend
@@ -37,20 +40,22 @@ def encode(messages: Sequence[bytes]) -> bytes:
     return b"".join(parts)
 
 
+def encode_small(messages: Sequence[bytes]) -> bytes:
+    """Return the block of `messages` if it is small, and otherwise b"". This is faster than `encode_into`."""
+    body = pack(messages, _SMALL_BODY_BYTES)
+    return body and HEADER.pack(len(messages), _checksum(body)) + body
+
+
 def encode_into(parts: list[bytes], messages: Sequence[bytes]) -> int:
     """Append byte strings that concatenate to a block to `parts`, and return the size of the block.
 
     Large messages are appended as they are, because the caller copies them anyway when it joins the parts.
     """
-    number, first = len(messages), messages[0]
-    if number == 1:
-        table = len(first).to_bytes(LENGTH_BYTES, "little")
-        parts += (HEADER.pack(1, _extend(_checksum(table), first)) + table, first)
-        return HEADER.size + LENGTH_BYTES + len(first)
-    if len(first) < _UNCOPIED_MIN_BYTES:  # the first message stands for all, since either way gives the same block
-        table, content = pack(messages)
-        parts += (HEADER.pack(number, _extend(_checksum(table), content)) + table, content)
-        return HEADER.size + len(table) + len(content)
+    number = len(messages)
+    if len(messages[0]) < _UNCOPIED_MIN_BYTES:  # the first message stands for all, since both ways give the same block
+        body = pack(messages, sys.maxsize)
+        parts += (HEADER.pack(number, _checksum(body)), body)
+        return HEADER.size + len(body)
     table = struct.pack(f"<{number}I", *map(len, messages))
     parts.append(HEADER.pack(number, reduce(_extend, messages, _checksum(table))) + table)
     parts += messages
@@ -95,16 +100,22 @@ def encoded_bytes(message_count: int, messages_size: int) -> int:
     return _messages_offset(message_count) + messages_size
 
 
-def merge(blocks: Iterable[bytes | memoryview]) -> bytes:
+def merge(blocks: Sequence[bytes | memoryview]) -> bytes:
     """Concatenate the messages of blocks that have already been verified into a single block."""
-    tables: list[bytes | memoryview] = []
-    messages: list[bytes | memoryview] = []
-    for block in blocks:
-        begin = HEADER.size + LENGTH_BYTES * HEADER.unpack_from(block)[0]
-        tables.append(block[HEADER.size : begin])
-        messages.append(block[begin:] if len(block) < _UNCOPIED_MIN_BYTES else memoryview(block)[begin:])
-    table, content = b"".join(tables), b"".join(messages)
-    return b"".join((HEADER.pack(len(table) // LENGTH_BYTES, _extend(_checksum(table), content)), table, content))
+    number, body = join_blocks(blocks)
+    return HEADER.pack(number, _checksum(body)) + body
+
+
+def runs(blocks: list[bytes | memoryview]) -> Iterator[tuple[int, list[bytes | memoryview]]]:
+    """Group consecutive blocks into runs that can be merged, and yield each with the index of its first block.
+
+    A run fits in BLOCK_MAX_BYTES or consists of a single block, and never mixes lost messages with others.
+    """
+    start = 0
+    while start < len(blocks):
+        end = run_end(blocks, start, BLOCK_MAX_BYTES)
+        yield start, blocks[start:end]
+        start = end
 
 
 def verify(block: bytes | memoryview) -> tuple[int, int]:
@@ -116,13 +127,14 @@ def verify(block: bytes | memoryview) -> tuple[int, int]:
     if size < HEADER.size:
         raise CorruptionError("block", f"at least {HEADER.size} bytes", f"{size}")
     number, checksum = HEADER.unpack_from(block)
-    found = _checksum(bytes(memoryview(block)[HEADER.size :]))  # the library accepts only bytes
+    body = bytes(block[HEADER.size :])  # the checksum library accepts only bytes
+    found = _checksum(body)
     if found != checksum:
         raise CorruptionError("block", f"checksum {checksum:08x}", f"{found:08x}")
-    begin = _messages_offset(number)
+    begin = HEADER.size + LENGTH_BYTES * number
     if not number or size < begin:
         raise CorruptionError("block", f"lengths of {number} messages, at least 1", f"{size} bytes")
-    expected = begin + content_bytes(memoryview(block)[HEADER.size : begin])
+    expected = begin + content_bytes(body[: begin - HEADER.size])
     if expected != size:
         raise CorruptionError("block", f"{expected} bytes", f"{size}")
     return number, size - begin

@@ -8,12 +8,14 @@ adds to a channel. The blocks are in the order of those operations, each of whic
 import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import chain
+from itertools import chain, groupby, starmap
+from operator import attrgetter, itemgetter
 from typing import Final, get_args
 
 from google.protobuf.message import DecodeError
 
 from store.codec import oneof_codecs
+from store.compiled import IS_COMPILED
 from store.constants import ENTRY_FORMAT_VERSION
 from store.entries import entry_pb2 as pb
 from store.entries.holders import SLOT_MAX
@@ -21,20 +23,31 @@ from store.entries.operations import Append, GroupProgress, Operation, Progress
 from store.entries.tallies import TALLY_MAX
 from store.errors import EntryError, FormatVersionError
 
+if IS_COMPILED:
+    from store.entries._packing import find_appends, write_appends
+else:
+    from store.entries.packing import find_appends, write_appends
+
 PREFIX: Final = struct.Struct("<I")
+
+_ROW_OF: Final = attrgetter("channel_id", "first_seq", "count", "size", "last_timestamp_ns")
+_SIZE_IN_ROW: Final = itemgetter(3)
+
+_TIMELESS: Final = frozenset((Append, Progress, GroupProgress))
+"""The frequent operations, whose handlers do not read the entry's timestamp."""
 
 
 @dataclass(slots=True)
 class Entry:
     """A decoded Raft log entry: a batch of operations, and the messages that they append to channels.
 
-    `blocks` has the encoded messages of each Append operation, in order, as views into the encoded entry.
+    `blocks` is a view of the encoded entry, and has the blocks of all Append operations, one after the other.
     """
 
     version: int
     time_ns: int
     operations: list[Operation]
-    blocks: list[memoryview]
+    blocks: memoryview
     is_own: bool = False
     """True if this process encoded the log entry and kept it in memory, so its messages need no verification."""
 
@@ -46,15 +59,19 @@ def encode(operations: Iterable[Operation], blocks: Sequence[bytes], time_ns: in
     copied. `time_ns` is the leader's clock in Unix nanoseconds.
     """
     envelope = pb.Envelope(version=ENTRY_FORMAT_VERSION, time_ns=time_ns)
-    add = envelope.operations.add
-    size = 0
-    for operation in operations:
-        kind = type(operation)
-        if kind is Append:
-            size += operation.size  # type: ignore[union-attr]  # `kind is` does not narrow, and is cheaper
-        _WRITERS[kind](add(), operation)
+    data, size = b"", 0
+    for kind, run in groupby(operations, type):
+        if kind is Append:  # protobuf messages can be concatenated, which joins their lists of operations
+            rows = [*map(_ROW_OF, run)]
+            size += sum(map(_SIZE_IN_ROW, rows))
+            data += envelope.SerializeToString() + write_appends(rows)
+            envelope.Clear()
+        else:
+            write, add = _WRITERS[kind], envelope.operations.add
+            for operation in run:
+                write(add(), operation)
     assert size == sum(map(len, blocks))
-    data = envelope.SerializeToString()
+    data += envelope.SerializeToString()
     return [PREFIX.pack(len(data)) + data, *blocks]
 
 
@@ -65,22 +82,36 @@ def decode(data: memoryview) -> Entry:
         FormatVersionError: the entry was written in a newer format.
         EntryError: the data is not a valid entry.
     """
-    envelope, position = _envelope(data)
+    if len(data) < PREFIX.size:
+        raise EntryError(f"log entry is truncated: it has {len(data)} bytes, allowed: at least {PREFIX.size}")
+    end = PREFIX.size + PREFIX.unpack_from(data)[0]
+    if end > len(data):
+        raise EntryError(f"log entry is truncated: it has {len(data)} bytes, but its protobuf envelope ends at {end}")
+    encoded = bytes(data[PREFIX.size : end])
+    rows, position, rows_begin, rows_end = find_appends(encoded)
+    try:
+        envelope = pb.Envelope.FromString(encoded[:rows_begin] + encoded[rows_end:])
+    except DecodeError as error:
+        raise EntryError(f"log entry header of {len(encoded)} bytes cannot be decoded: {error}") from error
+    if envelope.version > ENTRY_FORMAT_VERSION:
+        raise FormatVersionError("log entry", envelope.version, ENTRY_FORMAT_VERSION)
+    if envelope.version == 0:
+        raise EntryError(f"log entry is invalid: its header of {len(encoded)} bytes has no format version")
     operations: list[Operation] = []
-    blocks: list[memoryview] = []
+    size = end + sum(map(_SIZE_IN_ROW, rows))
     for message in envelope.operations:
         kind = message.WhichOneof("kind")
         if kind is None:
-            raise EntryError(f"operation {len(operations)} is of an unknown kind; allowed: {', '.join(_READERS)}")
+            number = len(operations) + (len(rows) if len(operations) >= position else 0)
+            raise EntryError(f"operation {number} is of an unknown kind; allowed: {', '.join(_READERS)}")
         operation = _READERS[kind](message)
         operations.append(operation)
         if kind == "append":
-            end = position + operation.size
-            blocks.append(data[position:end])
-            position = end
-    if position != len(data):
-        raise EntryError(f"log entry is invalid: it has {len(data)} bytes, but its operations account for {position}")
-    return Entry(envelope.version, envelope.time_ns, operations, blocks)
+            size += operation.size
+    if size != len(data):
+        raise EntryError(f"log entry is invalid: it has {len(data)} bytes, but its operations account for {size}")
+    operations[position:position] = starmap(Append, rows)
+    return Entry(envelope.version, envelope.time_ns, operations, data[end:])
 
 
 def decode_own(data: memoryview, operations: list[Operation]) -> Entry:
@@ -89,55 +120,13 @@ def decode_own(data: memoryview, operations: list[Operation]) -> Entry:
     The entry's timestamp is 0 if the entry has only messages and delivery progress. These do not need it, and reading
     it means parsing the entry's protobuf header.
     """
-    position = PREFIX.size + PREFIX.unpack_from(data)[0]
-    needs_time = False
-    blocks: list[memoryview] = []
-    for operation in operations:
-        if type(operation) is Append:
-            blocks.append(data[position : position + operation.size])
-            position += operation.size
-        elif type(operation) not in (Progress, GroupProgress):
-            needs_time = True
-    time_ns = _envelope(data)[0].time_ns if needs_time else 0
-    return Entry(ENTRY_FORMAT_VERSION, time_ns, operations, blocks, is_own=True)
-
-
-def _envelope(data: memoryview) -> tuple[pb.Envelope, int]:
-    """Parse and validate a log entry's protobuf header (the envelope), which lists its operations.
-
-    Return it with the offset at which the message data begins.
-    """
-    if len(data) < PREFIX.size:
-        raise EntryError(f"log entry is truncated: it has {len(data)} bytes, allowed: at least {PREFIX.size}")
     end = PREFIX.size + PREFIX.unpack_from(data)[0]
-    if end > len(data):
-        raise EntryError(f"log entry is truncated: it has {len(data)} bytes, but its protobuf envelope ends at {end}")
-    try:
-        envelope = pb.Envelope.FromString(bytes(data[PREFIX.size : end]))
-    except DecodeError as error:
-        raise EntryError(f"log entry header of {end - PREFIX.size} bytes cannot be decoded: {error}") from error
-    if envelope.version > ENTRY_FORMAT_VERSION:
-        raise FormatVersionError("log entry", envelope.version, ENTRY_FORMAT_VERSION)
-    if envelope.version == 0:
-        raise EntryError(f"log entry is invalid: its header of {end - PREFIX.size} bytes has no format version")
-    return envelope, end
+    needs_time = not _TIMELESS.issuperset(map(type, operations))
+    time_ns = pb.Envelope.FromString(bytes(data[PREFIX.size : end])).time_ns if needs_time else 0
+    return Entry(ENTRY_FORMAT_VERSION, time_ns, operations, data[end:], is_own=True)
 
 
-# ---- hand-written codecs for the operations that occur in every batch
-
-
-def _write_append(target: pb.Operation, operation: Append) -> None:
-    message = target.append
-    message.channel_id = operation.channel_id
-    message.first_seq = operation.first_seq
-    message.count = operation.count
-    message.size = operation.size
-    message.last_timestamp_ns = operation.last_timestamp_ns
-
-
-def _read_append(target: pb.Operation) -> Append:
-    message = target.append
-    return Append(message.channel_id, message.first_seq, message.count, message.size, message.last_timestamp_ns)
+# ---- hand-written codecs for the operations with lists of numbers
 
 
 def _write_progress(target: pb.Operation, operation: Progress) -> None:
@@ -224,7 +213,6 @@ _READERS, _WRITERS = oneof_codecs(
     pb.Operation,
     get_args(Operation),
     by_hand={
-        Append: (_read_append, _write_append),
         Progress: (_read_progress, _write_progress),
         GroupProgress: (_read_group_progress, _write_group_progress),
     },

@@ -13,7 +13,7 @@ know, so the leader may propose one only when every member has that level. Level
 Times are Unix nanoseconds. Each channel numbers its messages from 1.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import ClassVar, Final, get_args
 
 
@@ -189,6 +189,8 @@ class Append:
     size: int
     """The size of the block in bytes, as encoded by `store.entries.block`."""
     last_timestamp_ns: int
+    messages: list[bytes] | None = field(default=None, compare=False, repr=False)
+    """The block's messages, if this process has encoded it. They are not logged, and only save splitting the block."""
 
 
 @dataclass(frozen=True, slots=True)

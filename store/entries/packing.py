@@ -1,20 +1,33 @@
-"""The loops over the messages of a block. `_packing.c` implements the same functions. Pure.
+"""The loops over messages, blocks and Append operations. `_packing.c` implements the same functions. Pure.
 
-A *table* holds the length of each message as a little-endian u32, and the *content* is the messages, concatenated.
+A *table* holds the length of each message as a little-endian u32, and the *content* is the messages, concatenated. The
+*body* of a block is its table followed by its content, and is what its checksum covers.
 """
 
 import struct
 from collections.abc import Sequence
 from itertools import accumulate, pairwise
+from typing import Final
+
+from store.entries import entry_pb2 as pb
+from store.entries.message import TIMESTAMP_TAG
+
+Row = tuple[int, int, int, int, int]
+"""The fields of an Append operation, in the order of entry.proto."""
+
+_HEADER_BYTES: Final = 8
 
 
-def pack(messages: Sequence[bytes], /) -> tuple[bytes, bytes]:
-    """Return the table and the content of `messages`."""
-    return struct.pack(f"<{len(messages)}I", *map(len, messages)), b"".join(messages)
+def pack(messages: Sequence[bytes], max_bytes: int, /) -> bytes:
+    """Return the body of a block of `messages`, or b"" if it would be larger than `max_bytes`."""
+    count = len(messages)
+    if 4 * count > max_bytes or 4 * count + sum(lengths := [*map(len, messages)]) > max_bytes:
+        return b""
+    return b"".join((struct.pack(f"<{count}I", *lengths), *messages))
 
 
 def unpack(table: bytes | memoryview, content: bytes | memoryview, /) -> list[bytes]:
-    """Return the messages that `pack` was given. Raises ValueError if the lengths do not add up to the content."""
+    """Return the messages of a block. Raises ValueError if the lengths do not add up to the content."""
     ends = list(accumulate(_lengths(table), initial=0))
     if ends[-1] != len(content):
         raise ValueError("the lengths do not add up to the size of the content")
@@ -25,6 +38,61 @@ def unpack(table: bytes | memoryview, content: bytes | memoryview, /) -> list[by
 def content_bytes(table: bytes | memoryview, /) -> int:
     """Return the sum of the lengths in `table`."""
     return sum(_lengths(table))
+
+
+def run_end(blocks: list[bytes | memoryview], start: int, max_bytes: int, /) -> int:
+    """Return the index after the last block that can be merged with the block at `start` and those in between.
+
+    The merged block must fit in `max_bytes`. Placeholders for lost messages are never merged with ordinary messages,
+    because readers decide from a block's first message whether to skip it. Raises ValueError if a block is truncated.
+    """
+    size, is_run_lost = _HEADER_BYTES, False
+    for end in range(start, len(blocks)):
+        block = blocks[end]
+        begin = _content_offset(block)
+        is_lost = begin < len(block) and block[begin] == TIMESTAMP_TAG
+        size += len(block) - _HEADER_BYTES
+        if end > start and (size > max_bytes or is_lost != is_run_lost):
+            return end
+        is_run_lost = is_lost
+    return len(blocks)
+
+
+def join_blocks(blocks: Sequence[bytes | memoryview], /) -> tuple[int, bytes]:
+    """Return the message count and the body of the merged `blocks`. Raises ValueError if a block is truncated."""
+    tables: list[bytes | memoryview] = []
+    contents: list[bytes | memoryview] = []
+    for block in blocks:
+        begin = _content_offset(block)
+        tables.append(block[_HEADER_BYTES:begin])
+        contents.append(block[begin:])
+    return sum(map(len, tables)) // 4, b"".join(tables + contents)
+
+
+def write_appends(rows: Sequence[Row], /) -> bytes:
+    """Return the encoding of an envelope that has nothing but these Append operations."""
+    envelope = pb.Envelope()
+    add = envelope.operations.add
+    for row in rows:
+        one = add().append
+        one.channel_id, one.first_seq, one.count, one.size, one.last_timestamp_ns = row
+    return envelope.SerializeToString()
+
+
+def find_appends(_envelope: bytes, /) -> tuple[list[Row], int, int, int]:
+    """Decode consecutive Append operations of an envelope, so that the protobuf runtime need not decode them.
+
+    Returns their rows, the number of operations before them, and the offsets at which they begin and end. The C
+    implementation finds the first such operations. This one finds none, because the runtime is faster than Python.
+    """
+    return [], 0, 0, 0
+
+
+def _content_offset(block: bytes | memoryview) -> int:
+    begin = _HEADER_BYTES + 4 * int.from_bytes(block[:4], "little")
+    if begin > len(block):
+        raise ValueError("a block is shorter than its header and table")
+    return begin
 
 
 def _lengths(table: bytes | memoryview) -> tuple[int, ...]:

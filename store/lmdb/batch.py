@@ -1,15 +1,11 @@
-"""Turns changes to the in-memory store into an immutable batch that one LMDB transaction writes. Pure.
-
-It also decides which consecutive blocks of messages are merged into one.
-"""
+"""Turns changes to the in-memory store into an immutable batch that one LMDB transaction writes. Pure."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from store.constants import BLOCK_MAX_BYTES, STORE_FORMAT_VERSION
-from store.entries import block
+from store.constants import STORE_FORMAT_VERSION
 from store.lmdb import layout, records
 from store.machine import extension_state, subscribers
 from store.machine.state import Changes, Channel, State
@@ -17,9 +13,6 @@ from store.machine.state import Changes, Channel, State
 Item = tuple[bytes, bytes]
 Stored = tuple[int, bytes | memoryview]
 """A block of messages, as its first sequence and its encoded data."""
-
-Run = tuple[int, list[bytes | memoryview]]
-"""Consecutive blocks that will be merged into one, with the first sequence of the first block."""
 
 REMOVED: Final = b""
 """Marker for a record that must be deleted. A real record is never empty, because it has a checksum."""
@@ -191,27 +184,3 @@ def _ends(state: State, numbers: Iterable[int], deleted: Iterable[Channel]) -> d
         )
         for channel in (*channels, *deleted)
     }
-
-
-def runs(blocks: Iterable[Stored]) -> Iterator[Run]:
-    """Group consecutive blocks of messages into runs, each of which is merged into one stored block.
-
-    Each run fits in BLOCK_MAX_BYTES, or consists of a single block. Blocks of placeholders for lost messages are never
-    merged with ordinary blocks, because readers decide from a block's first message whether to skip it.
-    """
-    run: list[bytes | memoryview] = []
-    run_first_seq = run_bytes = 0
-    is_run_lost = False
-    header_bytes = block.HEADER.size
-    for first_seq, data in blocks:
-        size = len(data) - header_bytes  # a merged block has one header, and everything else of its parts
-        is_lost = block.is_lost(data)
-        if run and (run_bytes + size > BLOCK_MAX_BYTES or is_lost != is_run_lost):
-            yield run_first_seq, run
-            run = []
-        if not run:
-            run_first_seq, run_bytes, is_run_lost = first_seq, header_bytes, is_lost
-        run.append(data)
-        run_bytes += size
-    if run:
-        yield run_first_seq, run

@@ -15,7 +15,7 @@ from store.encryption.keyring import Keyring
 from store.entries import block
 from store.errors import CorruptionError
 from store.lmdb import layout, stored
-from store.lmdb.batch import REMOVED, Batch, Stored, runs
+from store.lmdb.batch import REMOVED, Batch, Stored
 from store.lmdb.environment import Environment
 
 if TYPE_CHECKING:
@@ -58,11 +58,11 @@ def _write(environment: Environment, batch: Batch, archiver: "Archiver | None") 
                 else:
                     transaction.put(key, record, db=databases[name])
         values: list[tuple[bytes, bytes | memoryview]] = []
-        for channel_id, blocks in batch.blocks.items():
-            is_small = sum([len(data) for _, data in blocks]) < BLOCK_SMALL_BYTES
-            previous = _small_predecessor(messages, channel_id, blocks[0][0], environment.keyring) if is_small else []
-            for first_seq, run in runs(previous + blocks):
-                key = layout.MESSAGE_KEY.pack(channel_id, first_seq)
+        for channel_id, new in batch.blocks.items():
+            is_small = sum([len(data) for _, data in new]) < BLOCK_SMALL_BYTES
+            blocks = _small_predecessor(messages, channel_id, new[0][0], environment.keyring) + new if is_small else new
+            for start, run in block.runs([data for _, data in blocks]):
+                key = layout.MESSAGE_KEY.pack(channel_id, blocks[start][0])
                 data = run[0] if len(run) == 1 else block.merge(run)
                 values.append((key, stored.to_stored(key, data, environment.keyring)))
         messages.putmulti(values)
@@ -105,11 +105,12 @@ def _small_predecessor(
     """Return the stored block just before `first_seq` if it is small, intact and can be merged, else an empty list."""
     if not (cursor.prev() if cursor.set_range(layout.MESSAGE_KEY.pack(channel_id, first_seq)) else cursor.last()):
         return []
-    found_channel_id, previous_first_seq = layout.MESSAGE_KEY.unpack(cursor.key())
-    if found_channel_id != channel_id or len(cursor.value()) >= BLOCK_SMALL_BYTES:
+    key = bytes(cursor.key())
+    found_channel_id, previous_first_seq = layout.MESSAGE_KEY.unpack(key)
+    if found_channel_id != channel_id or len(value := cursor.value()) >= BLOCK_SMALL_BYTES:
         return []
     try:
-        data = stored.from_stored(bytes(cursor.key()), bytes(cursor.value()), keyring)
+        data = stored.from_stored(key, bytes(value), keyring)
     except CorruptionError:
         return []  # leave the damaged block unchanged, so that reading it reports the damage
     is_followed = previous_first_seq + block.count(data) == first_seq

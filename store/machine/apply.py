@@ -5,6 +5,7 @@
 - An exception leaves the state unusable. The node must stop before that state is written to the backend.
 """
 
+from itertools import groupby
 from typing import get_args
 
 from store.entries.entry import Entry
@@ -24,7 +25,7 @@ from store.machine import (  # noqa: F401  importing a module registers its hand
 )
 from store.machine.handlers import HANDLERS
 from store.machine.ports import BlockReader
-from store.machine.state import Channel, Result, State
+from store.machine.state import Result, State
 
 assert {*HANDLERS, Append} == set(get_args(Operation)), {*HANDLERS, Append} ^ set(get_args(Operation))
 
@@ -32,24 +33,19 @@ assert {*HANDLERS, Append} == set(get_args(Operation)), {*HANDLERS, Append} ^ se
 def apply_entry(state: State, entry: Entry, index: int, reader: BlockReader) -> list[Result]:
     """Apply the operations of `entry`, which has the log index `index`, and return one result per operation."""
     results: list[Result] = []
-    overfull: dict[int, Channel] = {}
-    blocks = iter(messages.blocks_to_keep(entry) if entry.blocks else ())
-    for operation in entry.operations:
-        if type(operation) is Append:
-            results.append(messages.append(state, operation, next(blocks), index, overfull, is_own=entry.is_own))
+    offset = 0
+    kind: type[Operation]
+    for kind, run in groupby(entry.operations, type):
+        if kind is Append:
+            offset = messages.append(state, entry, run, offset, index, reader, results)  # type: ignore[arg-type]
             continue
-        if overfull:
-            limits.enforce_all(state, overfull, reader)
-        if operation.level > UNRECORDED_LEVEL:
-            state.use_level(operation.level)
-        handler, names = HANDLERS[type(operation)]
-        if names:
-            given = {"reader": reader, "time_ns": entry.time_ns}
-            results.append(handler(state, operation, *[given[name] for name in names]))
-        else:
-            results.append(handler(state, operation))
-    if overfull:
-        limits.enforce_all(state, overfull, reader)
+        if kind.level > UNRECORDED_LEVEL:
+            state.use_level(kind.level)
+        handler, names = HANDLERS[kind]
+        arguments = [reader if name == "reader" else entry.time_ns for name in names] if names else ()
+        for operation in run:
+            results.append(handler(state, operation, *arguments))  # noqa: PERF401  a comprehension is a call
     is_clean_stop = bool(entry.operations) and type(entry.operations[-1]) is CleanStop
-    cluster.end_entry(state, is_clean_stop=is_clean_stop)
+    if is_clean_stop or state.progress_is_exact:
+        cluster.end_entry(state, is_clean_stop=is_clean_stop)
     return results

@@ -28,17 +28,6 @@ def enforce(state: State, channel: Channel, reader: BlockReader) -> None:
         _record_trim(state, channel)
 
 
-def enforce_all(state: State, channels: dict[int, Channel], reader: BlockReader) -> None:
-    """Enforce the limits of `channels`, and empty the dictionary.
-
-    One call after consecutive appends removes the same messages as a call after each of them. It is much cheaper,
-    because most old blocks are then removed whole, without reading the lengths of their messages.
-    """
-    for channel in channels.values():
-        enforce(state, channel, reader)
-    channels.clear()
-
-
 @applies(SetLimits)
 def replace(state: State, operation: SetLimits, reader: BlockReader) -> Result:
     """Replace the channel's limits and enforce them. Raising a limit does not restore removed messages."""

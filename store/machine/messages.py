@@ -1,12 +1,14 @@
-"""Appends blocks of messages to channels (B200, B203). Pure."""
+"""Appends blocks of messages to channels (B200, B203). Pure, except that enforcing limits may read old blocks."""
 
+from collections.abc import Iterable
 from typing import Final
 
 from store.entries import block
 from store.entries.entry import Entry
 from store.entries.operations import Append
 from store.errors import InvariantError
-from store.machine import refusals
+from store.machine import limits, refusals
+from store.machine.ports import BlockReader
 from store.machine.state import Channel, Refusal, Result, State
 from store.machine.tail import Block
 
@@ -17,60 +19,81 @@ A view keeps the whole entry in memory. The blocks of other channels are therefo
 cache of recent blocks also bounds its real memory use. See also `Tail.drop_before`.
 """
 
+VIEW_MIN_BYTES: Final = 4096
+"""The size below which a block is always copied, because a memoryview itself takes some hundred bytes."""
+
 _HEADER_BYTES: Final = block.HEADER.size
-
-
-def blocks_to_keep(entry: Entry) -> list[bytes | memoryview]:
-    """Return the blocks of `entry`, which must have some, each as a view or as a copy (see KEPT_SHARE)."""
-    appends = [one for one in entry.operations if type(one) is Append]
-    sizes: dict[int, int] = {}
-    for one in appends:
-        sizes[one.channel_id] = sizes.get(one.channel_id, 0) + one.size
-    least = memoryview(entry.blocks[0].obj).nbytes / KEPT_SHARE
-    return [
-        data if sizes[one.channel_id] >= least else data.tobytes()
-        for one, data in zip(appends, entry.blocks, strict=True)
-    ]
+_LENGTH_BYTES: Final = block.LENGTH_BYTES
 
 
 def append(
-    state: State, operation: Append, data: bytes | memoryview, index: int, overfull: dict[int, Channel], *, is_own: bool
-) -> Result:
-    """Append a block to a channel, and return the new Block.
+    state: State,
+    entry: Entry,
+    operations: Iterable[Append],
+    offset: int,
+    index: int,
+    reader: BlockReader,
+    results: list[Result],
+) -> int:
+    """Apply consecutive Append operations of the entry `index`, and then enforce the limits of their channels.
 
-    If the channel now exceeds its limits, it is added to `overfull` by ID, and the caller must enforce them.
-
-    `is_own` means that this process has just encoded the block, so verification is skipped. This function runs once
-    for each channel of each entry, so it avoids calls.
+    Their blocks begin at `offset` in `entry.blocks`, and the offset after them is returned. The new Block or a Refusal
+    is added to `results` for each operation. An entry can have a thousand of them, so the loop avoids calls.
 
     Raises:
-        CorruptionError, InvariantError: the block is damaged or does not match the operation.
+        CorruptionError, InvariantError: a block is damaged or does not match its operation.
     """
-    channel_id, first_seq, count, size = operation.channel_id, operation.first_seq, operation.count, operation.size
-    channel = state.channels_by_id.get(channel_id)
-    if channel is None:
-        return refusals.UNKNOWN_CHANNEL
-    if first_seq != channel.last_seq + 1:
-        return Refusal(f"block begins with {first_seq}, the channel ends with {channel.last_seq}")
-    if not is_own and (found := block.verify(data)[0]) != count:
-        raise InvariantError(
-            f"entry {index}, channel {channel.name}: block has {found} messages, but its operation specifies {count}"
-        )
-    created = Block(channel_id, first_seq, count, size, data, None, index)
-    channel.last_seq += count
-    channel.total_bytes += size - _HEADER_BYTES - block.LENGTH_BYTES * count
-    timestamp_ns = operation.last_timestamp_ns
-    if timestamp_ns > channel.last_timestamp_ns:  # noqa: PLR1730  `max` is slower
-        channel.last_timestamp_ns = timestamp_ns
-    state.tail.add(channel.tail, created)
-    changes = state.changes
-    if 0 < timestamp_ns <= state.restored_ns:  # the clock is behind the restored backup
-        state.restored_ns, changes.is_cluster_changed = timestamp_ns - 1, True
-    changes.channels.add(channel_id)
-    changes.blocks.setdefault(channel_id, []).append((first_seq, data))
-    changes.block_count += 1
-    changes.block_bytes += size
-    bounds, held = channel.limits, channel.last_seq - channel.first_seq + 1
-    if 0 < bounds.max_msgs < held or 0 < bounds.max_bytes < channel.total_bytes + bounds.message_overhead * held:
-        overfull[channel_id] = channel
-    return created
+    channels, tail, changes = state.channels_by_id, state.tail, state.changes
+    blocks, is_own = entry.blocks, entry.is_own
+    viewed: set[int] | None = None
+    overfull: dict[int, Channel] = {}
+    for operation in operations:
+        channel_id, first_seq, count, size = operation.channel_id, operation.first_seq, operation.count, operation.size
+        view = blocks[offset : offset + size]
+        offset += size
+        channel = channels.get(channel_id)
+        if channel is None:
+            results.append(refusals.UNKNOWN_CHANNEL)
+            continue
+        if first_seq != channel.last_seq + 1:
+            results.append(Refusal(f"block begins with {first_seq}, the channel ends with {channel.last_seq}"))
+            continue
+        if size >= VIEW_MIN_BYTES and viewed is None:
+            viewed = _large_channels(entry)
+        data = view if size >= VIEW_MIN_BYTES and viewed and channel_id in viewed else view.tobytes()
+        if not is_own and (found := block.verify(data)[0]) != count:
+            raise InvariantError(
+                f"entry {index}, channel {channel.name}: "
+                f"block has {found} messages, but its operation specifies {count}"
+            )
+        split = operation.messages if channel.subscription_ids else None
+        created = Block(channel_id, first_seq, count, size, data, split, index)
+        results.append(created)
+        tail.add(channel.tail, created)
+        channel.last_seq += count
+        channel.total_bytes += size - _HEADER_BYTES - _LENGTH_BYTES * count
+        timestamp_ns = operation.last_timestamp_ns
+        if timestamp_ns > channel.last_timestamp_ns:  # noqa: PLR1730  `max` is slower
+            channel.last_timestamp_ns = timestamp_ns
+        if 0 < timestamp_ns <= state.restored_ns:  # the clock is behind the restored backup
+            state.restored_ns, changes.is_cluster_changed = timestamp_ns - 1, True
+        changes.channels.add(channel_id)
+        changes.blocks.setdefault(channel_id, []).append((first_seq, data))
+        changes.block_count += 1
+        changes.block_bytes += size
+        bounds, held = channel.limits, channel.last_seq - channel.first_seq + 1
+        if 0 < bounds.max_msgs < held or 0 < bounds.max_bytes < channel.total_bytes + bounds.message_overhead * held:
+            overfull[channel_id] = channel
+    for channel in overfull.values():  # this removes the same messages as enforcing the limits after each block
+        limits.enforce(state, channel, reader)
+    return offset
+
+
+def _large_channels(entry: Entry) -> set[int]:
+    """Return the IDs of the channels whose blocks may be kept as views of `entry` (see KEPT_SHARE)."""
+    sizes: dict[int, int] = {}
+    for one in entry.operations:
+        if type(one) is Append:
+            sizes[one.channel_id] = sizes.get(one.channel_id, 0) + one.size
+    least = memoryview(entry.blocks.obj).nbytes / KEPT_SHARE
+    return {channel_id for channel_id, size in sizes.items() if size >= least}

@@ -1,4 +1,4 @@
-"""Caches the newest blocks of messages in memory, within a size limit for all channels. The oldest are evicted first.
+"""Caches the newest blocks of messages in memory, within limits for all channels. The oldest are evicted first.
 
 A block is evicted only after the backend has written it, so a reader always finds a message in one of the two places. A
 block whose messages have all been removed from the channel is dropped immediately.
@@ -8,15 +8,18 @@ from bisect import bisect_left, bisect_right
 from collections import OrderedDict, deque
 from collections.abc import Iterator
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final
 
-from store.constants import SPLIT_MAX_BYTES, TAIL_MAX_BYTES
+from store.constants import SPLIT_MAX_BYTES, TAIL_MAX_BLOCKS, TAIL_MAX_BYTES
 
 BLOCK_OVERHEAD_BYTES: Final = 512
 """The memory that a block's objects and index entries need in addition to its data (measured: about 450 bytes)."""
 
 COMPACT_MIN: Final = 64
 """The number of evicted message blocks at the front of a channel's list from which the list may be compacted."""
+
+_FIRST_SEQ: Final = attrgetter("first_seq")
 
 
 @dataclass(slots=True, eq=False)
@@ -29,7 +32,7 @@ class Block:
     size: int
     data: bytes | memoryview
     messages: list[bytes] | None
-    """An optional cache of `data` split into messages. Any code that already has the messages may set it."""
+    """`data` split into messages, if the leader had them for subscribers. It is reset once the block is not recent."""
     index: int
     """The index of the log entry that contains the block."""
 
@@ -41,71 +44,67 @@ class Block:
 class ChannelTail:
     """The cached blocks of messages of one channel. They are consecutive and end with the channel's newest message."""
 
-    __slots__ = ("_blocks", "_first_seqs", "_start")
+    __slots__ = ("_start", "blocks")
 
     def __init__(self) -> None:
-        self._blocks: list[Block] = []
-        self._first_seqs: list[int] = []
+        self.blocks: list[Block] = []
+        """The blocks, preceded by `_start` placeholders for removed ones. Only `Tail.add` uses the list directly."""
         self._start = 0
 
     def find(self, seq: int) -> Block | None:
         """Return the block that contains `seq`, or None if it is not in memory."""
-        if self._start == len(self._blocks):
+        if self._start == len(self.blocks):
             return None
-        newest = self._blocks[-1]
+        newest = self.blocks[-1]
         if seq >= newest.first_seq:
-            return newest if seq <= newest.last_seq else None
-        position = bisect_right(self._first_seqs, seq, self._start) - 1
-        return self._blocks[position] if position >= self._start else None
-
-    def append(self, block: Block) -> None:
-        self._blocks.append(block)
-        self._first_seqs.append(block.first_seq)
+            return newest if seq < newest.first_seq + newest.count else None
+        position = bisect_right(self.blocks, seq, self._start, key=_FIRST_SEQ) - 1
+        return self.blocks[position] if position >= self._start else None
 
     def discard_oldest(self) -> None:
         """Remove the oldest block, which must exist. This is a faster form of `remove_oldest`."""
         start = self._start
-        if start >= COMPACT_MIN and start * 2 >= len(self._blocks):
+        if start >= COMPACT_MIN and start * 2 >= len(self.blocks):
             self.remove_oldest()
         else:
-            self._blocks[start] = _REMOVED
+            self.blocks[start] = _REMOVED
             self._start = start + 1
 
     def oldest(self) -> Block | None:
-        return self._blocks[self._start] if self._start < len(self._blocks) else None
+        return self.blocks[self._start] if self._start < len(self.blocks) else None
 
     def remove_oldest(self, number: int = 1) -> list[Block]:
         """Remove up to `number` of the channel's oldest message blocks from the cache, and return them."""
-        begin, self._start = self._start, min(self._start + number, len(self._blocks))
-        removed = self._blocks[begin : self._start]
-        if self._start >= COMPACT_MIN and self._start * 2 > len(self._blocks):
-            del self._blocks[: self._start]
-            del self._first_seqs[: self._start]
+        begin, self._start = self._start, min(self._start + number, len(self.blocks))
+        removed = self.blocks[begin : self._start]
+        if self._start >= COMPACT_MIN and self._start * 2 > len(self.blocks):
+            del self.blocks[: self._start]
             self._start = 0
         else:
-            self._blocks[begin : self._start] = [_REMOVED] * len(removed)
+            self.blocks[begin : self._start] = [_REMOVED] * len(removed)
         return removed
 
     def copy_oldest(self, index: int) -> None:
-        """Replace the data of the oldest blocks with copies, as long as they are views of the log entry `index`."""
-        for position in range(self._start, len(self._blocks)):
-            block = self._blocks[position]
-            if block.index != index or not isinstance(block.data, memoryview):
+        """Replace the data of the oldest blocks with copies, as long as they are from the log entry `index`."""
+        for position in range(self._start, len(self.blocks)):
+            block = self.blocks[position]
+            if block.index != index:
                 return
-            block.data = block.data.tobytes()
+            block.data = bytes(block.data)
 
     def count_before(self, seq: int) -> int:
         """Return the number of this channel's cached message blocks that end before the sequence `seq`."""
-        position = bisect_left(self._first_seqs, seq, self._start)  # only the preceding block can still contain `seq`
-        if position > self._start and self._blocks[position - 1].last_seq >= seq:
+        position = bisect_left(self.blocks, seq, self._start, key=_FIRST_SEQ)
+        # Only the preceding block can still contain `seq`.
+        if position > self._start and self.blocks[position - 1].last_seq >= seq:
             position -= 1
         return position - self._start
 
     def __iter__(self) -> Iterator[Block]:
-        return iter(self._blocks[self._start :])
+        return iter(self.blocks[self._start :])
 
     def __len__(self) -> int:
-        return len(self._blocks) - self._start
+        return len(self.blocks) - self._start
 
 
 _REMOVED: Final = Block(0, 0, 0, 0, b"", None, 0)
@@ -129,9 +128,11 @@ class Tail:
 
     def add(self, tail: ChannelTail, block: Block) -> None:
         self._blocks[block] = tail
-        tail.append(block)
+        tail.blocks.append(block)
         size = block.size + BLOCK_OVERHEAD_BYTES
         self.used_bytes += size
+        if block.messages is None:
+            return
         self._split.append(block)
         self._split_bytes += size
         while self._split_bytes > SPLIT_MAX_BYTES:
@@ -163,11 +164,11 @@ class Tail:
             del self._blocks[block]
 
     def evict(self, durable_index: int) -> None:
-        """Evict the oldest blocks until memory use is within `max_bytes`, keeping those that are not yet on disk.
+        """Evict the oldest blocks until the cache is within its limits, keeping those that are not yet on disk.
 
         Blocks from log entries up to `durable_index` are on disk.
         """
-        while self.used_bytes > self.max_bytes:
+        while self.used_bytes > self.max_bytes or len(self._blocks) > TAIL_MAX_BLOCKS:
             block, tail = self._blocks.popitem(last=False)
             if block.index > durable_index:
                 self._blocks[block] = tail

@@ -52,7 +52,7 @@ def apply_all(
     state: State, operations: Sequence[Operation], blocks: Sequence[bytes], index: int, reader: BlockReader
 ) -> None:
     """Apply `operations` to `state` as the log entry `index`. Raises InvariantError if any of them is refused."""
-    entry = Entry(ENTRY_FORMAT_VERSION, 0, list(operations), [memoryview(one) for one in blocks])
+    entry = Entry(ENTRY_FORMAT_VERSION, 0, list(operations), memoryview(b"".join(blocks)))
     for operation, result in zip(operations, apply_entry(state, entry, index, reader), strict=True):
         if isinstance(result, Refusal):
             raise InvariantError(f"imported state is inconsistent: {operation}: {result.text}")

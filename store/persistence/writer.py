@@ -37,6 +37,8 @@ class Writer:
         called before each transaction, and raises if writing is no longer allowed.
         """
         self.failure: WriteError | None = None
+        self.is_idle = True
+        """True when a transaction can be submitted. It stays False after a failure."""
         self._place = place
         self._wake = wake
         self._has_pause = has_pause
@@ -45,21 +47,15 @@ class Writer:
         self._transactions: SimpleQueue[Transaction | None] = SimpleQueue()
         self._events: deque[Transaction | WriteError | None] = deque()
         self._new_event = threading.Condition()
-        self._is_busy = False
         self._skip_pause = threading.Event()
         self._skip_delay = threading.Event()
         self._thread = threading.Thread(target=self._run, name=THREAD_NAME, daemon=True)
         self._thread.start()
 
-    @property
-    def is_idle(self) -> bool:
-        """True when a transaction can be submitted."""
-        return not self._is_busy and self.failure is None
-
     def submit(self, transaction: Transaction) -> None:
         """Pass `transaction` to the writer thread, which must be idle."""
         assert self.is_idle
-        self._is_busy = True
+        self.is_idle = False
         if self._skip_delay.is_set():
             self._skip_delay.clear()
         self._transactions.put(transaction)
@@ -77,7 +73,7 @@ class Writer:
             if isinstance(event, Transaction):
                 committed.append(event)
             elif event is None:
-                self._is_busy = False
+                self.is_idle = True
             else:
                 self.failure = event
         return committed

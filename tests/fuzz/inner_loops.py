@@ -19,6 +19,8 @@ from types import ModuleType
 from typing import Any
 from unittest.mock import patch
 
+from google.protobuf.message import DecodeError
+
 from server.broker.ingest import core as core_module
 from server.broker.ingest import scan
 from server.broker.ingest.ack_windows import AckWindow
@@ -32,7 +34,7 @@ from server.nats import frames
 from server.nats.message import Message
 from server.protocol.stan_pb2 import Ack, MsgProto, PubMsg
 from store.compiled import IS_COMPILED
-from store.entries import packing
+from store.entries import block, entry_pb2, message, packing
 from store.entries.message import varint
 
 NOW_NS = 1_700_000_000_123_456_789
@@ -210,9 +212,11 @@ def check_blocks_and_frames(chance: Random) -> None:
     sizes = [usually(chance, chance.randrange(300), 0, 9, 10, 999, 4096, 65536) for _ in range(chance.randrange(12))]
     messages = [chance.randbytes(size) for size in sizes]
     table, content = b"".join(struct.pack("<I", size) for size in sizes), b"".join(messages)
+    body = table + content
     damaged = chance.choice([(mutated(chance, table), content), (table, mutated(chance, content))])
     for module in implementations(packing):
-        assert module.pack(messages) == module.pack(tuple(messages)) == (table, content)
+        assert module.pack(messages, sys.maxsize) == module.pack(tuple(messages), len(body)) == body
+        assert module.pack(messages, len(body) - 1) == module.pack(messages, -sys.maxsize) == b""
         assert module.unpack(table, content) == module.unpack(memoryview(table), memoryview(content)) == messages
         assert module.content_bytes(table) == len(content)
         assert result_or_none(module.unpack, *damaged) == result_or_none(packing.unpack, *damaged)
@@ -224,11 +228,66 @@ def check_blocks_and_frames(chance: Random) -> None:
         assert result_or_none(module.join_frames, [*heads, b"PUB a "], messages) is None
 
 
+def check_merging(chance: Random) -> None:
+    def some_messages() -> list[bytes]:
+        return [usually(chance, chance.randbytes(chance.randrange(40)), message.lost(1), b"") for _ in range(3)]
+
+    runs = [some_messages()[: chance.randint(1, 3)] for _ in range(chance.randint(1, 6))]
+    blocks: list[bytes | memoryview] = [chance.choice((bytes, memoryview))(block.encode(run)) for run in runs]
+    damaged = [usually(chance, one, mutated(chance, bytes(one)), one[: chance.randrange(12)]) for one in blocks]
+    messages = [one for run in runs for one in run]
+    bounds = chance.randrange(len(blocks)), chance.randrange(300)
+    for module in implementations(packing):
+        assert module.join_blocks(blocks) == (len(messages), packing.pack(messages, sys.maxsize))
+        assert result_or_none(module.join_blocks, damaged) == result_or_none(packing.join_blocks, damaged)
+        assert result_or_none(module.run_end, damaged, *bounds) == result_or_none(packing.run_end, damaged, *bounds)
+
+
+def envelope_or_none(data: bytes) -> entry_pb2.Envelope | None:
+    with suppress(DecodeError):
+        return entry_pb2.Envelope.FromString(data)
+    return None
+
+
+def check_appends(chance: Random) -> None:
+    """Whatever Append operations are found in an envelope, the protobuf runtime must find them in the same place."""
+
+    def number(bits: int) -> int:
+        return usually(chance, chance.getrandbits(chance.randrange(bits + 1)), 0, 127, 128, 2**bits - 1)
+
+    def other_operations() -> list[entry_pb2.Operation]:
+        close = entry_pb2.CloseClient(client_id="c" * chance.randrange(200))
+        return [entry_pb2.Operation(close_client=close)] * chance.randrange(3)
+
+    rows = [
+        (number(64), number(64), number(64), number(64), usually(chance, number(63), -1, -(2**63)))
+        for _ in range(chance.randrange(6))
+    ]
+    before, appends = other_operations(), packing.write_appends(rows)
+    head = entry_pb2.Envelope(version=1, time_ns=number(63), operations=before).SerializeToString()
+    tail = entry_pb2.Envelope(operations=other_operations()).SerializeToString()
+    whole = head + appends + tail
+    for module in implementations(packing):
+        assert module.write_appends(rows) == appends
+        if rows and module is not packing:
+            assert module.find_appends(whole) == (rows, len(before), len(head), len(head + appends))
+        for data in (whole + appends, mutated(chance, whole), head + mutated(chance, appends), whole[: number(8)]):
+            found, position, begin, end = module.find_appends(data)
+            rest, expected = envelope_or_none(data[:begin] + data[end:]), envelope_or_none(data)
+            if expected is not None:
+                taken = expected.operations[position : position + len(found)]
+                assert taken == list(entry_pb2.Envelope.FromString(packing.write_appends(found)).operations)
+                del expected.operations[position : position + len(found)]
+            assert rest == expected
+
+
 def check_round(seed: int) -> None:
     """Run all comparisons on the input of `seed`. Raises AssertionError."""
     try:
         check_scan(Random(seed))
         check_blocks_and_frames(Random(seed))
+        check_merging(Random(seed))
+        check_appends(Random(seed))
     except Exception as error:
         error.add_note(f"reproduce with: python -m tests.fuzz.inner_loops --seed {seed} --rounds 1")
         raise

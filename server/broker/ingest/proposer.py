@@ -29,7 +29,6 @@ from store.entries import entry
 from store.entries.operations import Append, GroupProgress, Operation, Progress
 from store.machine import refusals
 from store.machine.state import Refusal, Result
-from store.machine.tail import Block
 
 logger = logging.getLogger(__name__)
 
@@ -67,8 +66,6 @@ class _Sealed:
     """A batch whose operations are in their final order, with the callbacks that wait for their results."""
 
     operations: list[Operation]
-    appends: list[tuple[int, LiveChannel, list[bytes]]]
-    """The blocks of messages to append, each as (index in `operations`, channel, messages)."""
     blocks: list[bytes]
     """Byte strings that concatenate to the encoded blocks."""
     waiters: list[tuple[int, Done]]
@@ -185,16 +182,21 @@ class Proposer:
         """Put the operations of `batch` in their final order, adding the latest delivery and ack positions."""
         operations: list[Operation] = [*batch.creations]
         waiters: list[tuple[int, Done]] = []
-        appends: list[tuple[int, LiveChannel, list[bytes]]] = []
         encoded: list[bytes] = []
         channels: list[LiveChannel] = []
+        timestamp_ns = batch.timestamp_ns
         for channel, first_seq, messages in batch.messages:
             channels.append(channel)
+            if small := blocks.encode_small(messages):
+                encoded.append(small)
+                operations.append(
+                    Append(channel.channel_id, first_seq, len(messages), len(small), timestamp_ns, messages)
+                )
+                continue
             seq = first_seq
             for run in split_blocks(messages):
-                appends.append((len(operations), channel, run))
                 size = blocks.encode_into(encoded, run)
-                operations.append(Append(channel.channel_id, seq, len(run), size, batch.timestamp_ns))
+                operations.append(Append(channel.channel_id, seq, len(run), size, timestamp_ns, run))
                 seq += len(run)
         progress: list[Progress | GroupProgress] = []
         if self.batches.includes_progress(batch):
@@ -209,7 +211,7 @@ class Proposer:
             if isinstance(operation, (Progress, GroupProgress)):
                 progress.append(operation)
         applied = AppliedBatch(creations=batch.creations, channels=channels, acks=batch.acks, progress=progress)
-        return _Sealed(operations, appends, encoded, waiters, applied)
+        return _Sealed(operations, encoded, waiters, applied)
 
     def _drop_expired(self, operations: list[PendingOperation]) -> list[tuple[Operation, Done | None]]:
         """Refuse the operations whose deadline has passed (B81), and return the others with their callbacks."""
@@ -230,12 +232,9 @@ class Proposer:
             self._refuse(sealed.batch.creations, waiting, sealed.batch.acks, responses.OUTCOME_UNKNOWN)
             return
         results: list[Result] = outcome.result
-        violation = _invariant_violation(sealed, results)
-        if violation is not None:
+        if Refusal in map(type, results) and (violation := _invariant_violation(sealed, results)) is not None:
             self._fail(InvariantError(violation))
             return
-        for index, _, messages in sealed.appends:
-            results[index].messages = messages  # type: ignore[union-attr]  # a Block, as checked above
         if len(sealed.batch.channels) < LARGE_ENTRY_CHANNELS:
             self.kick()
         else:
@@ -267,13 +266,12 @@ def _invariant_violation(sealed: _Sealed, results: list[Result]) -> str | None:
     Only a bug in this server can cause such a refusal, and it would lose messages or acks. The exception is the
     position of a subscription that has since been removed, whose refusal is harmless.
     """
-    for index, channel, _ in sealed.appends:
-        if not isinstance(results[index], Block):
-            return f"a block was refused: channel={channel.name} result={results[index]}"
-    first = sealed.appends[-1][0] + 1 if sealed.appends else 0  # progress follows the blocks
-    for operation, result in zip(sealed.operations[first:], results[first:], strict=True):
+    for operation, result in zip(sealed.operations, results, strict=True):
         if not isinstance(result, Refusal) or result == refusals.INVALID_SUBSCRIPTION:
             continue
+        if isinstance(operation, Append):
+            name = next(one.name for one in sealed.batch.channels if one.channel_id == operation.channel_id)
+            return f"a block was refused: channel={name} result={result}"
         if isinstance(operation, Progress):
             return f"progress was refused: subscription={operation.subscription_id} result={result.text}"
         if isinstance(operation, GroupProgress):

@@ -25,6 +25,9 @@ BEHIND_MAX: Final = 4
 Such entries hold their messages in memory.
 """
 
+CHANNELS_PER_STEP: Final = 64
+"""The number of channels without subscriptions whose new messages are noted in one step of the scheduler."""
+
 STORE_PENDING_MAX_BYTES: Final = 64 * 1024 * 1024
 """Maximum size of applied data not yet written to the database before the leader pauses proposals, in bytes."""
 
@@ -79,15 +82,20 @@ class AppliedEntries:
     def _deliver_and_answer(self, batch: AppliedBatch) -> Iterator[None]:
         """Deliver the oldest log entry's messages, and then acknowledge them to their publishers.
 
-        The generator yields after each subscription, queue group or channel, so that the work can be time-sliced.
+        The generator yields after each subscription or queue group, so that the work can be time-sliced.
         """
         try:
             for operation in batch.creations:
                 self.sweeper.note_activity(operation.channel_id)
-            for channel in batch.channels:
-                yield from self.engine.deliver_channel(channel.channel_id)
-                self._note_appended(channel.channel_id)
-                yield
+            channels = self.store.state.channels_by_id
+            for number, live in enumerate(batch.channels, 1):
+                channel = channels.get(live.channel_id)
+                has_subscriptions = channel is not None and channel.subscription_ids
+                if has_subscriptions:
+                    yield from self.engine.deliver_channel(live.channel_id)
+                self._note_appended(live.channel_id)
+                if has_subscriptions or not number % CHANNELS_PER_STEP:
+                    yield
             if batch.progress:
                 self.engine.progress_applied(batch.progress)
             if self.shell.confirm():  # otherwise the deliveries are held, and the PubAcks were sent without them
@@ -113,7 +121,7 @@ class AppliedEntries:
             return
         for observer in self.observers:
             observer(channel_id)
-        if (warning := sweeper.limit_warnings.appended(channel)) is not None:
+        if channel.first_seq > 1 and (warning := sweeper.limit_warnings.appended(channel)) is not None:
             logger.warning("%s", warning)
 
     def note_messages(self, channel_id: int) -> None:

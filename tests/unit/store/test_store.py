@@ -43,6 +43,7 @@ from tests.unit.store.builders import (
     START_NS,
     UNLIMITED,
     Host,
+    LogEntry,
     append,
     configuration,
     connect,
@@ -201,16 +202,25 @@ def test_tail_without_room_keeps_what_is_not_durable(place):
         assert store.read_messages(channel, 1, 100, 1 << 20)[1] == messages(1, 20)
 
 
-def test_split_messages_can_be_given(place):
-    """The creator of a block may supply its split messages, and reads then return those."""
+def publish_own(store, content):
+    """Apply an entry as the leader that has encoded it does, and return the new block."""
+    operation, data = append(1, store.state.channels["foo"].last_seq + 1, content)
+    operation.messages = content
+    encoded = log_entry(store.last_applied()[0] + 1, [operation], [data])
+    ((created,),) = store.apply([LogEntry(encoded.index, encoded.term, encoded.data, encoded_from=[operation])])
+    assert isinstance(created, Block)
+    return created
+
+
+def test_split_messages_are_kept_for_subscribers(place):
+    """Reads return the leader's own message objects, which are kept only if the channel has a subscription."""
     with opened(place) as (store, _):
         channel = setup(store)
-        content = messages(1, 5)
-        operation, data = append(1, 1, content)
-        ((one,),) = store.apply([log_entry(2, [operation], [data])])
-        assert isinstance(one, Block)
-        one.messages = content
-        assert store.read_messages(channel, 2, 1, 1000)[1][0] is content[1]
+        assert publish_own(store, messages(1, 5)).messages is None
+        store.apply([log_entry(3, [subscribe(1)])])
+        content = messages(6, 5)
+        publish_own(store, content)
+        assert store.read_messages(channel, 7, 1, 1000)[1][0] is content[1]
 
 
 def test_removed_messages_are_skipped(place):
@@ -519,13 +529,10 @@ def test_memory_of_given_messages_is_bounded(tmp_path):
     """Only recent blocks keep their messages split; older ones are split again when read."""
     with opened(tmp_path) as (store, _):
         channel = setup(store)
+        store.apply([log_entry(2, [subscribe(1)])])
         blocks = []
         while channel.total_bytes < 2 * SPLIT_MAX_BYTES:
-            content = messages(channel.last_seq + 1, 10, size=100_000)
-            operation, block = append(1, channel.last_seq + 1, content)
-            ((one,),) = store.apply([log_entry(store.last_applied()[0] + 1, [operation], [block])])
-            one.messages = content
-            blocks.append(one)
+            blocks.append(publish_own(store, messages(channel.last_seq + 1, 10, size=100_000)))
         kept = sum(one.size for one in blocks if one.messages is not None)
         assert SPLIT_MAX_BYTES / 2 < kept <= SPLIT_MAX_BYTES
         assert store.read_messages(channel, 1, 1, 1 << 20) == (1, messages(1, 1, size=100_000))

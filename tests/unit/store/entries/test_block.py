@@ -80,4 +80,6 @@ def test_parts_make_the_same_block_whatever_the_sizes(sizes):
     data = b"".join(parts[1:])
     assert (size, block.verify(data), block.split(data)) == (len(data), (len(sizes), sum(sizes)), content)
     assert block.merge([block.encode([one]) for one in content]) == data
+    assert block.encode_small(content) == data
+    assert block.encode_small([*content, bytes(20_000)]) == b""
     assert sizes[0] < 5000 or parts[2] is content[0]

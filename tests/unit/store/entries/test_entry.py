@@ -100,7 +100,7 @@ def test_round_trip(items, time_ns):
     assert all(part is data for part, data in zip(parts[1:], given_blocks, strict=True))  # uncopied
     decoded = entry.decode(memoryview(b"".join(parts)))
     assert decoded.operations == given_operations
-    assert decoded.blocks == given_blocks
+    assert decoded.blocks == b"".join(given_blocks)
     assert (decoded.version, decoded.time_ns) == (1, time_ns)
 
 

@@ -6,9 +6,10 @@ from hypothesis import strategies as st
 
 from store.constants import BLOCK_MAX_BYTES
 from store.entries import block, message
+from store.entries.block import runs
 from store.entries.operations import CloseClient, CreateChannel, DeleteChannel, Expire, Progress, Unsubscribe
 from store.lmdb import layout
-from store.lmdb.batch import PART, REMOVED, Collector, collect, runs
+from store.lmdb.batch import PART, REMOVED, Collector, collect
 from store.machine.channel_parts import mark_all
 from tests.unit.store.builders import SETUP, UNLIMITED, Machine, messages, subscribe
 from tests.unit.store.random_log import RandomLog
@@ -112,19 +113,13 @@ def test_dead_blocks_are_not_written():
 @given(st.lists(st.integers(1, 30_000), min_size=1, max_size=20))
 def test_runs_keep_order_and_bound(sizes):
     """Groups are consecutive, complete, within the bound unless single, and no two neighbours would fit together."""
-    stored, seq = [], 1
-    for size in sizes:
-        content = [b"x" * size, b"y"]
-        stored.append((seq, block.encode(content)))
-        seq += len(content)
+    stored = [block.encode([b"x" * size, b"y"]) for size in sizes]
     found = list(runs(stored))
-    assert [data for _, run in found for data in run] == [data for _, data in stored]
-    expected = 1
+    assert [data for _, run in found for data in run] == stored
     merged = []
-    for first_seq, run in found:
-        assert first_seq == expected
+    for start, run in found:
+        assert stored[start] is run[0]
         merged.append(block.merge(run))
-        expected += block.count(merged[-1])
         assert len(run) == 1 or len(merged[-1]) <= BLOCK_MAX_BYTES
     for (_, run), following in zip(found, merged[1:], strict=False):
         assert len(block.merge([*run, following])) > BLOCK_MAX_BYTES or len(following) > len(run[0])
@@ -132,7 +127,7 @@ def test_runs_keep_order_and_bound(sizes):
 
 def test_large_block_stays_alone():
     """A single message may be larger than the bound."""
-    blocks = [(1, block.encode([b"a"])), (2, block.encode([b"b" * BLOCK_MAX_BYTES])), (3, block.encode([b"c"]))]
+    blocks = [block.encode([b"a"]), block.encode([b"b" * BLOCK_MAX_BYTES]), block.encode([b"c"])]
     assert [len(run) for _, run in runs(blocks)] == [1, 1, 1]
 
 
@@ -140,11 +135,11 @@ def test_large_block_stays_alone():
 def test_bound_is_exact(extra, groups):
     """A group may be as large as the bound, not larger."""
     rest = BLOCK_MAX_BYTES - block.encoded_bytes(2, 10)
-    blocks = [(1, block.encode([b"a" * 10])), (2, block.encode([b"b" * (rest + extra)]))]
+    blocks = [block.encode([b"a" * 10]), block.encode([b"b" * (rest + extra)])]
     assert len(list(runs(blocks))) == groups
 
 
 def test_lost_messages_stay_alone():
     """A reader skips the whole block."""
     lost, one = block.encode([message.lost(1)]), block.encode([b"a"])
-    assert list(runs(enumerate((one, lost, lost, one, one), 1))) == [(1, [one]), (2, [lost, lost]), (4, [one, one])]
+    assert list(runs([one, lost, lost, one, one])) == [(0, [one]), (1, [lost, lost]), (3, [one, one])]

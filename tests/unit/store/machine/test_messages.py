@@ -5,7 +5,7 @@ import pytest
 from store.entries import block
 from store.entries.operations import Append, CreateChannel, Expire
 from store.errors import CorruptionError, InvariantError
-from store.machine.messages import KEPT_SHARE
+from store.machine.messages import KEPT_SHARE, VIEW_MIN_BYTES
 from store.machine.refusals import UNKNOWN_CHANNEL
 from store.machine.state import Refusal
 from tests.unit.store.builders import SETUP, START_NS, UNLIMITED, Machine, append, messages
@@ -75,7 +75,7 @@ def test_wrong_count_stops_the_node():
 def test_small_block_does_not_keep_a_large_entry():
     """Large blocks are views of the entry, small ones are copied out of it."""
     machine = Machine(*SETUP, CreateChannel(2, "bar", UNLIMITED))
-    small, large = append(1, 1, messages(1, 1)), append(2, 1, messages(1, 1, size=100 * KEPT_SHARE))
+    small, large = append(1, 1, messages(1, 1)), append(2, 1, messages(1, 1, size=VIEW_MIN_BYTES))
     results = machine.apply(small[0], large[0], blocks=[small[1], large[1]])
     assert [type(result.data) for result in results] == [bytes, memoryview]
     assert [result.data for result in results] == [small[1], large[1]]
@@ -85,7 +85,7 @@ def test_blocks_of_a_large_channel_are_views_until_some_are_removed():
     """A channel's blocks count together. What a limit leaves of them no longer keeps the entry in memory."""
     machine = Machine(*SETUP)
     number = 2 * KEPT_SHARE
-    pairs = [append(1, seq, messages(seq, 1, size=100)) for seq in range(1, 2 * number + 1)]
+    pairs = [append(1, seq, messages(seq, 1, size=VIEW_MIN_BYTES)) for seq in range(1, 2 * number + 1)]
     for part in (pairs[:number], pairs[number:]):
         machine.apply(*(operation for operation, _ in part), blocks=[data for _, data in part])
     tail = machine.state.channels["foo"].tail

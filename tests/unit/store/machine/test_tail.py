@@ -1,5 +1,6 @@
 """The in-memory tail of messages: lookup, eviction and the size limit."""
 
+from store.constants import TAIL_MAX_BLOCKS
 from store.machine.tail import BLOCK_OVERHEAD_BYTES, COMPACT_MIN, Block, ChannelTail, Tail
 
 SIZE = 1000
@@ -43,6 +44,16 @@ def test_bound_holds_over_all_channels():
     tail.evict(6)
     assert tail.used_bytes == 3 * COST
     assert (one.oldest().first_seq, two.oldest().first_seq) == (3, 2)
+
+
+def test_number_of_blocks_is_bounded():
+    tail, channel = Tail(), ChannelTail()
+    filled(tail, channel, TAIL_MAX_BLOCKS + 3)
+    assert tail.used_bytes < tail.max_bytes
+    tail.evict(1)
+    assert len(channel) == TAIL_MAX_BLOCKS + 2
+    tail.evict(9)
+    assert (len(channel), channel.oldest().index) == (TAIL_MAX_BLOCKS, 4)
 
 
 def test_dead_blocks_do_not_count():
