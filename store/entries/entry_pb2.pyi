@@ -30,12 +30,16 @@ class LeaderLimits(_message.Message):
     def __init__(self, max_subs: _Optional[int] = ..., max_age_ns: _Optional[int] = ..., max_inactivity_ns: _Optional[int] = ...) -> None: ...
 
 class InitCluster(_message.Message):
-    __slots__ = ("cluster_id", "ack_inbox_token")
+    __slots__ = ("cluster_id", "ack_inbox_token", "other_group", "other_token")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     ACK_INBOX_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    OTHER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    OTHER_TOKEN_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     ack_inbox_token: str
-    def __init__(self, cluster_id: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ...) -> None: ...
+    other_group: str
+    other_token: str
+    def __init__(self, cluster_id: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., other_group: _Optional[str] = ..., other_token: _Optional[str] = ...) -> None: ...
 
 class CreateChannel(_message.Message):
     __slots__ = ("channel_id", "name", "limits")
@@ -182,12 +186,16 @@ class ConnectClient(_message.Message):
     def __init__(self, client_id: _Optional[str] = ..., conn_id: _Optional[bytes] = ..., heartbeat_inbox: _Optional[str] = ..., protocol: _Optional[int] = ..., ping_interval_s: _Optional[int] = ..., ping_max_out: _Optional[int] = ...) -> None: ...
 
 class CloseClient(_message.Message):
-    __slots__ = ("client_id", "is_recorded")
+    __slots__ = ("client_id", "is_recorded", "added_mark", "removed_mark")
     CLIENT_ID_FIELD_NUMBER: _ClassVar[int]
     IS_RECORDED_FIELD_NUMBER: _ClassVar[int]
+    ADDED_MARK_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_MARK_FIELD_NUMBER: _ClassVar[int]
     client_id: str
     is_recorded: bool
-    def __init__(self, client_id: _Optional[str] = ..., is_recorded: _Optional[bool] = ...) -> None: ...
+    added_mark: bytes
+    removed_mark: bytes
+    def __init__(self, client_id: _Optional[str] = ..., is_recorded: _Optional[bool] = ..., added_mark: _Optional[bytes] = ..., removed_mark: _Optional[bytes] = ...) -> None: ...
 
 class RecordClosedConnections(_message.Message):
     __slots__ = ("digests",)

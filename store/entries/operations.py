@@ -53,6 +53,12 @@ class InitCluster:
     level: ClassVar[int] = 1
     cluster_id: str
     ack_inbox_token: str
+    other_group: str = ""
+    """If set, a repetition of the operation records `other_token` as the token of this other cluster group (O785).
+
+    Earlier releases apply the repetition without effect, so it needs no feature level.
+    """
+    other_token: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,6 +249,13 @@ class CloseClient:
     client_id: str
     is_recorded: bool = False
     """Whether to add the connection to the record of closed connections, which only cluster groups keep (O790)."""
+    added_mark: bytes = b""
+    """A mark to add to that record (O786). The operation then has no client ID, and closes nobody.
+
+    Earlier releases refuse such an operation without effect, so it needs no feature level.
+    """
+    removed_mark: bytes = b""
+    """A mark to remove, in the same way."""
 
 
 @dataclass(frozen=True, slots=True)

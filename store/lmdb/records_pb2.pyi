@@ -18,7 +18,7 @@ class Identity(_message.Message):
     def __init__(self, cluster_id: _Optional[str] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[str] = ...) -> None: ...
 
 class Cluster(_message.Message):
-    __slots__ = ("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "progress_is_exact", "configuration", "former_subjects", "homes", "arriving", "offered", "used_level", "epochs", "stale", "is_restored", "restored_ns", "reopened_ns")
+    __slots__ = ("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "progress_is_exact", "configuration", "former_subjects", "homes", "arriving", "offered", "used_level", "epochs", "stale", "is_restored", "restored_ns", "reopened_ns", "restored_clients", "group_tokens")
     class HomesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -54,6 +54,13 @@ class Cluster(_message.Message):
         key: str
         value: bool
         def __init__(self, key: _Optional[str] = ..., value: _Optional[bool] = ...) -> None: ...
+    class GroupTokensEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     ACK_INBOX_TOKEN_FIELD_NUMBER: _ClassVar[int]
     NEXT_CHANNEL_ID_FIELD_NUMBER: _ClassVar[int]
@@ -71,6 +78,8 @@ class Cluster(_message.Message):
     IS_RESTORED_FIELD_NUMBER: _ClassVar[int]
     RESTORED_NS_FIELD_NUMBER: _ClassVar[int]
     REOPENED_NS_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_CLIENTS_FIELD_NUMBER: _ClassVar[int]
+    GROUP_TOKENS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     ack_inbox_token: str
     next_channel_id: int
@@ -88,7 +97,9 @@ class Cluster(_message.Message):
     is_restored: bool
     restored_ns: int
     reopened_ns: int
-    def __init__(self, cluster_id: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., former_subjects: _Optional[_Union[ClientSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ..., used_level: _Optional[int] = ..., epochs: _Optional[_Mapping[str, int]] = ..., stale: _Optional[_Mapping[str, bool]] = ..., is_restored: _Optional[bool] = ..., restored_ns: _Optional[int] = ..., reopened_ns: _Optional[int] = ...) -> None: ...
+    restored_clients: int
+    group_tokens: _containers.ScalarMap[str, str]
+    def __init__(self, cluster_id: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., former_subjects: _Optional[_Union[ClientSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ..., used_level: _Optional[int] = ..., epochs: _Optional[_Mapping[str, int]] = ..., stale: _Optional[_Mapping[str, bool]] = ..., is_restored: _Optional[bool] = ..., restored_ns: _Optional[int] = ..., reopened_ns: _Optional[int] = ..., restored_clients: _Optional[int] = ..., group_tokens: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class ClientSubjects(_message.Message):
     __slots__ = ("connect", "publish_prefix", "subscribe", "unsubscribe", "close_subscription", "close")

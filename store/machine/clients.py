@@ -38,6 +38,10 @@ def register(state: State, client: Client) -> None:
 @applies(CloseClient)
 def close(state: State, operation: CloseClient, time_ns: int = 0) -> Result:
     """Unregister a client. Its durables go offline at `time_ns`; its other subscriptions are removed (B345, B350)."""
+    if mark := operation.added_mark or operation.removed_mark:
+        state.closed.discard(mark, state.changes.closed)
+        state.closed.add(closed_connections.split(operation.added_mark), state.changes.closed)
+        return None
     client = state.clients.get(operation.client_id)
     if client is None:
         return refusals.UNKNOWN_CLIENT_ID

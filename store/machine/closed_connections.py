@@ -1,7 +1,8 @@
 """The record of the client connections that a cluster group has closed most recently (O790). Pure.
 
 The requests of a client reach the cluster groups with different delays. The record lets a leader recognise a connect
-request that arrives after it has learned from another cluster group that the connection is closed.
+request that arrives after it has learned from another cluster group that the connection is closed. The
+record also holds the leader's *marks* (O786), which have the size of a digest.
 
 Earlier releases do not keep the record, so it can differ between nodes after an upgrade. Only the leader reads it, and
 the result of an operation never depends on it.
@@ -13,6 +14,9 @@ from hashlib import blake2b
 from typing import Final
 
 DIGEST_BYTES: Final = 8
+
+MARK_PREFIX: Final = bytes(3)
+"""The beginning of a mark. Marks concern only the cluster group that has set them, so they are never merged."""
 
 PAGE_BYTES: Final = 128 * DIGEST_BYTES
 """The size of a full page. A page is one stored record, so closing a client rewrites at most this much."""
@@ -62,6 +66,17 @@ class ClosedConnections:
                 oldest = next(iter(pages))
                 self._known.difference_update(split(pages.pop(oldest)))
                 changed.add(oldest)
+
+    def discard(self, one: bytes, changed: set[int]) -> None:
+        """Remove a mark if it is recorded. The number of the affected page is added to `changed`."""
+        if one not in self._known:
+            return
+        self._known.remove(one)
+        number = next(number for number, page in reversed(self.pages.items()) if one in page and one in split(page))
+        self.pages[number] = b"".join(other for other in split(self.pages[number]) if other != one)
+        if not self.pages[number]:
+            del self.pages[number]
+        changed.add(number)
 
     def recent(self) -> bytes:
         """Return the newer half of a full record, so that merging it into another leaves that one's newer half."""

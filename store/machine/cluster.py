@@ -17,10 +17,13 @@ from store.machine.state import Refusal, Result, State
 def init(state: State, operation: InitCluster) -> Result:
     """Initialize the cluster's identity: its ID, and the token used in the subjects on which subscribers send acks.
 
-    Repeating the same values is a no-op. Other values are refused.
+    Repeating the same values changes at most the token of another cluster group. Other values are refused.
     """
     given = (operation.cluster_id, operation.ack_inbox_token)
     recovered = (state.cluster_id, state.ack_inbox_token)
+    if given == recovered and operation.other_group:
+        state.group_tokens[operation.other_group] = operation.other_token
+        state.changes.is_cluster_changed = True
     if state.cluster_id:
         return None if given == recovered else Refusal(f'cluster is initialized as "{state.cluster_id}" already')
     if not all(given):

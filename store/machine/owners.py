@@ -74,6 +74,6 @@ def confirm_restore(state: State, operation: ConfirmRestore) -> Result:
 
 
 def mark_restored(state: State) -> None:
-    """Record that `state` comes from a backup, so that channels may have moved without its knowledge."""
-    state.is_restored = True
+    """Record that `state` comes from a backup, so that it may lack subscriptions and channel moves."""
+    state.is_restored, state.restored_clients = True, state.next_client_number
     state.restored_ns = max((channel.last_timestamp_ns for channel in state.channels.values()), default=0)

@@ -355,6 +355,13 @@ class State:
     """No message that was stored after the last restore has this timestamp or an earlier one. 0 without a restore."""
     reopened_ns: int = 0
     """When the last restore was confirmed, or 0. Older connections may have had subscriptions that it has lost."""
+    restored_clients: int = 0
+    """The clients with a lower number were in the backup that was last restored, and fail their next ping (O788)."""
+    group_tokens: dict[str, str] = field(default_factory=dict)
+    """The `ack_inbox_token` of each other cluster group, which changes only if that one loses all its data.
+
+    Earlier releases do not keep it, so it can differ between nodes after an upgrade. Only the leader reads it.
+    """
     arriving: dict[str, str] = field(default_factory=dict)
     """The channels being moved here from another Raft cluster (cluster group): channel name to that cluster's name."""
     offered: dict[str, str] = field(default_factory=dict)

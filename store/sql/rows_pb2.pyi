@@ -43,7 +43,7 @@ class Encryption(_message.Message):
     def __init__(self, keys: _Optional[bytes] = ..., has_original_rows: _Optional[bool] = ...) -> None: ...
 
 class Position(_message.Message):
-    __slots__ = ("applied_index", "applied_term", "node_id", "incarnation", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "progress_is_exact", "configuration", "cluster_id", "is_clustered", "former_subjects", "homes", "arriving", "offered", "used_level", "epochs", "stale", "is_restored", "restored_ns", "reopened_ns")
+    __slots__ = ("applied_index", "applied_term", "node_id", "incarnation", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "progress_is_exact", "configuration", "cluster_id", "is_clustered", "former_subjects", "homes", "arriving", "offered", "used_level", "epochs", "stale", "is_restored", "restored_ns", "reopened_ns", "restored_clients", "group_tokens")
     class HomesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -79,6 +79,13 @@ class Position(_message.Message):
         key: str
         value: bool
         def __init__(self, key: _Optional[str] = ..., value: _Optional[bool] = ...) -> None: ...
+    class GroupTokensEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
     APPLIED_TERM_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -101,6 +108,8 @@ class Position(_message.Message):
     IS_RESTORED_FIELD_NUMBER: _ClassVar[int]
     RESTORED_NS_FIELD_NUMBER: _ClassVar[int]
     REOPENED_NS_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_CLIENTS_FIELD_NUMBER: _ClassVar[int]
+    GROUP_TOKENS_FIELD_NUMBER: _ClassVar[int]
     applied_index: int
     applied_term: int
     node_id: str
@@ -123,7 +132,9 @@ class Position(_message.Message):
     is_restored: bool
     restored_ns: int
     reopened_ns: int
-    def __init__(self, applied_index: _Optional[int] = ..., applied_term: _Optional[int] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., cluster_id: _Optional[str] = ..., is_clustered: _Optional[bool] = ..., former_subjects: _Optional[_Union[FormerSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ..., used_level: _Optional[int] = ..., epochs: _Optional[_Mapping[str, int]] = ..., stale: _Optional[_Mapping[str, bool]] = ..., is_restored: _Optional[bool] = ..., restored_ns: _Optional[int] = ..., reopened_ns: _Optional[int] = ...) -> None: ...
+    restored_clients: int
+    group_tokens: _containers.ScalarMap[str, str]
+    def __init__(self, applied_index: _Optional[int] = ..., applied_term: _Optional[int] = ..., node_id: _Optional[str] = ..., incarnation: _Optional[str] = ..., ack_inbox_token: _Optional[str] = ..., next_channel_id: _Optional[int] = ..., next_subscription_id: _Optional[int] = ..., next_client_number: _Optional[int] = ..., progress_is_exact: _Optional[bool] = ..., configuration: _Optional[bytes] = ..., cluster_id: _Optional[str] = ..., is_clustered: _Optional[bool] = ..., former_subjects: _Optional[_Union[FormerSubjects, _Mapping]] = ..., homes: _Optional[_Mapping[str, str]] = ..., arriving: _Optional[_Mapping[str, str]] = ..., offered: _Optional[_Mapping[str, str]] = ..., used_level: _Optional[int] = ..., epochs: _Optional[_Mapping[str, int]] = ..., stale: _Optional[_Mapping[str, bool]] = ..., is_restored: _Optional[bool] = ..., restored_ns: _Optional[int] = ..., reopened_ns: _Optional[int] = ..., restored_clients: _Optional[int] = ..., group_tokens: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class FormerSubjects(_message.Message):
     __slots__ = ("connect", "publish_prefix", "subscribe", "unsubscribe", "close_subscription", "close")

@@ -26,6 +26,7 @@ from raft.state_machine import CommittedEntry
 from server.protocol.stan_pb2 import MsgProto
 from store.entries import block
 from store.entries.operations import AdoptChannel, Append, DeleteChannel, ReceiveChannel, ReleaseChannel
+from store.machine.owners import mark_restored
 from store.machine.tail import Block
 from tests.support.store_digest import digest, digest_state
 
@@ -70,6 +71,8 @@ class Checks:
     """Observes every event of a cluster group, and raises ViolationError if an invariant is broken."""
 
     def __init__(self, group: "Group") -> None:
+        self.restored_index: int | None = None
+        """The index after which the state was marked as restored, which no log entry records."""
         self._group = group
         self.log: list[Canonical] = []
         """The applied entries, from index 1."""
@@ -298,5 +301,7 @@ class Checks:
                         messages += map(MsgProto.FromString, block.split(result.data))
                 if found != digest(store):
                     raise ViolationError("R6", f"the store of {node_id} differed from the log at entry {index}")
+                if index == self.restored_index:
+                    mark_restored(store.state)
         world.counts["entries"] += len(self.log)
         return messages

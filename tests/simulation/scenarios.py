@@ -95,6 +95,7 @@ class Scenario(Simulation):
             group.start(host)
             if is_marked:
                 self.until(lambda: host.process.data, "the store was not opened")
+                group.checks.restored_index = len(applied)
                 mark_restored(host.process.store.state)
             self.until(lambda: group.leader() and group.leader().serves_clients, f"{group.name} has no leader")
 

@@ -43,6 +43,13 @@ def _expect(world: Scenario, *, told: _Subscriber, served: _Subscriber) -> None:
         raise ViolationError("O786", f"{served.name} has lost nothing, but is not served")
 
 
+def _expect_served(world: Scenario, client: _Subscriber) -> None:
+    client.publish("a")
+    world.wait(PING_S + 2.0)
+    if client.is_told or not client.recording.seen:
+        raise ViolationError("O794", "the client is not served")
+
+
 def _missed_by_the_first_group(world: Scenario, name: str) -> _Subscriber:
     heal = world.network.cut([("c0", "eu1")])
     client = _connected(world, name)
@@ -88,6 +95,51 @@ def move_after_a_misplaced_subscription(world: Scenario) -> None:
     world.wait(0.1)
     world.do(busy.command("change.channels.move", channel="b", to="eu"))
     _expect(world, told=client, served=busy)
+
+
+def _change_leader_before_the_ping(world: Scenario, client: Client) -> None:
+    client.is_blocked = True
+    world.serving().kill()
+    world.form()
+    client.unblock()
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def leader_change_after_a_misplaced_subscription(world: Scenario) -> None:
+    """The leader that receives the client's first ping has not accepted the subscription itself (O786)."""
+    client, busy = _subscription_of_a_replaced_connection(world)
+    _change_leader_before_the_ping(world, client)
+    _expect(world, told=client, served=busy)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def leader_change_after_a_move_has_replaced_a_connection(world: Scenario) -> None:
+    """The leader that receives the client's first ping finds its connection registered (O786)."""
+    client, busy = _subscription_of_a_replaced_connection(world)
+    busy.publish("b")
+    world.wait(0.1)
+    world.do(busy.command("change.channels.move", channel="b", to="eu"))
+    world.until(lambda: world.counts["moves"], "the channel did not move")
+    _change_leader_before_the_ping(world, client)
+    _expect(world, told=client, served=busy)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def leader_change_after_a_busy_subscriber_has_answered(world: Scenario) -> None:
+    """The answer has proved whose subscription it is, so the client's next connection may be looked up (O794)."""
+    world.form()
+    client = _connected(world, "me")
+    world.wait(1.5)
+    world.time.later(0.0001, setattr, client, "is_blocked", True)
+    world.time.later(0.8, client.unblock)
+    client.subscribe()
+    world.wait(0.1)
+    world.serving().kill()
+    world.do(client.close())
+    world.do(client.connect())
+    world.form()
+    client.subscribe()
+    _expect_served(world, client)
 
 
 @scenario(node_counts=(1, 1), weather="rough")
@@ -151,6 +203,23 @@ def group_without_its_data(world: Scenario) -> None:
 
 
 @scenario(node_counts=(1, 1), weather="rough")
+def group_without_its_data_beside_a_new_leader(world: Scenario) -> None:
+    """No leader has seen the cluster group's earlier data. The loss is acted on only once (O785)."""
+    world.form()
+    (client := _connected(world, "me")).subscribe()
+    client.is_blocked = True
+    world.serving().kill()
+    world.groups[1].leader().kill()
+    world.groups[0] = Group(world, "eu", 1)
+    world.form()
+    client.unblock()
+    (later := _connected(world, "later")).subscribe()
+    world.groups[1].leader().kill()
+    world.form()
+    _expect(world, told=client, served=later)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
 def new_group_beside_connected_clients(world: Scenario) -> None:
     """A cluster group that starts for the first time has lost nothing, and closes nobody (O794)."""
     other = world.groups[1]
@@ -160,17 +229,11 @@ def new_group_beside_connected_clients(world: Scenario) -> None:
     world.form()
     world.wait(PING_S + 2.0)
     client.subscribe()
-    client.publish("a")
-    world.wait(PING_S + 2.0)
-    if client.is_told or not client.recording.seen:
-        raise ViolationError("O794", "the client is not served")
+    _expect_served(world, client)
 
 
-@scenario(node_counts=(1, 1), weather="rough")
-def restore_of_a_standalone_partition(world: Scenario) -> None:
-    """The backup has the connection but not its subscription. A restart, in contrast, closes nobody (O785)."""
-    for group in world.groups:
-        group.options_of = lambda host, of=group.options_of: of(host).model_copy(update={"cluster": None})
+def _restore_without_the_subscription(world: Scenario) -> None:
+    """The backup has the connection but not its subscription. A restart, in contrast, closes nobody."""
     world.form()
     client = _connected(world, "me")
     restore = world.back_up(world.group)
@@ -178,9 +241,25 @@ def restore_of_a_standalone_partition(world: Scenario) -> None:
     restore()
     (later := _connected(world, "later")).subscribe()
     world.serving().stop()
-    world.until(lambda: not world.hosts["eu1"].process, "the server did not stop")
+    world.until(lambda: not any(one.process for one in world.hosts.values()), "the server did not stop")
     world.form()
     _expect(world, told=client, served=later)
+
+
+@scenario(node_counts=(1, 1), weather="rough")
+def restore_of_a_standalone_partition(world: Scenario) -> None:
+    """A partitioned server that is not a cluster group closes the connections in its backup (O785)."""
+    for group in world.groups:
+        group.options_of = lambda host, of=group.options_of: of(host).model_copy(update={"cluster": None})
+    _restore_without_the_subscription(world)
+
+
+@scenario(node_counts=(1,), weather="rough")
+def restore_without_partitioning(world: Scenario) -> None:
+    """The pings of the connections in the backup fail, and the server can still be rolled back (O788)."""
+    _restore_without_the_subscription(world)
+    if world.serving().store.state.used_level:
+        raise ViolationError("O788", "the restore has used a feature level")
 
 
 # ---- subscribe requests that time out

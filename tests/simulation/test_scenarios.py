@@ -31,7 +31,7 @@ def run_until_it_fails(scenario: str) -> None:
 
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_scenario_ends_well(name: str) -> None:
-    """R1, R6, R7, R8, R19, R20, B126, B277, B457, O476, O770, O785, O786, O787, O794, O795, O796, O797 hold."""
+    """R1, R6, R7, R8, R19, R20, B126, B277, B457, O476, O770, O785, O786, O787, O788, O794, O795, O796, O797 hold."""
     try:
         SCENARIOS[name](SEED)
     except ViolationError as violation:

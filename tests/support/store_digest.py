@@ -41,7 +41,7 @@ def digest_state(state: State) -> str:
         (sorted(state.kept_records.items()), sorted(state.kept_ids.items())),
         (sorted(state.homes.items()), sorted(state.arriving.items()), sorted(state.offered.items())),
         (sorted(state.epochs.items()), sorted(state.stale.items()), state.is_restored, state.restored_ns),
-        state.reopened_ns,
+        (state.reopened_ns, state.restored_clients),  # not `group_tokens`, which earlier releases do not keep
         [_channel(state.channels_by_id[number]) for number in sorted(state.channels_by_id)],
         sorted(
             (

@@ -53,7 +53,8 @@ class ClientMerge:
         self._clients.batches.add_sequentially(self._records(closed), recorded)
 
     def _records(self, closed: bytes) -> Iterator[RecordClosedConnections]:
-        unknown = (one for one in closed_connections.split(closed) if one not in self._state.closed)
+        theirs = (one for one in closed_connections.split(closed) if not one.startswith(closed_connections.MARK_PREFIX))
+        unknown = (one for one in theirs if one not in self._state.closed)
         while digests := b"".join(islice(unknown, DIGESTS_PER_ENTRY)):
             yield RecordClosedConnections(digests)
 

@@ -1,7 +1,6 @@
 """Handles the connect, close and ping requests of clients (B40 to B77, B105, B345)."""
 
 import logging
-from collections import OrderedDict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
@@ -14,6 +13,7 @@ from server.broker.ingest.batches import Batches, Done
 from server.broker.outgoing_requests import Requests
 from server.broker.requests.awaiting_connect import EarlyRequests
 from server.broker.requests.disconnects import Disconnects
+from server.broker.requests.marks import Marks, suspect, unproven
 from server.broker.requests.refusal_log import RefusedRequests
 from server.broker.requests.unapplied import Unapplied
 from server.nats.message import Message
@@ -43,9 +43,6 @@ LATE_CONNECT_S: Final = 5.0
 
 Until then, the connection's subscription to heartbeats may not have reached this server's NATS server.
 """
-
-UNPROVEN_MAX: Final = 65_536
-"""Maximum number of client IDs in `Clients.unproven`. The oldest are dropped."""
 
 SERVER_PROTOCOL: Final = 1
 """The protocol version that every ConnectResponse reports (B21)."""
@@ -94,11 +91,7 @@ class Clients:
     """
     connecting: dict[str, bytes] = field(default_factory=dict)
     """The reply subject of each connect request in progress, by client ID. `_probing` is a subset."""
-    unproven: OrderedDict[str, None] = field(default_factory=OrderedDict)
-    """The client IDs with a subscription that may belong to a later connection than the registered one (O786).
-
-    An entry outlasts the registered connection, and ends with its next answer or with a connect request.
-    """
+    marks: Marks = field(init=False)
     _probing: dict[str, bytes] = field(default_factory=dict)
     """The reply subjects of connect requests whose client ID is already in use, by client ID.
 
@@ -106,6 +99,7 @@ class Clients:
     """
 
     def __post_init__(self) -> None:
+        self.marks = Marks(self.unapplied.state, self.batches)
         self.requests.shell.at_end(self._refuse_probing)
 
     def connect(self, message: Message) -> None:
@@ -132,7 +126,6 @@ class Clients:
                 self._connect_next(message, request)
         elif (client := self.unapplied.client(client_id)) and self._is_grouped and client.digest == _digest(request):
             self.unapplied.unconfirmed.discard(client_id)
-            self.unapplied.suspect.discard(client_id)
             self._accept(request, reply)
         else:
             self.connecting[client_id] = reply
@@ -191,13 +184,13 @@ class Clients:
         client_id = client.client_id
         assert client_id not in self.connecting
         self.connecting[client_id] = b""
+        if client.conn_id and (may_predate_restore or unproven(client_id) in self.marks):
+            self.marks.add(suspect(client.conn_id))
 
         def registered(result: Result) -> None:
             del self.connecting[client_id]
             if not isinstance(result, Refusal) and self.unapplied.client(client_id) is not None:
                 self.unapplied.unconfirmed.add(client_id)
-                if may_predate_restore or client_id in self.unproven:
-                    self.unapplied.suspect.add(client_id)
                 self.note_heard(client_id)
                 self.prober.start(client_id)
                 if self.early is not None:
@@ -235,7 +228,8 @@ class Clients:
     def _replay_connect(self, message: Message) -> None:
         """Register a client from a recorded connect request that this leader may have missed.
 
-        Nothing happens if that connection is already registered, or if the client's connect is in progress.
+        Nothing happens if that connection is already registered, or if the client's connect is in progress. Nor is a
+        connection registered whose subscription an earlier leader may have given to its predecessor (O786).
         """
         try:
             request = ConnectRequest.FromString(message.payload)
@@ -246,7 +240,7 @@ class Clients:
             request.connID,
             request.heartbeatInbox,
         )
-        if not is_known and request.clientID not in self.connecting:
+        if not is_known and request.clientID not in self.connecting and unproven(request.clientID) not in self.marks:
             self.connect(message)
 
     def close(self, message: Message) -> None:
@@ -303,7 +297,7 @@ class Clients:
         if not conn_id:
             return
         client = self.unapplied.client_of_connection(conn_id)
-        if client is not None and client.client_id in self.unapplied.suspect:
+        if client is not None and self._may_lack_subscriptions(client):
             self.departures.begin(client.client_id, lambda _result: None)
             client = None
         if client is None:
@@ -319,6 +313,10 @@ class Clients:
             return
         self.outbox.send(message.reply, b"")
         self.prober.expedite(client.client_id)
+
+    def _may_lack_subscriptions(self, client: Client) -> bool:
+        is_from_backup = client.number < self.unapplied.state.restored_clients
+        return is_from_backup or (self._is_grouped and suspect(client.conn_id) in self.marks)
 
     def _refuse_probing(self) -> None:
         """Refuse all connect requests that wait for a duplicate client ID check, as this node stops leading (B400)."""
@@ -395,6 +393,8 @@ class Clients:
     def _accept(self, request: ConnectRequest, reply: bytes) -> None:
         self._note_answered(request.clientID, reply)
         self.note_heard(request.clientID)
+        if self._is_grouped:
+            self.marks.discard(suspect(request.connID))
         subjects = self.subjects
         response = ConnectResponse(
             pubPrefix=subjects.publish_prefix,
@@ -414,12 +414,8 @@ class Clients:
         """Note that the registered connection with this client ID is alive now, or only that it is assumed to be."""
         if self.early is not None and self.unapplied.client(client_id) is not None:
             self.unapplied.heard_ns[client_id] = self.requests.shell.monotonic_ns()
-            if not is_assumed:
-                self.unproven.pop(client_id, None)
-                return
-            self.unproven[client_id] = None
-            if len(self.unproven) > UNPROVEN_MAX:
-                self.unproven.popitem(last=False)
+            if self._is_grouped:
+                (self.marks.add if is_assumed else self.marks.discard)(unproven(client_id))
 
     def _note_answered(self, client_id: str, reply: bytes) -> None:
         """Note that this leader has answered a connect request, so that it is not replayed as a missed one.

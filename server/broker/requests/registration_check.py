@@ -20,6 +20,7 @@ from server.broker.delivery.probes import Probes
 from server.broker.requests.awaiting_connect import REFUSED_KEY_MAX, EarlyRequests, Key
 from server.broker.requests.client_merge import ClientMerge
 from server.broker.requests.clients import Clients
+from server.broker.requests.marks import unproven
 from server.nats.message import Message
 from server.protocol import names
 from store.machine import subscribers
@@ -122,7 +123,7 @@ class RegistrationCheck:
         with suppress(DecodeError):
             client = subscribers.decode_client(0, answer or b"")
             is_valid = names.is_client_id(client.client_id) and names.is_inbox(client.heartbeat_inbox)
-            if is_valid and client.client_id not in self._clients.unproven:
+            if is_valid and unproven(client.client_id) not in self._clients.marks:
                 self._merge.settle(client, lambda _result: None)
 
     def answer(self, message: Message) -> None:

@@ -36,8 +36,6 @@ class Unapplied:
     unconfirmed: set[str] = field(default_factory=set)
     """IDs of the clients that were registered on the word of another cluster group, until their own connect request
     arrives. A close request with such an ID may be a late one of an earlier connection (O792)."""
-    suspect: set[str] = field(default_factory=set)
-    """The subset of `unconfirmed` whose subscriptions this server may have lost. A ping closes such a client (O786)."""
     accepted_ns: dict[str, int] = field(default_factory=dict)
     """In a cluster group, the monotonic time at which this leader first read each client's connect request (O786)."""
     heard_ns: dict[str, int] = field(default_factory=dict)
@@ -57,7 +55,6 @@ class Unapplied:
         assert client_id not in self._closing
         self._closing.add(client_id)
         self.unconfirmed.discard(client_id)
-        self.suspect.discard(client_id)
         self.accepted_ns.pop(client_id, None)
         self.heard_ns.pop(client_id, None)
         self.on_client_closing(client_id, self.state.clients[client_id].conn_id)

@@ -12,7 +12,7 @@ from itertools import islice
 from server.broker.requests.client_merge import DIGESTS_PER_ENTRY
 from server.extensions.owners.owners_pb2 import Report
 from server.extensions.port import BrokerPort, Extension
-from store.entries.operations import ConfirmRestore, RecordClosedConnections
+from store.entries.operations import ConfirmRestore, InitCluster, RecordClosedConnections
 from store.machine.closed_connections import DIGEST_BYTES
 
 logger = logging.getLogger(__name__)
@@ -25,14 +25,17 @@ class LostSubscriptions:
         self._port, self._state, self._send = port, port.store.state, send
         self._losses: set[str] = set()
         self._digests: set[bytes] = set()
-        self._data_ids: dict[str, str] = {}
-        """The first data ID that this leader has seen of each other cluster group."""
+        self._tokens = dict(self._state.group_tokens)
+        """`State.group_tokens`, including the unapplied changes."""
         self._is_started = False
 
     def note_data(self, group: str, data_id: str) -> None:
         """Close all connections if a cluster group has started again without its data, which it cannot know itself."""
-        if self._data_ids.setdefault(group, data_id) != data_id:
+        known, self._tokens[group] = self._tokens.get(group), data_id
+        if known not in (None, data_id):
             self.close_all(data_id)
+        if known != data_id and self._is_started:
+            self._port.shell.schedule_in_slices(self._close_registered())
 
     def close_all(self, loss: str) -> None:
         """Close all registered connections everywhere, unless that has been done for the token `loss`."""
@@ -65,10 +68,15 @@ class LostSubscriptions:
         return self._close_registered()
 
     def _close_registered(self) -> Iterator[None]:
-        for client in tuple(self._state.clients.values()):
-            if (digest := client.digest) in self._digests or digest in self._state.closed:
+        """Close the connections, and only then record new tokens, so that the next leader can repeat the work."""
+        state, tokens = self._state, sorted(self._tokens.items())
+        for client in tuple(state.clients.values()):
+            if (digest := client.digest) in self._digests or digest in state.closed:
                 self._port.admin.close_if_connected(client)
             yield
+        for group, token in tokens:
+            if state.group_tokens.get(group) != token:
+                self._port.propose(InitCluster(state.cluster_id, state.ack_inbox_token, group, token))
 
     def _announce(self, digests: Iterable[bytes]) -> None:
         for page in self._pages(digests):

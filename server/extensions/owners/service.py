@@ -163,17 +163,20 @@ class Owners(Extension):
         self.report()
 
     def report(self) -> None:
-        """Publish all claims in the background, unless that is already under way."""
+        """Publish all claims in the background, unless that is already under way.
+
+        Without claims, an empty report is sent for its data ID.
+        """
 
         def steps() -> Iterator[None]:
-            for offset in range(0, len(self.state.homes), size := self._page_size):
+            for offset in range(0, len(self.state.homes) or 1, size := self._page_size):
                 self._send(page := self._page(offset, size))
                 for claim in page.claims:
                     self._refuse_if_unowned(claim.channel)  # a cancelled move ends the channel's diversion
                 yield
             self._is_reporting = False
 
-        if self.state.homes and not self._is_reporting:
+        if not self._is_reporting:
             self._is_reporting = True
             self.port.shell.schedule_in_slices(steps())
 
@@ -217,7 +220,6 @@ class Owners(Extension):
                     self._accept(claim)
                 self._lost.close_here(closed_connections.split(report.closed))
                 if report.wants_reports:
-                    self._send(Report(group=self.group))  # for its data ID, even if no channel has moved
                     self._lost.repeat()
                     self.report()
 

@@ -126,6 +126,10 @@ class RandomLog:
             return SetLimits(channel_id, random.choice(LIMITS))
         if kind == "expire":
             return Expire(channel_id, random.randint(channel.first_seq, channel.last_seq + 2) if channel else 1)
+        if kind == "client" and random.random() < 0.1:
+            mark = random.randint(1, 3).to_bytes(8)
+            known = InitCluster("c", "t", "eu", mark.hex())
+            return random.choice([CloseClient("", added_mark=mark), CloseClient("", removed_mark=mark), known])
         if kind == "client":
             client_id = random.choice(CLIENTS)
             is_leaving = client_id in state.clients and random.random() < 0.3

@@ -38,7 +38,7 @@ CLUSTER_WIDE = {
     *("cluster_id", "ack_inbox_token", "next_channel_id", "next_subscription_id", "next_client_number", "used_level"),
     *("progress_is_exact", "configuration", "former_subjects", "homes", "clients", "clients_by_conn_id", "changes"),
     *("closed", "kept_records", "kept_ids"),
-    *("epochs", "is_restored", "restored_ns", "reopened_ns"),
+    *("epochs", "is_restored", "restored_ns", "reopened_ns", "restored_clients", "group_tokens"),
 }
 CACHES = {"tail", "head", "hidden"}
 FIELDS = [name for part in PARTS for name in part.fields]

@@ -20,6 +20,17 @@ def test_oldest_page_is_dropped() -> None:
     assert recent == digests[-len(recent) :]
 
 
+def test_marks_are_renewed_and_removed() -> None:
+    """O786: a mark that is set again becomes the newest, and its removal leaves the other digests."""
+    mark, other = (1).to_bytes(DIGEST_BYTES), (2).to_bytes(DIGEST_BYTES)
+    machine = Machine(*(CloseClient("", added_mark=one) for one in (mark, other, mark)))
+    assert machine.state.closed.pages == {1: other + mark}
+    machine.apply(CloseClient("", removed_mark=other))
+    assert (machine.state.closed.pages, other in machine.state.closed) == ({1: mark}, False)
+    machine.apply(CloseClient("", removed_mark=mark))
+    assert machine.state.closed.pages == {}
+
+
 def test_moved_subscriptions_of_a_closed_connection_are_closed() -> None:
     """O791: a later connection with the same client ID does not inherit them."""
     for successors in ([], [ConnectClient("me", b"later", "later", 1, 0, 0)]):

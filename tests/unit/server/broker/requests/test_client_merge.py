@@ -6,7 +6,9 @@ import pytest
 
 from server.broker.requests.client_merge import CONTEST_S, ClientMerge
 from server.broker.requests.clients import LATE_CONNECT_S
+from server.broker.requests.marks import suspect
 from server.broker.requests.registration_check import LOOKUP_DELAY_S, SILENCE_S
+from server.cluster.partitioning.missed_connects import MissedConnects
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
@@ -132,6 +134,34 @@ def test_silence_after_a_leader_change(leader: Leader) -> None:
     leader.feed(me.subscribe_bytes("foo", "inbox"))
     leader.loop.move(2)
     assert leader.answer("r.sub.inbox", pb.SubscriptionResponse).error
+
+
+def test_saved_connect_after_a_subscription_in_silence(leader: Leader) -> None:
+    """O786: the next leader has the connect request that its predecessor missed, but the ping must still fail."""
+    earlier, current = leader.client(), Client(leader, "me", "current")
+    leader.loop.move(2)
+    leader.feed(current.subscribe_bytes("foo", "inbox"))
+    leader.loop.move(SILENCE_S)
+    assert not leader.answer("r.sub.inbox", pb.SubscriptionResponse).error
+    leader.lose()
+    leader.regain()
+    clients = leader.leadership.components.clients
+    clients.missed = MissedConnects(lambda: 0)
+    request = pb.ConnectRequest(clientID="me", heartbeatInbox=current.heartbeat_inbox, connID=current.conn_id)
+    clients.missed.connect(request.SerializeToString(), b"reply")
+    clients.connect_if_missed("me")
+    leader.loop.move(1)
+    assert (inboxes(leader), leader.store.state.used_level) == ([earlier.heartbeat_inbox], 0)
+
+
+def test_marks_are_not_merged(leader: Leader) -> None:
+    """O786: a mark that this cluster group has removed must not return from one that has copied it."""
+    me, parts = leader.client(), leader.leadership.components
+    view = b"".join(client_view.encode(Machine(CloseClient("", added_mark=suspect(me.conn_id))).state))
+    ClientMerge(leader.store.state, parts.shell, parts.clients).merge(view, lambda _result: None)
+    leader.loop.run()
+    leader.feed(me.ping_bytes())
+    assert inboxes(leader) == [me.heartbeat_inbox]
 
 
 def test_lookup_that_finds_a_rival(leader: Leader) -> None:

@@ -1,0 +1,59 @@
+"""Marks the clients whose subscriptions a cluster group may have lost, so that their pings fail (O786).
+
+The marks are replicated, because the leader may change before the client pings. A mark is proposed before the operation
+that makes it necessary, so no log has that operation without the mark.
+"""
+
+from dataclasses import dataclass, field
+from hashlib import blake2b
+
+from server.broker.ingest.batches import Batches
+from store.entries.operations import CloseClient
+from store.machine.closed_connections import DIGEST_BYTES, MARK_PREFIX
+from store.machine.state import Result, State
+
+
+def unproven(client_id: str) -> bytes:
+    """Return the mark of a client ID with a subscription that may belong to a later connection than the registered one.
+
+    It outlasts the registered connection, and ends with that connection's next answer or with a connect request.
+    """
+    return _mark(b"unproven " + client_id.encode())
+
+
+def suspect(conn_id: bytes) -> bytes:
+    """Return the mark of a connection that its first ping closes, unless its connect request arrives before."""
+    return _mark(b"suspect " + conn_id)
+
+
+def _mark(key: bytes) -> bytes:
+    return MARK_PREFIX + blake2b(key, digest_size=DIGEST_BYTES - len(MARK_PREFIX)).digest()
+
+
+@dataclass(slots=True)
+class Marks:
+    """The set of marks, including this leader's unapplied changes."""
+
+    _state: State
+    _batches: Batches
+    _unapplied: dict[bytes, CloseClient] = field(default_factory=dict)
+    """The latest unapplied operation of each mark."""
+
+    def __contains__(self, mark: bytes) -> bool:
+        latest = self._unapplied.get(mark)
+        return mark in self._state.closed if latest is None else bool(latest.added_mark)
+
+    def add(self, mark: bytes) -> None:
+        self._propose(mark, CloseClient("", added_mark=mark))  # even if it is set, so that it is not dropped as old
+
+    def discard(self, mark: bytes) -> None:
+        if mark in self:
+            self._propose(mark, CloseClient("", removed_mark=mark))
+
+    def _propose(self, mark: bytes, operation: CloseClient) -> None:
+        def applied(_result: Result) -> None:
+            if self._unapplied.get(mark) is operation:
+                del self._unapplied[mark]
+
+        self._unapplied[mark] = operation
+        self._batches.add(operation, applied)
