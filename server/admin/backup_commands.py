@@ -42,6 +42,12 @@ UNCERTAIN_TEXT: Final = (
     " from index {0.uncertain_from_index:,} on; they are in the backup, whether they were acknowledged or not"
 )
 
+UNCOUNTED_TEXT: Final = (
+    "warning: the journal has entries up to index {0.journal_last_index:,}, but the store only up to {0.index:,}:"
+    " messages and other changes that are only in the journal were not counted. The server applies them, if they are"
+    " committed, when it starts"
+)
+
 OMITTED_TEXT: Final = (
     "warning: the backup does not contain the embedded JetStream's streams ({0.omitted_streams:,}) and consumers"
     " ({0.omitted_consumers:,}): back up and restore the JetStream directory separately"
@@ -138,7 +144,10 @@ def verify(
     from server.storage.backup.verify import verify as verify_path  # noqa: PLC0415  as above
 
     with _exit_on_error(), _seekable(path) as source_path:
-        _show(dataclasses.replace(verify_path(source_path, operator_key(key)), path=str(path)), as_json=as_json)
+        found = dataclasses.replace(verify_path(source_path, operator_key(key)), path=str(path))
+    _show(found, as_json=as_json)
+    if (found.journal_last_index or 0) > found.index:
+        typer.echo(UNCOUNTED_TEXT.format(found), err=True)
 
 
 @app.command()

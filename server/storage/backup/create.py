@@ -110,9 +110,10 @@ def _await_entries(paths: DataPaths, wanted: int, wait_s: float) -> None:
         now_s = time.monotonic()
         missing = f'"{paths.path}" has entry {applied} in its store and needs entry {max(wanted, last_index)}'
         if not is_in_use(paths.path):
+            others = ", or back up another node of the cluster; if no other node is left, use --survivor"
             raise DataError(
                 f"{missing}, which its server had not stored when it stopped: start the server and retry when it is"
-                " ready, or back up another node of the cluster; if no other node is left, use --survivor"
+                f" ready{others if paths.is_clustered else ''}"
             )
         if now_s > deadline_s:
             raise UnavailableError(

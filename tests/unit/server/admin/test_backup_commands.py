@@ -8,6 +8,7 @@ from typer.testing import CliRunner, Result
 from server.admin.main import app
 from server.storage.backup.restore import restore
 from tests.unit.server.storage.backup.backups import make_backup
+from tests.unit.server.storage.backup.test_create import log_one_more
 
 
 def run(*words: object, status: int = 0, given: bytes | str | None = None) -> Result:
@@ -33,6 +34,14 @@ def test_file_is_replaced_after_a_question_only(folder, tmp_path):
     run("backup", "--dir", folder, file, given="y\n")
     run("backup", "--dir", folder, file, "--yes")
     assert json.loads(run("verify", file, "--json").stdout)["messages"] == 30
+
+
+def test_verify_warns_of_entries_that_are_only_in_the_journal(folder):
+    assert run("verify", folder).stderr == ""
+    log_one_more(folder)
+    result = run("verify", folder, "--json")
+    assert json.loads(result.stdout)["messages"] == 30
+    assert "only in the journal were not counted" in result.stderr
 
 
 def test_dry_runs_write_nothing(folder, tmp_path):

@@ -58,7 +58,7 @@ def test_killed_server_whose_store_is_behind_is_refused(folder, tmp_path):
     log_one_more(folder)
     file = tmp_path / "new"
     file.write_text("old")
-    with pytest.raises(DataError, match=r"entry 77 in its store and needs entry 78.*: start the server"):
+    with pytest.raises(DataError, match=r"entry 77 in its store and needs entry 78.*: start the server.*is ready$"):
         make_backup(folder, file, wait_s=0)
     assert file.read_text() == "old"
     assert verify(folder).journal_last_index == backups.INDEX + 1
