@@ -5,7 +5,7 @@ in every cluster group. That is only an estimate, so a move must promise a clear
 """
 
 from collections import Counter, deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -144,14 +144,17 @@ def channel_loads(group: str, traffic: Traffic) -> list[ChannelLoad]:
     ]
 
 
-def plan_moves(loads: Mapping[str, float], channels: Sequence[ChannelLoad], count_max: int) -> MovePlan:
+def plan_moves(
+    loads: Mapping[str, float], channels: Sequence[ChannelLoad], count_max: int, refused: Container[Move] = ()
+) -> MovePlan:
     """Return at most `count_max` moves that even out the `loads` of the cluster groups. No channel moves twice.
 
-    Every move lowers the higher load of its two cluster groups, so the plan can be abandoned after any of them.
+    Every move lowers the higher load of its two cluster groups, so the plan can be abandoned after any of them. The
+    plan has none of the `refused` moves.
     """
     moves: list[Move] = []
     remaining = list(channels)
-    while (move := _best_move(loads, remaining)) is not None:
+    while (move := _best_move(loads, remaining, refused)) is not None:
         if len(moves) == count_max:
             return MovePlan(moves, loads, [f"More moves would help, but --max-moves is {count_max}."])
         moves.append(move)
@@ -173,10 +176,12 @@ def _overloaded(loads: Mapping[str, float]) -> Iterator[str]:
             yield group
 
 
-def _best_move(loads: Mapping[str, float], channels: Sequence[ChannelLoad]) -> Move | None:
+def _best_move(loads: Mapping[str, float], channels: Sequence[ChannelLoad], refused: Container[Move]) -> Move | None:
     for donor in _overloaded(loads):
-        recipient = min(loads, key=loads.__getitem__)
-        moves = [Move(one, recipient) for one in channels if one.group == donor and one.is_movable]
+        recipients = [one for one in sorted(loads, key=loads.__getitem__) if loads[donor] >= loads[one] + GAP_MIN]
+        moves: list[Move] = []
+        for channel in (one for one in channels if one.group == donor and one.is_movable):
+            moves += [move for one in recipients if (move := Move(channel, one)) not in refused][:1]
         moves = [one for one in moves if one.gain(loads) >= max(GAIN_MIN, GAIN_SHARE_MIN * one.channel.load)]
         if moves:
             enough = NEARLY_BEST * max(one.gain(loads) for one in moves)

@@ -1,7 +1,7 @@
 """Measures the cluster groups, presents a plan to balance them, and carries it out (`groups balance`, O801)."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -24,7 +24,7 @@ from server.config.units import quote
 from server.errors import ServerError
 from server.nats.link import Link
 from server.protocol.data_requests import ReadChannels
-from server.protocol.group_requests import MeasureTraffic, Traffic
+from server.protocol.group_requests import CheckMoveOffer, MeasureTraffic, ReadMoveOffer, Traffic
 
 Step = Transfer | Move
 
@@ -138,15 +138,46 @@ async def measure(data: DataLink, groups: Sequence[GroupStatus], duration_s: int
     return dict(zip(names, await asyncio.gather(*map(one, names)), strict=True))
 
 
-def propose(groups: Sequence[GroupStatus], traffic: dict[str, Traffic], moves_max: int) -> Balancing:
-    """Return the plan for cluster groups that all have a leader."""
+async def propose_checked(
+    data: DataLink, groups: Sequence[GroupStatus], traffic: dict[str, Traffic], moves_max: int
+) -> Balancing:
+    """Return a plan without moves that a dry check refuses. Each move is checked by itself. Raises ServerError."""
+    checking = {one.name for one in groups if one.info is not None and one.info.checks_moves}
+    refusals: dict[Move, str] = {}
+    while True:
+        balancing = propose(groups, traffic, moves_max, {one: text for one, text in refusals.items() if text})
+        for one in balancing.plan.moves:
+            if one not in refusals and {one.channel.group, one.recipient} <= checking:
+                refusals[one] = await _check(data, one)
+        if not any(map(refusals.get, balancing.plan.moves)):
+            return balancing
+
+
+async def _check(data: DataLink, step: Move) -> str:
+    """Return the error with which the donor or the recipient would refuse a move, or ""."""
+    found = await data.request(ReadMoveOffer(channel=step.channel.name, to=step.recipient))
+    if not found.refusal:
+        found = await data.request_named(CheckMoveOffer(server=step.recipient, offer=found.offer), REPLY_TIMEOUT_S)
+    return found.refusal
+
+
+def propose(
+    groups: Sequence[GroupStatus], traffic: dict[str, Traffic], moves_max: int, refused: Mapping[Move, str]
+) -> Balancing:
+    """Return the plan for cluster groups that all have a leader. `refused` has the reason for each move to avoid."""
     loads = {name: one.load for name, one in traffic.items()}
-    plan = plan_moves(loads, [one for name in traffic for one in channel_loads(name, traffic[name])], moves_max)
+    channels = [one for name in traffic for one in channel_loads(name, traffic[name])]
+    plan = plan_moves(loads, channels, moves_max, refused)
     transfers: list[Transfer] = []
     if all(one.machine for one in groups):
         # A transfer pauses a cluster group's clients, so the least busy ones come first.
         transfers = plan_transfers([_placement(one) for one in sorted(groups, key=lambda one: loads.get(one.name, 1))])
-    return Balancing(groups, traffic, transfers, plan, [*_notes(groups, has_transfers=bool(transfers)), *plan.notes])
+    skipped = [
+        f"Skipped moving channel {quote(one.channel.name)} to {quote(one.recipient)}, which would be refused: {text}."
+        for one, text in refused.items()
+    ]
+    notes = [*_notes(groups, has_transfers=bool(transfers)), *skipped, *plan.notes]
+    return Balancing(groups, traffic, transfers, plan, notes)
 
 
 async def warn_of_moves(data: DataLink, moves: Sequence[Move]) -> None:

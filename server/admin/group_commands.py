@@ -79,7 +79,7 @@ def balance(
     """
     from rich.console import Console  # noqa: PLC0415
 
-    from server.admin.balancing import measure, propose, warn_of_moves  # noqa: PLC0415
+    from server.admin.balancing import measure, propose_checked, warn_of_moves  # noqa: PLC0415
     from server.admin.data_requests import run_requests  # noqa: PLC0415
     from server.admin.group_survey import problems  # noqa: PLC0415
 
@@ -90,7 +90,8 @@ def balance(
     if any(one.error for one in found):
         fail("nothing was changed: balancing requires that every cluster group responds")
     with console.status(f"Measuring the load for {seconds} s") if console.is_interactive else nullcontext():
-        balancing = propose(found, run_requests(address, lambda data: measure(data, found, seconds)), max_moves)
+        traffic = run_requests(address, lambda data: measure(data, found, seconds))
+        balancing = run_requests(address, lambda data: propose_checked(data, found, traffic, max_moves))
     if not as_json:
         show(None, as_json=False, render=balancing.text)
     elif balancing.steps and not (yes or dry_run):

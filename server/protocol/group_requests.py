@@ -32,6 +32,8 @@ class GroupInfo(Reply):
     """The first of the channels that this cluster group knows to have no owner."""
     stale: list[str]
     """The first of the channels of which it keeps a stale copy."""
+    checks_moves: bool = False
+    """Whether the leader knows `ReadMoveOffer` and `CheckMoveOffer`, which release 0.4.0 lacks."""
 
 
 class ReadGroup(Request[GroupInfo]):
@@ -72,3 +74,28 @@ class MeasureTraffic(Request[Traffic]):
     server: Text | None = None
     """See ReadGroup."""
     duration_ms: Annotated[int, Field(ge=1, le=MEASUREMENT_MAX_MS), allowed(f"1 to {MEASUREMENT_MAX_MS}")]
+
+
+class MoveCheck(Reply):
+    """One side's result of the dry check of a channel move."""
+
+    refusal: str = ""
+    """The error with which the move would be refused now, or ""."""
+    offer: str = ""
+    """The donor's description of the channel, for `CheckMoveOffer`."""
+
+
+class ReadMoveOffer(Request[MoveCheck]):
+    """Asks a channel's owner whether it would move the channel to the cluster group `to`. This changes nothing."""
+
+    verb = "read.channels.offer"
+    channel: Text
+    to: Text
+
+
+class CheckMoveOffer(Request[MoveCheck]):
+    """Asks the cluster group `server` whether it would accept a `MoveCheck.offer`. This changes nothing."""
+
+    verb = "read.channels.offer.check"
+    server: Text
+    offer: Text

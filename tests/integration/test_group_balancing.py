@@ -80,6 +80,10 @@ def test_list_and_balance(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
         client.subscribe("moved", "eu.x", "first")
         assert data_of(client.wait_messages("moved", 1)) == ["one"]
 
+        again = admin(*balance, "--yes", "--json").document
+        assert again["steps"] == []
+        assert 'Skipped moving channel "eu.y" to "us", which would be refused: too many channels.' in again["notes"]
+
         us.nodes["c"].kill()
         monkeypatch.setattr(servers, "ROUNDS_MAX", 1)
         silent = admin("ls")

@@ -176,12 +176,16 @@ class Channels:
         self.batches.create_channel(CreateChannel(channel.channel_id, name, self.stored_limits(name)))
         return channel
 
-    def _create(self, name: str, last_seq: int) -> LiveChannel:
+    def creation_refusal(self, name: str) -> str:
+        """Return the error with which the creation of a channel would be refused, or ""."""
         existing = self.by_folded_name.get(name.lower())
         if existing is not None:
-            raise self._refused(name, responses.case_conflict(name, existing))
-        if self.max_channels and len(self.by_name) >= self.max_channels:
-            raise self._refused(name, responses.TOO_MANY_CHANNELS)
+            return responses.case_conflict(name, existing)
+        return responses.TOO_MANY_CHANNELS if 0 < self.max_channels <= len(self.by_name) else ""
+
+    def _create(self, name: str, last_seq: int) -> LiveChannel:
+        if refusal := self.creation_refusal(name):
+            raise self._refused(name, refusal)
         channel = LiveChannel(name, self._next_id, last_seq)
         self._next_id += 1
         self._remember(channel)

@@ -233,6 +233,10 @@ class ChannelTransfer:
 
     # ---- taking a channel over
 
+    def creation_refusal(self, name: str) -> str:
+        """Return the error that `create` would raise, or ""."""
+        return self._channels.creation_refusal(name)
+
     def create(self, name: str, first_seq: int, origin: str, epoch: int) -> int:
         """Create an empty, frozen channel that begins at `first_seq`, and return its ID. Raises RequestError."""
         return self._channels.receive(name, first_seq, origin, epoch)

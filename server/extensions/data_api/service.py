@@ -28,6 +28,7 @@ from server.protocol.data_requests import (
     ReadServer,
     ServerInfo,
 )
+from server.protocol.group_requests import CheckMoveOffer, ReadMoveOffer
 from server.protocol.owner_requests import AssignChannel, CopyRequest, DiscardStaleCopy, PlanAssignment, ReadStaleCopy
 from server.protocol.tokens import new_token
 from server.runtime.logs.output import RateLimit
@@ -51,7 +52,9 @@ MOVE_LOG_INTERVAL_NS: Final = 60_000_000_000
 _NO_JETSTREAM: Final = "no JetStream mirror or source is configured: see `jetstream` in the configuration"
 
 UNAVAILABLE: Final[dict[type[Request[Any]], str]] = {
-    MoveChannel: "channel moves require partitioning with cluster groups",
+    **dict.fromkeys(
+        (MoveChannel, ReadMoveOffer, CheckMoveOffer), "channel moves require partitioning with cluster groups"
+    ),
     **dict.fromkeys(
         (PlanAssignment, AssignChannel, ReadStaleCopy, DiscardStaleCopy),
         "only cluster groups have owners and stale copies of channels",

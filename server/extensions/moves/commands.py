@@ -1,18 +1,23 @@
-"""Handles the data API's request that starts, polls or cancels a channel move."""
+"""Handles the data API's requests that check, start, poll or cancel a channel move."""
 
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from google.protobuf.message import DecodeError
+
+from server.broker.requests.transfer import ChannelTransfer
 from server.errors import RequestError
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.donor import Donor
 from server.extensions.moves.protocol import Event, MoveId, Stage, record_of
+from server.extensions.moves.recipient import Recipient
 from server.extensions.moves.side import Side
-from server.extensions.port import BrokerPort, Respond
+from server.extensions.port import BrokerPort, Handlers, Respond
 from server.protocol.data_api import InvalidValueError, format_value
 from server.protocol.data_requests import MoveChannel, MoveStatus
+from server.protocol.group_requests import CheckMoveOffer, MoveCheck, ReadMoveOffer
 from server.protocol.names import is_inbox
 from server.protocol.subjects import INTERNAL_CHANNEL_PREFIX
 from store.entries.operations import SetExtensionState
@@ -21,21 +26,45 @@ from store.machine.state import Refusal
 
 @dataclass(frozen=True, slots=True)
 class Commands:
-    """The handler of `MoveChannel`. Its fields are the attributes of `Moves` with the same names."""
+    """The handlers of the requests. The fields are the attributes of `Moves` with the same names."""
 
     port: BrokerPort
+    transfer: ChannelTransfer
     group: str
     side: Callable[[MoveId], Side]
     donors: Callable[[str], list[Donor]]
     failures: dict[tuple[str, str], str]
 
-    def move(self, request: MoveChannel, done: Respond[MoveStatus]) -> None:
-        name, to, state = request.channel, request.to, self.port.store.state
+    def handlers(self) -> Handlers:
+        return {MoveChannel: self._move, ReadMoveOffer: self._read_offer, CheckMoveOffer: self._check_offer}
+
+    def _validate(self, name: str, to: str) -> None:
         if not is_inbox(to) or "." in to:
             raise InvalidValueError("to", to, "the name of a cluster group")
-        if name.startswith(INTERNAL_CHANNEL_PREFIX) or name not in state.channels:
+        if name.startswith(INTERNAL_CHANNEL_PREFIX) or name not in self.port.store.state.channels:
             text = f"there is no channel {format_value(name)} that can be moved"
             raise RequestError(text, field="channel", value=name)
+
+    def _read_offer(self, request: ReadMoveOffer, done: Respond[MoveCheck]) -> None:
+        try:
+            self._validate(request.channel, request.to)
+            move = self._new_move(request.channel, request.to)
+        except RequestError as error:
+            done(MoveCheck(refusal=error.wire_text))
+        else:
+            fields = Donor(self.port, self.transfer, move, on_failure=lambda _error: None).offer()
+            done(MoveCheck(offer=pb.Envelope(move=move.message(), **fields).SerializeToString().hex()))
+
+    def _check_offer(self, request: CheckMoveOffer, done: Respond[MoveCheck]) -> None:
+        try:
+            offer = pb.Envelope.FromString(bytes.fromhex(request.offer))
+        except (ValueError, DecodeError):
+            raise InvalidValueError("offer", request.offer, f"the offer from {ReadMoveOffer.verb}") from None
+        done(MoveCheck(refusal=Recipient(self.port, self.transfer, MoveId.of(offer.move)).refusal_of(offer)))
+
+    def _move(self, request: MoveChannel, done: Respond[MoveStatus]) -> None:
+        name, to, state = request.channel, request.to, self.port.store.state
+        self._validate(name, to)
         if (recorded := record_of(state, name, self.group).move) is not None:
             self.side(recorded)  # a new leader may not have resumed it yet
         donor = next((one for one in self.donors(name) if one.is_starting or one.stage is not Stage.NO_OFFER), None)
@@ -46,25 +75,27 @@ class Commands:
             raise RequestError(self.failures.pop((name, to)), field="channel", value=name)
         donor, channel = donor or self._begin(name, to), state.channels[name]
         progress = donor.progress or pb.Envelope()
+        trouble = donor.trouble or progress.error
         if donor.peer != to:
-            delay = f" ({text})" if (text := donor.trouble or progress.error) else ""
-            text = f'a move to group "{donor.peer}" is in progress{delay}'
+            text = f'a move to group "{donor.peer}" is in progress' + (f" ({trouble})" if trouble else "")
             done(MoveStatus(state="moving", trouble=f'{text}: to cancel it, move the channel to "{self.group}"'))
             return
         status = {"state": "moving", "first": channel.first_seq, "last": channel.last_seq}
         known = {"copied": progress.sequence - 1} if progress.sequence else {}
-        trouble = {"trouble": text} if (text := donor.trouble or progress.error) else {}
-        done(MoveStatus.model_validate(status | known | trouble))
+        done(MoveStatus.model_validate(status | known | ({"trouble": trouble} if trouble else {})))
 
-    def _begin(self, name: str, to: str) -> Donor:
-        port, state = self.port, self.port.store.state
-        feed = port.feeds.get(name)
-        if refusal := port.claim_level(SetExtensionState.level) or port.store.owners_refusal(name):
+    def _new_move(self, name: str, to: str, level_refusal: str = "") -> MoveId:
+        """Return the identity for a new attempt. Raises RequestError if this cluster group cannot move the channel."""
+        state, feed = self.port.store.state, self.port.feeds.get(name)
+        if refusal := level_refusal or self.port.store.owners_refusal(name):
             raise RequestError(f'group "{self.group}" cannot move "{name}": {refusal}', field="channel", value=name)
         if feed is not None and feed.position_key not in state.channels[name].extension_state:
             text = f"{feed.setting} has not stored its position with the channel yet: upgrade all nodes, and let it run"
             raise RequestError(text, field="channel", value=name)
-        donor = self.side(MoveId(name, state.epoch_of(name) + 1, self.group, to, 1 + secrets.randbits(63)))
+        return MoveId(name, state.epoch_of(name) + 1, self.group, to, 1 + secrets.randbits(63))
+
+    def _begin(self, name: str, to: str) -> Donor:
+        donor = self.side(self._new_move(name, to, self.port.claim_level(SetExtensionState.level)))
         assert isinstance(donor, Donor)
         donor.is_starting = True
         donor.post(Event.START, then=partial(setattr, donor, "is_starting", False))

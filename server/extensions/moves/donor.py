@@ -5,7 +5,7 @@ import secrets
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 from zlib import crc32
 
 from server.broker.requests.partition import PUBLISH, ChannelRequest
@@ -90,17 +90,14 @@ class Donor(Side):
         self.is_withdrawn = True
 
     async def send_offer(self, _message: pb.Envelope) -> None:
-        name, previous = self.move.channel, self.transfer.diversions.get(self.move.channel)
+        previous = self.transfer.diversions.get(self.move.channel)
         if isinstance(previous, Incoming) and previous.rounds < SETTLING_ROUNDS:
             self._heard_ns = self.port.shell.monotonic_ns()  # the clients of the previous move are still being cut
             return
         if not self.move.attempt and self.stage is Stage.OFFERED:
             self.post(Event.CANCEL, pb.Envelope(error="the move was cancelled by an upgrade"))
             return
-        stored = self._stored() if self.stage is Stage.OFFERED else None
-        self.send(
-            Event.OFFER, sequence=self.channel.first_seq, settings=self.port.required_settings(name), stored=stored
-        )
+        self.send(Event.OFFER, **self.offer())
         if self._silent_s() < 4 * RETRY_S:
             return
         error = f'group "{self.peer}" does not answer'
@@ -111,6 +108,12 @@ class Donor(Side):
             self.progress = pb.Envelope(error=error, sequence=self.progress.sequence if self.progress else 0)
             return
         self.post(Event.REFUSED, pb.Envelope(error=error))
+
+    def offer(self) -> dict[str, Any]:
+        """Return the fields of the offer. After the release, the recipient's limits can no longer refuse it."""
+        settings = self.port.required_settings(self.move.channel)
+        stored = None if self.stage is Stage.RELEASED else self._stored()
+        return {"sequence": self.channel.first_seq, "settings": settings, "stored": stored}
 
     def _stored(self) -> pb.Stored:
         channel, max_age_ns = self.channel, self.port.configured_limits(self.move.channel).max_age_ns

@@ -77,12 +77,8 @@ class Recipient(Side):
         if self.transfer.exists(name):  # its creation is not applied yet
             return
         try:
-            self.port.require_settings(name, offer.settings)
-            if excess := limit_error(self.move, offer.stored, self._limits(offer.sequence)):
-                raise self.error(excess)
-            self._claim_level(SetExtensionState.level)
-            if refusal := self.port.store.owners_refusal(name):
-                raise self.error(f'group "{self.move.recipient}" cannot receive "{name}": {refusal}')
+            self._check(offer)
+            self._refuse_if(self.port.claim_level(SetExtensionState.level))
             channel_id = self.transfer.create(name, offer.sequence, self.peer, self.move.epoch)
             await self.commit(SetExtensionState(channel_id, MOVE_KEY, record))  # in the entry that creates the copy
         except RequestError as error:
@@ -91,6 +87,23 @@ class Recipient(Side):
             self.post(Event.OFFER, offer)
             self.post(Event.TIMER)
 
+    def _check(self, offer: pb.Envelope) -> None:
+        """Raise RequestError if this cluster group's settings or its store do not suit the offered channel."""
+        self.port.require_settings(self.move.channel, offer.settings)
+        if excess := limit_error(self.move, offer.stored, self._limits(offer.sequence)):
+            raise self.error(excess)
+        self._refuse_if(self.port.store.owners_refusal(self.move.channel))
+
+    def refusal_of(self, offer: pb.Envelope) -> str:
+        """Return the error with which the offer would be refused, or "". The feature level is not checked."""
+        if self.stage is Stage.OCCUPIED:
+            return self._occupation()[1]
+        try:
+            self._check(offer)
+        except RequestError as error:
+            return error.wire_text
+        return self.transfer.creation_refusal(self.move.channel)
+
     def _limits(self, first: int) -> pb.Limits:
         own = self.port.configured_limits(self.move.channel)
         return pb.Limits(
@@ -98,19 +111,24 @@ class Recipient(Side):
             max_age_ns=own.max_age_ns, now_ns=self.port.shell.wall_ns(), first=first,
         )  # fmt: skip
 
-    def _claim_level(self, level: int) -> None:
-        if refusal := self.port.claim_level(level):
+    def _refuse_if(self, refusal: str) -> None:
+        if refusal:
             raise self.error(f'group "{self.move.recipient}" cannot receive "{self.move.channel}": {refusal}')
 
+    def _occupation(self) -> tuple[Event, str]:
+        """Return the answer to an offer in the stage OCCUPIED, and its error."""
+        name, state, group = self.move.channel, self.port.store.state, f'group "{self.move.recipient}"'
+        if state.epoch_of(name) > self.move.epoch:
+            return Event.REFUSED, f'{group} knows that "{name}" has been assigned since'
+        if name in state.stale:
+            return Event.REFUSED, f'{group} has a stale copy of "{name}": see `stan-admin channels discard`'
+        return Event.PROGRESS if self.transfer.is_frozen(
+            name
+        ) else Event.REFUSED, f'{group} has an old channel "{name}"'
+
     async def send_occupied(self, _offer: pb.Envelope) -> None:
-        name = self.move.channel
-        is_leaving = self.transfer.is_frozen(name) and name not in self.port.store.state.stale
-        error = f'group "{self.move.recipient}" has an old channel "{name}"'
-        if name in self.port.store.state.stale:
-            error = f'group "{self.move.recipient}" has a stale copy of "{name}": see `stan-admin channels discard`'
-        if self.port.store.state.epoch_of(name) > self.move.epoch:
-            is_leaving, error = False, f'group "{self.move.recipient}" knows that "{name}" has been assigned since'
-        self.send(Event.PROGRESS if is_leaving else Event.REFUSED, error=error)
+        event, error = self._occupation()
+        self.send(event, error=error)
 
     async def send_progress(self, _offer: pb.Envelope) -> None:
         self.send(Event.PROGRESS, sequence=self.channel.last_seq + 1, error=self.trouble)
@@ -143,7 +161,7 @@ class Recipient(Side):
         if crc32(data) != part.checksum:
             raise self.error(f'the data from group "{self.peer}" has a wrong checksum')
         content = pb.Content.FromString(data)
-        self._claim_level(max(content.level, SetExtensionState.level))
+        self._refuse_if(self.port.claim_level(max(content.level, SetExtensionState.level)))
         return content if content.wanted == self._next_seq else None
 
     async def log_messages(self, message: pb.Envelope) -> None:

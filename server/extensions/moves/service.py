@@ -34,9 +34,8 @@ class Moves(Extension):
 
     def data_handlers(self) -> Handlers:
         from server.extensions.moves.commands import Commands  # noqa: PLC0415  its models would slow every start
-        from server.protocol.data_requests import MoveChannel  # noqa: PLC0415
 
-        return {MoveChannel: Commands(self.port, self.group, self.side, self.donors, self.failures).move}
+        return Commands(self.port, self.transfer, self.group, self.side, self.donors, self.failures).handlers()
 
     def side(self, move: MoveId) -> Donor | Recipient:
         """Return this cluster group's side of `move`, and start it if it is not running."""

@@ -62,6 +62,14 @@ def test_smallest_of_the_good_channels_moves():
     assert [one.channel.name for one in plan_moves(loads_of(channels, "AB"), channels, 10).moves] == ["y"]
 
 
+def test_refused_move_gives_way_to_another_recipient_or_channel():
+    """O801: the least busy cluster group that accepts a channel receives it."""
+    channels, refused = [ChannelLoad("x", "A", 0.3), ChannelLoad("y", "A", 0.25, 1)], []
+    while moves := plan_moves({"A": 0.8, "B": 0.0, "C": 0.1}, channels, 1, refused).moves:
+        refused += moves
+    assert [one.channel.name + one.recipient for one in refused] == ["xB", "xC", "yB", "yC"]
+
+
 def test_number_of_moves_is_limited():
     channels = [ChannelLoad(str(n), "A", 0.01) for n in range(90)]
     plan = plan_moves(loads_of(channels), channels, 3)

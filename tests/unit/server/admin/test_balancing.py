@@ -27,7 +27,7 @@ BOTH = {"a": "left", "b": "right"}
 )
 def test_reason_for_keeping_the_leaders(state, machines, refuses, note):
     groups = [GroupStatus(name, "a", {"a": "leader", "b": state}, machines, refuses) for name in ("eu", "us")]
-    found = balancing.propose(groups, {}, 10)
+    found = balancing.propose(groups, {}, 10, {})
     assert found.steps == []
     assert note in found.notes[0]
     assert 'Cluster group "us" takes no part in channel moves, because its load is unknown.' in found.notes

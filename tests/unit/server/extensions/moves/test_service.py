@@ -3,6 +3,7 @@
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from typing import Any
 
 import pytest
 
@@ -16,12 +17,22 @@ from server.extensions.moves.protocol import Event
 from server.extensions.moves.service import Moves
 from server.extensions.moves.side import RETRY_S
 from server.node.leader.shell import LeaderShell
+from server.protocol.data_api import Request
 from server.protocol.data_requests import MoveChannel
+from server.protocol.group_requests import CheckMoveOffer, ReadMoveOffer
 from store.entries.operations import DeleteChannel, OfferChannel, ReleaseChannel
 from store.machine import channels
 from tests.support.leader_harness import CLUSTER_ID, Client, Frame, Leader, assert_ended, leading
 
 EARLIER = f"_STAN.raft.{CLUSTER_ID}.move"
+
+
+def ask(leader: Leader, request: Request[Any]) -> Any:
+    (moves,) = (one for one in leader.leadership.components.extensions if isinstance(one, Moves))
+    replies: list[object] = []
+    leader.loop.call_soon(moves.data_handlers()[type(request)], request, replies.append)
+    leader.loop.run()
+    return replies[0]
 
 
 @dataclass
@@ -32,12 +43,7 @@ class Groups:
     eu: Leader
 
     def command(self, to: str = "eu") -> object:
-        (moves,) = (one for one in self.us.leadership.components.extensions if isinstance(one, Moves))
-        replies: list[object] = []
-        request = MoveChannel(channel="foo", to=to)
-        self.us.loop.call_soon(moves.data_handlers()[MoveChannel], request, replies.append)
-        self.us.loop.run()
-        return replies[0]
+        return ask(self.us, MoveChannel(channel="foo", to=to))
 
     def run(self, rounds: int = 4, passes: Callable[[Event], bool] = lambda _event: True) -> list[tuple[str, bytes]]:
         """Pass the protocol's messages on, with one timer interval per round. Return those that were kept back."""
@@ -240,11 +246,14 @@ def test_a_channel_goes_while_the_next_leader_takes_up_subscriptions(groups: Gro
 def test_limits_that_would_remove_messages(
     groups: Groups, monkeypatch: pytest.MonkeyPatch, limits: EffectiveLimits, error: str
 ) -> None:
-    """O476: the recipient refuses the offer."""
+    """O476, O801: the recipient refuses the offer, as a dry check predicts."""
     own, unlimited = groups.eu.leadership.components.channels, EffectiveLimits(0, 0, 0, 0, 0)
     monkeypatch.setattr(Channels, "configured_limits", lambda self, _name: limits if self is own else unlimited)
     for leader in (groups.us, groups.eu):
         leader.loop.move(2)
+    offer = ask(groups.us, ReadMoveOffer(channel="foo", to="eu")).offer
+    refusal = ask(groups.eu, CheckMoveOffer(server="eu", offer=offer)).refusal
+    assert (error in refusal, bool(refusal), groups.stored()) == (True, bool(error), (True, False))
     groups.command()
     groups.run(2)
     (moves,) = (one for one in groups.us.leadership.components.extensions if isinstance(one, Moves))
