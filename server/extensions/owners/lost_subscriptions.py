@@ -80,7 +80,7 @@ class LostSubscriptions:
 
     def _announce(self, digests: Iterable[bytes]) -> None:
         for page in self._pages(digests):
-            self._send(Report(group=self._port.options.cluster_group, closed=page))
+            self._send(Report(closed=page))
 
     def _pages(self, digests: Iterable[bytes]) -> Iterator[bytes]:
         remaining, size = iter(digests), max(1, min(DIGESTS_PER_ENTRY, self._port.max_payload // 2 // DIGEST_BYTES))

@@ -147,7 +147,7 @@ class Owners(Extension):
 
     def listen(self) -> None:
         self._is_listening = True
-        self._send(Report(group=self.group, wants_reports=True))
+        self._send(Report(wants_reports=True))
         self._tick()
 
     def start(self) -> Iterator[None]:
@@ -194,7 +194,7 @@ class Owners(Extension):
         return self.view.claim(name, is_owned=self.port.serves(name))
 
     def _send(self, report: Report) -> None:
-        report.data_id = self.state.ack_inbox_token
+        report.group, report.data_id = self.group, self.state.ack_inbox_token
         self.port.send(owners_subject(self.port.options.cluster_id, EVERYONE), report.SerializeToString())
 
     def _answer(self, message: Message) -> None:
@@ -313,7 +313,7 @@ class Owners(Extension):
             self.transfer.listen_for_publishes(name)
             if name in self.state.channels:
                 await self.port.shell.run_in_slices(self.transfer.unfreeze(self.state.channels[name]))
-            self._send(Report(group=self.group, claims=[self.claim(name)]))
+            self._send(Report(claims=[self.claim(name)]))
         self._busy.discard(name)
         return result
 
