@@ -158,11 +158,13 @@ def _write_group_progress(target: pb.Operation, operation: GroupProgress) -> Non
     message.group_id = operation.group_id
     message.last_sent = operation.last_sent
     message.floor = operation.floor
-    message.acked.extend(operation.acked)
+    if operation.acked:
+        message.acked.extend(operation.acked)
     for moved in operation.moved:
         message.moved.extend(moved)
-    message.first = operation.first
-    message.sent = operation.sent
+    if operation.first or operation.sent:
+        message.first = operation.first
+        message.sent = operation.sent
     if operation.tallies or operation.lost:
         _write_counts(message, operation)
 

@@ -27,6 +27,9 @@ Older sequences are listed individually, and only if they are unacknowledged. Pa
 PAGE: Final = 256
 """The number of sequences in a page, one of the arrays that record which queue member holds each message."""
 
+ACKED: Final = array("H", [0])
+"""The slot of one acknowledged message. Multiplying it is the fastest way to create an empty page."""
+
 SEARCH_MAX: Final = 16
 """The maximum number of queue members whose unacknowledged messages are looked up with one search per member.
 
@@ -94,6 +97,19 @@ class Holders:
         page[seq % PAGE] = 0
         self._changed[number] = None
         return slot
+
+    def take_held(self, seqs: list[int], slot: int) -> int:
+        """Acknowledge `seqs` in order while the queue member numbered `slot` holds them, and return how many it did."""
+        pages, changed, taken = self._pages, self._changed, 0
+        for seq in seqs:
+            number, index = seq // PAGE, seq % PAGE
+            page = pages.get(number)
+            if page is None or page[index] != slot:
+                break
+            page[index] = 0
+            changed[number] = None
+            taken += 1
+        return taken
 
     def assign(self, seqs: Iterable[int], slot: int) -> None:
         """Assign the messages `seqs`, which must all be unacknowledged, to the queue member numbered `slot`."""
@@ -163,7 +179,7 @@ class Holders:
         self._changed[number] = None
         page = self._pages.get(number)
         if page is None:
-            page = self._pages[number] = array("H", bytes(2 * PAGE))
+            page = self._pages[number] = ACKED * PAGE
         return page
 
     def skip(self, last: int) -> None:
@@ -173,14 +189,19 @@ class Holders:
 
     def advance(self, floor: int = 0) -> None:
         """Acknowledge all messages up to `floor`, then raise `self.floor` to just below the oldest unacked one."""
-        if floor > self.floor:
+        if floor >= self.last:
+            self._pages.clear()
+            self._changed.clear()
+            self._encoded.clear()
+        elif floor > self.floor:
             while self._pages and (number := next(iter(self._pages))) < floor // PAGE:
                 del self._pages[number]
                 self._encoded.pop(number, None)
             number, index = divmod(floor, PAGE)
             if number in self._pages:
-                self._page(number)[: index + 1] = array("H", bytes(2 * index + 2))
-        self._process_changed_pages()
+                self._page(number)[: index + 1] = ACKED * (index + 1)
+        if self._changed:
+            self._process_changed_pages()
         self.floor = self.last
         for number, page in self._pages.items():
             self.floor = number * PAGE + _leading_zeros(page) - 1
@@ -263,11 +284,11 @@ class Holders:
         return data + bytes(len(data) % 2)
 
     def _slots_from(self, seq: int) -> "array[int]":
-        slots = array("H")
-        for number in range(seq // PAGE, self.last // PAGE + 1):
-            page = self._pages.get(number)
-            slots.frombytes(bytes(2 * PAGE) if page is None else page.tobytes())
-        return slots[seq % PAGE : seq % PAGE + self.last + 1 - seq]
+        first, index = divmod(seq, PAGE)
+        slots = (self._pages.get(first) or ACKED * PAGE)[index:]
+        for number in range(first + 1, self.last // PAGE + 1):
+            slots += self._pages.get(number) or ACKED * PAGE
+        return slots[: self.last + 1 - seq]
 
     # ---- copies and encoding
 
@@ -359,7 +380,7 @@ def _indexes(page: bytes, slot: bytes) -> Iterator[int]:
 
 
 def _leading_zeros(slots: "array[int]") -> int:
-    return len(slots) - (len(slots.tobytes().lstrip(b"\0")) + 1) // 2
+    return len(slots) - (int.from_bytes(slots, "big").bit_length() + 15) // 16  # faster than `lstrip`
 
 
 def slots_of(data: bytes) -> "array[int]":

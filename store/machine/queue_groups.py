@@ -107,17 +107,24 @@ def advance(state: State, operation: GroupProgress) -> Result:
     if refusal is not None:
         return refusal
     holders = group.holders
+    reported_slots: set[int] = set()
     if operation.sent:
+        sent = slots_of(operation.sent)
+        reported_slots.update(sent)
         holders.skip(operation.first - 1)
-        holders.append(slots_of(operation.sent))
+        holders.append(sent)
     if operation.last_sent > holders.last:
         holders.skip(operation.last_sent)
     for seq in operation.acked:
         holders.put(seq, 0)
     for seq, slot in operation.moved:
         holders.put(seq, slot)
+        reported_slots.add(slot)
     holders.advance(operation.floor)
-    _reassign_orphans(state, group, operation)
+    reported_slots.discard(0)
+    # The report may assign messages to queue members that have since left.
+    if reported_slots and group.members and (departed := reported_slots.difference(group.members)):
+        _remove_and_redistribute(state, group, sorted(departed))
     state.changes.group_progress.add(group.group_id)
     if operation.tallies or operation.lost or group.tallies:
         _update_counts(state, group, operation)
@@ -150,7 +157,7 @@ def _check(state: State, group: Group, operation: GroupProgress) -> Refusal | No
     last_sent = max(holders.last, operation.last_sent)
     if operation.last_sent > state.channels_by_id[group.channel_id].last_seq:
         return Refusal(f"progress says {operation.last_sent} was sent, which is beyond the channel's end")
-    reported = max(operation.floor, *operation.acked, 0)
+    reported = max(operation.floor, *operation.acked) if operation.acked else operation.floor
     if reported > last_sent:
         return Refusal(f"progress acks up to {reported}, sent is {last_sent}")
     if operation.sent:
@@ -161,14 +168,6 @@ def _check(state: State, group: Group, operation: GroupProgress) -> Refusal | No
                 f"progress says who holds {operation.first} to {end}, known is {known}, sent is {operation.last_sent}"
             )
     return None
-
-
-def _reassign_orphans(state: State, group: Group, operation: GroupProgress) -> None:
-    """Hand to the remaining queue members any messages that `operation` assigns to members that have since left."""
-    if not group.members:
-        return
-    reported_slots = {slot for _, slot in operation.moved} | set(slots_of(operation.sent))
-    _remove_and_redistribute(state, group, sorted(reported_slots - group.members.keys() - {0}))
 
 
 def _remove_and_redistribute(state: State, group: Group, slots: Sequence[int]) -> None:

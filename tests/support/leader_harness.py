@@ -581,7 +581,7 @@ def assert_ended(leader: Leader) -> None:
     assert leader.nats.is_reading
     assert not any((core._publish_sids, core._ack_sids, core.ack_subjects, core._publishers, *core._routes[:3]))
     assert (core.batch.channels, core.batch.acks, core.batch.size) == ([], [], 0)
-    assert (core.replies, core.touched, core._is_traced) == ([], [], False)
+    assert (core.replies, core.touched, core._is_traced) == ([], {}, False)
     assert leader.leadership.shell.outbox.parts == []
 
 

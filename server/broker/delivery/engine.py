@@ -314,7 +314,7 @@ class Engine:
                     break
                 budget -= size
 
-    def take_acks(self, touched: list[AckWindow]) -> None:
+    def take_acks(self, touched: Iterable[AckWindow]) -> None:
         """React to newly received acks: schedule their replication, and further deliveries (B232, B249).
 
         `touched` has one record of unacknowledged messages for each subscription that received acks.

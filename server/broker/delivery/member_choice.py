@@ -4,7 +4,8 @@ The member with the fewest pending messages is chosen, among those that are belo
 heartbeats. Ties go to the first member in the queue group's order, and a member that is chosen while it is first moves
 to the end. Equally loaded members therefore receive messages round robin.
 
-Members with free capacity are kept in a heap, so a choice does not examine the other members (B441).
+Members with free capacity are kept in a heap, so a choice does not examine the other members (B441). A small queue
+group whose members keep up is usually *balanced*, and then needs no heap (see `MemberChoice._is_balanced`).
 """
 
 from collections import OrderedDict
@@ -27,6 +28,9 @@ RANK_SHIFT: Final = 16
 
 ROUNDS_MIN: Final = 4
 """The number of messages per queue member above which it is faster to assign whole rounds than single messages."""
+
+BALANCED_MAX: Final = 32
+"""The most members for which a queue group is checked for being balanced. The check examines every member."""
 
 STALE_MIN: Final = 32
 """The number of stale entries that the heap may hold however small the queue group is."""
@@ -56,7 +60,7 @@ C = TypeVar("C", bound=Candidate)
 class MemberChoice(Generic[C]):
     """Tracks the available members of one queue group, and chooses among them by load."""
 
-    __slots__ = ("_capacity", "_changed", "_heap", "_held", "_rank", "members")
+    __slots__ = ("_capacity", "_changed", "_common_max", "_heap", "_held", "_is_balanced", "_rank", "members")
 
     def __init__(self, held: MutableMapping[int, int], changed: set[int]) -> None:
         """Create a chooser of queue members that shares its message counts with the caller.
@@ -76,26 +80,46 @@ class MemberChoice(Generic[C]):
         There are two totals: one for the healthy members, and one for those that miss heartbeats. Each is the sum of
         its members' `capacity`, and so is never negative.
         """
+        self._common_max = 0
+        """The MaxInflight that all members share. It is 0 if they differ, if any member misses heartbeats, or if there
+        are more than BALANCED_MAX members."""
+        self._is_balanced = False
+        """True if the pending counts ascend in round-robin order, differ by at most 1 and are within `_common_max`.
+
+        The first member is then always the right choice, and moving it to the end preserves the condition. Meanwhile
+        the heap and the members' `rank`, `capacity` and `key` are not maintained.
+        """
 
     def add(self, member: C) -> None:
         """Add a queue member at the end of the round-robin order."""
+        self._use_heap()
         self.members[member.slot] = member
         self._rank = member.rank = self._rank + 1
         self._update([member.slot])
+        self._compare_members()
 
     def set_failing(self, member: C, *, is_failing: bool) -> None:
         """Record whether the member's client misses heartbeats. Such members are chosen last."""
         if member.is_failing != is_failing:
+            self._use_heap()
             self._capacity[member.is_failing] -= member.capacity
             member.capacity, member.is_failing = 0, is_failing
             self._update([member.slot])
+            self._compare_members()
 
     def remove(self, slot: int) -> None:
         """Stop choosing the queue member with the number `slot` as a recipient of messages."""
+        self._use_heap()
         member = self.members.pop(slot)
         self._capacity[member.is_failing] -= member.capacity
         member.capacity = 0
         assert self.members or self._capacity == [0, 0]
+        self._compare_members()
+
+    def _compare_members(self) -> None:
+        few = self.members.values() if len(self.members) <= BALANCED_MAX else ()
+        limits = {0 if one.is_failing else one.max_in_flight for one in few}
+        self._common_max = limits.pop() if len(limits) == 1 else 0
 
     def capacity(self) -> int:
         """Return how many new messages the queue members can accept now: 0 if all are at MaxInflight (B307)."""
@@ -110,6 +134,23 @@ class MemberChoice(Generic[C]):
         """
         if self._changed:
             self._refresh()
+        if not self._is_balanced:
+            return self._distribute_by_load(count)
+        assert count <= self._capacity[False]
+        self._capacity[False] -= count
+        members, held = self.members, self._held
+        order = list(members.values())
+        rounds, rest = divmod(count, len(order))
+        if rounds:
+            for one in order:
+                held[one.slot] += rounds
+        partial_round = order[:rest]
+        for one in partial_round:
+            held[one.slot] += 1
+            members.move_to_end(one.slot)
+        return order * rounds + partial_round
+
+    def _distribute_by_load(self, count: int) -> list[C]:
         is_failing = not self._capacity[False]  # `capacity()` counts either healthy or failing members, never both
         assert count <= self._capacity[is_failing]
         members, held, left = self.members, self._held, count
@@ -160,7 +201,9 @@ class MemberChoice(Generic[C]):
 
         Members are chosen as for new messages. If all members are full or miss heartbeats, the first is chosen (B309).
         """
-        self._refresh()
+        if self._changed:
+            self._refresh()
+        self._use_heap()
         members, held = self.members, self._held
         chosen: list[C] = []
         for slot in slots:
@@ -209,12 +252,32 @@ class MemberChoice(Generic[C]):
 
     def _refresh(self) -> None:
         """Update the queue members whose pending counts other code has changed."""
-        if 2 * len(self._changed) >= len(self.members):  # starting over costs less than skipping the stale entries
+        if self._common_max:
+            held = self._held
+            counts = [held[slot] for slot in self.members]
+            if counts[-1] - 1 <= counts[0] and counts[-1] <= self._common_max and counts == sorted(counts):
+                self._is_balanced = True
+                self._capacity[False] = self._common_max * len(counts) - sum(counts)
+                self._changed.clear()
+                return
+        if self._is_balanced:
+            self._use_heap()
+        elif 2 * len(self._changed) >= len(self.members):  # starting over costs less than skipping the stale entries
             self._heap = []
             self._update(self.members)
         else:
             self._update(self._changed)
         self._changed.clear()
+
+    def _use_heap(self) -> None:
+        """Rebuild the heap and the members' fields if they were not maintained because the queue group was balanced."""
+        if self._is_balanced:
+            self._is_balanced = False
+            self._heap, self._capacity[False] = [], 0
+            for rank, one in enumerate(self.members.values()):
+                one.rank, one.capacity = rank, 0
+            self._rank = len(self.members)
+            self._update(self.members)
 
     def _update(self, slots: Iterable[int]) -> None:
         """Recompute how many more messages the queue members in `slots` can accept, and their positions in the heap.

@@ -563,22 +563,16 @@ class QueueGroupDispatcher(Dispatcher):
         if is_same and not (group.acked or group.moved or tallies or lost):
             return None
         known = max(group.reported_last, floor)
-        sent = holders.slots_from(known + 1)
-        operation = GroupProgress(
-            group_id=self.key,
-            last_sent=last,
-            floor=floor,
-            acked=tuple(seq for seq in group.acked if seq > floor),
-            moved=tuple([(seq, slot) for seq in sorted(group.moved) if (slot := holders.at(seq))]),
-            first=known + 1 if sent else 0,
-            sent=sent,
-            tallies=tallies,
-            lost=lost,
-        )
+        acked: tuple[int, ...] = ()
+        moved: tuple[tuple[int, int], ...] = ()
+        if floor < known:  # otherwise the floor covers every message of the earlier reports
+            acked = tuple([seq for seq in group.acked if floor < seq <= known])
+            moved = tuple([(seq, slot) for seq in sorted(group.moved) if (slot := holders.at(seq))])
+        sent = holders.slots_from(known + 1) if known < last else b""
         group.reported_last, group.reported_floor = last, floor
-        group.acked = []
-        group.moved = set()
-        return operation
+        group.acked.clear()
+        group.moved.clear()
+        return GroupProgress(self.key, last, floor, acked, moved, known + 1 if sent else 0, sent, tallies, lost)
 
     def acknowledgement(self, seqs: list[int]) -> GroupProgress:
         return GroupProgress(group_id=self.key, last_sent=0, floor=0, acked=tuple(seqs), moved=(), first=0, sent=b"")

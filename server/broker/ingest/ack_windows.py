@@ -45,7 +45,6 @@ class AckWindow:
         """The out-of-order acks that have yet to be written to the Raft log."""
         self.skipped: list[tuple[int, int]] = []
         """The skipped ranges, inclusive, that have yet to be written to the Raft log."""
-        self.is_touched: bool = False
 
     def check(self) -> None:
         """Assert the invariants between the fields, in constant time."""
@@ -102,7 +101,6 @@ class AckWindow:
     def ack_all(self, seqs: list[int]) -> None:
         """Record the acks of `seqs`, in that order."""
         end = self.floor + len(seqs)
-        # A queue member's own window is empty, so its acks are always recorded one by one.
         if end <= self.next_seq and not self.ahead and not self.counts and seqs == list(range(self.floor, end)):
             self.floor = end
         else:
@@ -179,9 +177,19 @@ class MemberWindow(AckWindow):
         if group.counts:
             group.counts.pop(seq, None)
             group.forget(seq)
-        if seq <= group.reported_last:
-            group.acked.append(seq)
+        group.acked.append(seq)
         return True
+
+    def ack_all(self, seqs: list[int]) -> None:
+        group, slot = self.group, self.slot
+        taken = 0 if group.counts else group.holders.take_held(seqs, slot)
+        if taken:
+            group.held[slot] -= taken
+            group.changed.add(slot)
+            group.acked += seqs[:taken]
+        if taken < len(seqs):  # redeliveries and duplicate acks
+            for seq in seqs[taken:]:
+                self.ack(seq)
 
 
 class GroupWindow:
@@ -206,7 +214,7 @@ class GroupWindow:
         self.reported_floor: int = holders.floor
         """The ack floor that was proposed to the Raft log. It is at most `holders.floor`."""
         self.acked: list[int] = []
-        """The sequences up to `reported_last` that were acked since the last proposal."""
+        """The sequences that were acked since the last proposal."""
         self.moved: set[int] = set()
         """The sequences up to `reported_last` that were reassigned since the last proposal."""
 
@@ -219,8 +227,7 @@ class GroupWindow:
             self.count(slot, -1)
             self.counts.pop(seq, None)
             self.forget(seq)
-            if seq <= self.reported_last:
-                self.acked.append(seq)
+            self.acked.append(seq)
         return bool(slot)
 
     def count(self, slot: int, difference: int) -> None:

@@ -5,7 +5,7 @@ frame at which `scan` stops takes the *general path* in this module, which uses 
 decisions, and caches them for `scan`. Messages that are neither publishes nor acks are passed to a callback.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -83,7 +83,7 @@ class Core(LineParser):
         # Output for the caller of `feed`: other control lines, error PubAcks and windows that have received acks.
         self.control: list[bytes] = []
         self.replies: list[bytes] = []
-        self.touched: list[AckWindow] = []
+        self.touched: dict[AckWindow, None] = {}
         # Totals for monitoring (O322): decoded publishes, including refused ones, and their payload bytes.
         self.received_count: int = 0
         self.received_bytes: int = 0
@@ -130,7 +130,7 @@ class Core(LineParser):
         self._clear_routes()
         self.batch.take()
         self.replies = []
-        self.touched = []
+        self.touched = {}
 
     def charge(self, work: int) -> None:
         """Count `work` more units against the budget of the current socket read. A negative number is a refund."""
@@ -156,11 +156,9 @@ class Core(LineParser):
         replies, self.replies = self.replies, []
         return replies
 
-    def take_touched(self) -> list[AckWindow]:
+    def take_touched(self) -> Collection[AckWindow]:
         """Remove and return the windows that have received acks."""
-        touched, self.touched = self.touched, []
-        for window in touched:
-            window.is_touched = False
+        touched, self.touched = self.touched, {}
         return touched
 
     def feed(self, data: bytes, now_ns: int) -> None:
@@ -203,7 +201,7 @@ class Core(LineParser):
                 self.received_bytes += size
                 for window, seqs in acked.items():
                     window.ack_all(seqs)
-                    self.touch(window)
+                    self.touched[window] = None
                 if pos == end:
                     return
             if self.work_left <= 0:
@@ -293,10 +291,4 @@ class Core(LineParser):
             ack = Ack()  # matches no channel
         self._observer.acked(window.subscription_id, ack.subject, ack.sequence)
         if ack.subject == window.channel.name and window.ack(ack.sequence):
-            self.touch(window)
-
-    def touch(self, window: AckWindow) -> None:
-        """Note that a subscription's acks changed in this socket read, so that its delivery is checked afterwards."""
-        if not window.is_touched:
-            window.is_touched = True
-            self.touched.append(window)
+            self.touched[window] = None

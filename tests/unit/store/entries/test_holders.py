@@ -62,6 +62,17 @@ class HoldersMachine(RuleBasedStateMachine):
         if seq in self.slots:
             self.slots[seq] = 0
 
+    @rule(data=st.data(), slot=st.integers(1, 3))
+    def take_held(self, data, slot):
+        """It stops at a sequence that is repeated, not pending, or held by another member."""
+        own = [seq for seq, held in self.slots.items() if held == slot]
+        seqs = data.draw(st.lists(st.sampled_from(own or [0]) | st.integers(0, self.last + 9), max_size=6))
+        taken = 0
+        while taken < len(seqs) and self.slots.get(seqs[taken]) == slot:
+            self.slots[seqs[taken]] = 0
+            taken += 1
+        assert self.holders.take_held(seqs, slot) == taken
+
     @rule(slot=st.integers(1, 3))
     def give(self, slot):
         seqs = self.holders.held()[::2]

@@ -58,16 +58,19 @@ class Group:
 
 
 specs = st.tuples(st.integers(1, 12) | st.just(60), st.integers(0, 14), st.sampled_from([False, False, True]))
-steps = st.tuples(st.sampled_from(["new", "new", "again", "ack", "health", "leave", "join"]), st.integers(1, 40), specs)
+kinds = st.sampled_from(["new", "new", "new", "again", "ack", "level", "health", "leave", "join"])
+steps = st.tuples(kinds, st.integers(1, 40), specs)
 
 
-@given(st.lists(specs, min_size=1, max_size=6), st.lists(steps, min_size=1, max_size=30))
-def test_deals_like_the_rules(members, steps):
+@given(st.lists(specs, min_size=1, max_size=6), st.lists(steps, min_size=1, max_size=30), st.booleans())
+def test_deals_like_the_rules(members, steps, are_alike):
     """B305 to B309: assigning messages in batches gives the same result as assigning them one by one.
 
-    This holds whatever happens between batches, and the queue members end up in the same order.
+    This holds whatever happens between batches, and the queue members end up in the same order. Members that are alike
+    make the queue group alternate between being balanced and using its heap.
     """
-    group = Group(members)
+    alike = (members[0][0], 0, False)
+    group = Group([alike] * len(members) if are_alike else members)
     choice = group.choice
     for kind, number, spec in steps:
         one = group.order[number % len(group.order)]
@@ -84,13 +87,17 @@ def test_deals_like_the_rules(members, steps):
         elif kind == "ack":
             group.held[one.slot] = one.pending = one.pending // 2
             group.changed.add(one.slot)
+        elif kind == "level":
+            for one in group.order:
+                group.held[one.slot] = one.pending = spec[1] // 5
+                group.changed.add(one.slot)
         elif kind == "health":
             group.set_failing(one, failing=not one.failing)
         elif kind == "leave" and len(group.order) > 1:
             group.order.remove(one)
             choice.remove(one.slot)
         elif kind == "join":
-            group.add(*spec)
+            group.add(*(alike if are_alike and number % 4 else spec))
         assert [(slot, group.held[slot]) for slot in choice.members] == [(one.slot, one.pending) for one in group.order]
 
 

@@ -427,7 +427,7 @@ def test_window_equals_a_plain_set(first, sent, runs, sizes):
     assert sub.pending(first, first + sent) == sorted(pending)
     assert sub.pending_count() == len(pending)
     assert sub.floor == (min(pending) if pending else first + sent)
-    touched = core.take_touched()
+    touched = list(core.take_touched())
     assert touched in ([], [sub])
     assert touched or len(pending) == sent  # whatever moved is reported
     assert all(sub.is_any_pending(seq, seq) == (seq in pending) for seq in range(first, first + sent + 3))
