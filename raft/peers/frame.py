@@ -55,12 +55,6 @@ JOIN_BELOW_BYTES: Final = 16 * 1024
 Copying small buffers is cheaper than checksumming each one separately.
 """
 
-CHECKSUM_STEP_BYTES: Final = 64 * 1024
-"""Number of bytes of a memoryview that are checksummed at a time.
-
-The CRC library accepts only `bytes`. A copy of this size stays in the processor's cache, so it costs little.
-"""
-
 NODE_ID_CACHE_SIZE: Final = 256
 """Number of validated node IDs from frame headers that are cached, to avoid validating them for every frame."""
 
@@ -107,7 +101,7 @@ class Frame:
     """A decoded frame from another node: its header, and a body that is a status or a fragment of a message."""
 
     header: Header
-    body: bytes
+    body: bytes | memoryview
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -200,11 +194,7 @@ def encode_frame(header: Header, body: Sequence[bytes | memoryview], key: bytes 
     ).SerializeToString()
     checksum = google_crc32c.value(encoded)
     for buffer in body:
-        if type(buffer) is bytes:
-            checksum = google_crc32c.extend(checksum, buffer)
-            continue
-        for start in range(0, len(buffer), CHECKSUM_STEP_BYTES):
-            checksum = google_crc32c.extend(checksum, bytes(buffer[start : start + CHECKSUM_STEP_BYTES]))
+        checksum = google_crc32c.extend(checksum, buffer)
     parts = [_LENGTH.pack(len(encoded) + _CHECKSUM.size) + encoded + _CHECKSUM.pack(_CHECKSUM_TAG, checksum), *body]
     if key is not None:
         code = hmac.new(key, digestmod=hashlib.sha256)
@@ -227,7 +217,7 @@ def authenticate(data: bytes | memoryview, key: bytes) -> memoryview:
 
 
 def decode_frame(content: bytes | memoryview) -> Frame:
-    """Decode and validate a frame whose HMAC, if any, has been removed.
+    """Decode and validate a frame whose HMAC, if any, has been removed. A large body is a view of `content`.
 
     Raises WireError with the invalid field, its value and the allowed values.
     """
@@ -257,7 +247,7 @@ def decode_frame(content: bytes | memoryview) -> Frame:
         raise WireError(
             f"wrong length: frame body of {body_size} bytes; allowed: {encoded.body_size}, the size in the header"
         )
-    body = bytes(content[end:])
+    body = bytes(content[end:]) if body_size < JOIN_BELOW_BYTES else memoryview(content)[end:]
     checksum = int(google_crc32c.extend(google_crc32c.value(header[: -_CHECKSUM.size]), body))
     if checksum != encoded.checksum:
         raise WireError(
@@ -319,13 +309,13 @@ def encode_info(info: NodeInfo) -> bytes:
     return pb.NodeInfo(**{name: getattr(info, name) for name in _INFO_FIELDS}).SerializeToString()
 
 
-def decode_info(body: bytes) -> NodeInfo:
+def decode_info(body: bytes | memoryview) -> NodeInfo:
     """Decode a node's status from the body of a hello, the frame with which it periodically announces itself.
 
     Raises WireError with the invalid field, its value and the allowed values.
     """
     try:
-        encoded = pb.NodeInfo.FromString(body)
+        encoded = pb.NodeInfo.FromString(bytes(body))
     except DecodeError as error:
         raise WireError(
             f"invalid handshake from a node: hello of {len(body)} bytes cannot be decoded: {error}; allowed: protobuf"

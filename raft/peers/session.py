@@ -53,7 +53,7 @@ class FragmentResult:
     `dropped` is the reason if this fragment or an incomplete message had to be dropped.
     """
 
-    fragments: list[bytes] | None
+    fragments: list[bytes | memoryview] | None
     is_gap: bool
     dropped: DropReason | None
 
@@ -71,7 +71,7 @@ class LinkSession:
     last_sequence: int = 0
     sequence_out: int = 0
     _replaced: deque[int] = field(default_factory=lambda: deque(maxlen=REPLACED_KEPT))
-    _fragments: list[bytes] = field(default_factory=list, init=False)
+    _fragments: list[bytes | memoryview] = field(default_factory=list, init=False)
     _size: int = field(default=0, init=False)  # the total of `_fragments`, in bytes
     _fragment_count: int = field(default=0, init=False)  # of the message being reassembled; 0 if none
     _is_gap_reported: bool = field(default=False, init=False)  # reset when the next message starts
@@ -139,7 +139,7 @@ class LinkSession:
         self._discard_fragments()
         return FragmentResult(fragments, is_gap=False, dropped=None)
 
-    def _begin(self, header: Header, body: bytes, *, is_gap: bool) -> FragmentResult:
+    def _begin(self, header: Header, body: bytes | memoryview, *, is_gap: bool) -> FragmentResult:
         """Handle the first fragment of a message, which may be its only one."""
         is_unfinished = self._fragment_count > 0
         dropped = DropReason.FRAGMENT if is_unfinished else None

@@ -67,7 +67,7 @@ def encode(message: Message) -> list[bytes | memoryview]:
     return [_LENGTH.pack(len(data)) + data, *raw]
 
 
-def decode(data: bytes | memoryview, *more: bytes) -> Message:
+def decode(data: bytes | memoryview, *more: bytes | memoryview) -> Message:
     """Decode and validate the message that consists of the fragments `data` and `more`. It keeps no view of them.
 
     Raises WireError with the invalid field, its value and the allowed values.

@@ -76,6 +76,25 @@ done:
     return body;
 }
 
+static PyObject *messages_end(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PyObject *messages;
+    Py_ssize_t start, room;
+    if (!PyArg_ParseTuple(arguments, "O!nn:messages_end", &PyList_Type, &messages, &start, &room))
+        return NULL;
+    if (start < 0)
+        return PyErr_Format(PyExc_ValueError, "start %zd is negative", start);
+    for (Py_ssize_t end = start; end < PyList_GET_SIZE(messages); end++) {
+        Py_ssize_t length = PyBytes_Size(PyList_GET_ITEM(messages, end));
+        if (length < 0)
+            return NULL;
+        if (room < LENGTH_BYTES || length > room - LENGTH_BYTES)
+            return PyLong_FromSsize_t(end > start ? end : start + 1);
+        room -= LENGTH_BYTES + length;
+    }
+    return PyLong_FromSsize_t(PyList_GET_SIZE(messages));
+}
+
 static PyObject *split_content(const Py_buffer *table, const Py_buffer *content)
 {
     Py_ssize_t count = table->len / LENGTH_BYTES, offset = 0, i = 0;
@@ -326,6 +345,7 @@ static PyMethodDef functions[] = {
     {"join_blocks", join_blocks, METH_O, NULL},
     {"write_appends", write_appends, METH_O, NULL},
     {"find_appends", find_appends, METH_O, NULL},
+    {"messages_end", messages_end, METH_VARARGS, NULL},
     {"unpack", unpack, METH_VARARGS, NULL},
     {"content_bytes", content_bytes, METH_O, NULL},
     {NULL, NULL, 0, NULL},

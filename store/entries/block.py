@@ -18,14 +18,14 @@ from store.entries import message
 from store.errors import CorruptionError
 
 if IS_COMPILED:
-    from store.entries._packing import content_bytes, join_blocks, pack, run_end, unpack
+    from store.entries._packing import content_bytes, join_blocks, messages_end, pack, run_end, unpack
 else:
-    from store.entries.packing import content_bytes, join_blocks, pack, run_end, unpack
+    from store.entries.packing import content_bytes, join_blocks, messages_end, pack, run_end, unpack
 
 HEADER: Final = struct.Struct("<II")
 LENGTH_BYTES: Final = 4
 LENGTH_CODE: Final = "I"
-_UNCOPIED_MIN_BYTES: Final = 1024
+_UNCOPIED_MIN_BYTES: Final = 4096
 """The size below which copying a byte string is cheaper than handling it separately or through a memoryview."""
 _SMALL_BODY_BYTES: Final = 16 * 1024
 """The size up to which copying all messages of a block is cheaper than handling them one by one."""
@@ -60,6 +60,18 @@ def encode_into(parts: list[bytes], messages: Sequence[bytes]) -> int:
     parts.append(HEADER.pack(number, reduce(_extend, messages, _checksum(table))) + table)
     parts += messages
     return HEADER.size + len(table) + content_bytes(table)
+
+
+def fill(messages: list[bytes]) -> Iterator[list[bytes]]:
+    """Yield the messages of consecutive blocks of at most BLOCK_MAX_BYTES. A larger message gets a block of its own.
+
+    Encoding each block before taking the next is fastest, because its messages are then in the processor's cache.
+    """
+    start = 0
+    while start < len(messages):
+        end = messages_end(messages, start, BLOCK_MAX_BYTES - HEADER.size)
+        yield messages[start:end]
+        start = end
 
 
 def split(block: bytes | memoryview) -> list[bytes]:
@@ -127,7 +139,7 @@ def verify(block: bytes | memoryview) -> tuple[int, int]:
     if size < HEADER.size:
         raise CorruptionError("block", f"at least {HEADER.size} bytes", f"{size}")
     number, checksum = HEADER.unpack_from(block)
-    body = bytes(block[HEADER.size :])  # the checksum library accepts only bytes
+    body = memoryview(block)[HEADER.size :]
     found = _checksum(body)
     if found != checksum:
         raise CorruptionError("block", f"checksum {checksum:08x}", f"{found:08x}")

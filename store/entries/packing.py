@@ -26,6 +26,18 @@ def pack(messages: Sequence[bytes], max_bytes: int, /) -> bytes:
     return b"".join((struct.pack(f"<{count}I", *lengths), *messages))
 
 
+def messages_end(messages: list[bytes], start: int, max_bytes: int, /) -> int:
+    """Return the index after the last message that fits in a body of `max_bytes` that begins with the one at `start`.
+
+    The first message is included whatever its size.
+    """
+    for end in range(start, len(messages)):
+        max_bytes -= 4 + len(messages[end])
+        if max_bytes < 0:
+            return max(end, start + 1)
+    return len(messages)
+
+
 def unpack(table: bytes | memoryview, content: bytes | memoryview, /) -> list[bytes]:
     """Return the messages of a block. Raises ValueError if the lengths do not add up to the content."""
     ends = list(accumulate(_lengths(table), initial=0))

@@ -214,7 +214,10 @@ def check_blocks_and_frames(chance: Random) -> None:
     table, content = b"".join(struct.pack("<I", size) for size in sizes), b"".join(messages)
     body = table + content
     damaged = chance.choice([(mutated(chance, table), content), (table, mutated(chance, content))])
+    start = chance.randint(0, len(sizes))
+    room = sum(4 + size for size in sizes[start : chance.randrange(12)]) + chance.randint(-5, 5)
     for module in implementations(packing):
+        assert module.messages_end(messages, start, room) == packing.messages_end(messages, start, room)
         assert module.pack(messages, sys.maxsize) == module.pack(tuple(messages), len(body)) == body
         assert module.pack(messages, len(body) - 1) == module.pack(messages, -sys.maxsize) == b""
         assert module.unpack(table, content) == module.unpack(memoryview(table), memoryview(content)) == messages

@@ -19,7 +19,6 @@ from raft.constants import ENTRY_MAX_BYTES
 from raft.errors import NotLeaderError
 from raft.node.proposals import Applied, Outcome
 from server.broker.ingest.batches import BATCH_MAX_BYTES, Batches, Creation, Done, EntryBatch, PendingOperation
-from server.broker.ingest.blocks import split_blocks
 from server.broker.ingest.live_channel import LiveChannel
 from server.broker.shell import Shell
 from server.errors import InvariantError
@@ -194,7 +193,7 @@ class Proposer:
                 )
                 continue
             seq = first_seq
-            for run in split_blocks(messages):
+            for run in blocks.fill(messages):
                 size = blocks.encode_into(encoded, run)
                 operations.append(Append(channel.channel_id, seq, len(run), size, timestamp_ns, run))
                 seq += len(run)

@@ -1,12 +1,14 @@
 """Blocks: round trip, merging, and the errors that verification detects."""
 
 import struct
+from itertools import pairwise
 
 import google_crc32c
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from store.constants import BLOCK_MAX_BYTES
 from store.entries import block
 from store.errors import CorruptionError
 
@@ -83,3 +85,16 @@ def test_parts_make_the_same_block_whatever_the_sizes(sizes):
     assert block.encode_small(content) == data
     assert block.encode_small([*content, bytes(20_000)]) == b""
     assert sizes[0] < 5000 or parts[2] is content[0]
+
+
+@given(st.lists(st.integers(0, 70000), min_size=1, max_size=30))
+def test_blocks_are_bounded_and_complete(sizes):
+    """Blocks contain every message once and in order, and are as full as the size limit allows.
+
+    The limit includes the message lengths. Only a block with a single message may exceed it.
+    """
+    records = [bytes([i]) + bytes(size) for i, size in enumerate(sizes)]
+    runs = list(block.fill(records))
+    assert [record for run in runs for record in run] == records
+    assert all(len(run) == 1 or len(block.encode(run)) <= BLOCK_MAX_BYTES for run in runs)
+    assert all(len(block.encode([*one, other[0]])) > BLOCK_MAX_BYTES for one, other in pairwise(runs))
