@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import Protocol, cast
+from typing import Protocol
 
 from store.constants import (
     PENDING_MAX_BYTES,
@@ -191,7 +191,7 @@ class Store:
         if entry.is_configuration:
             cluster.configure(self.state, bytes(entry.data))
         elif entry.data:
-            encoded_from = cast("list[Operation] | None", entry.encoded_from)
+            encoded_from: list[Operation] | None = entry.encoded_from  # type: ignore[assignment]  # opaque to Raft
             decoded = decode(entry.data) if encoded_from is None else decode_own(entry.data, encoded_from)
             results = apply_entry(self.state, decoded, entry.index, self._backend)
         self._index, self._term = entry.index, entry.term

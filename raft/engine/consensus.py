@@ -7,7 +7,6 @@ one thread. An election starts only through `elect`, so that a pre-vote can run 
 import logging
 import math
 from dataclasses import replace
-from operator import attrgetter
 from typing import Final, cast
 
 from pysyncobj import FAIL_REASON, syncobj
@@ -47,7 +46,7 @@ class Consensus:
     constructor raises SelfCheckError if the installed PySyncObj is not the tested version.
     """
 
-    term: int = cast("int", property(attrgetter("_kernel.raftCurrentTerm")))
+    term: int = library_field("raftCurrentTerm")
     commit_index: int = library_field("raftCommitIndex")
     """The highest index known to be committed."""
     applied_index: int = library_field("raftLastApplied")
@@ -217,15 +216,17 @@ class Consensus:
         self._ports.role_changed(old, new)
 
     def _send(self, member: Member, message: StockMessage) -> None:
-        match message:
-            case {"type": "request_vote", "term": int(term), "last_log_index": int(index), "last_log_term": int(last)}:
-                self._ports.send(member, VoteRequest(term, index, last, is_forced=self._is_forced))
-            case {"type": "response_vote", "term": int(term)}:
-                self._ports.send(member, VoteResponse(term))
-            case {"type": "next_node_idx", "next_node_idx": int(index), "reset": bool(reset), "success": bool(success)}:
+        match message["type"]:
+            case "next_node_idx":
+                index, reset = message["next_node_idx"], message["reset"]
                 if reset:  # committed entries always match the leader's log (Raft paper, section 5.4)
                     index = min(index, max(self.commit_index, self.applied_index) + 1)
-                self._ports.send(member, AppendResponse(self.term, index, self._round, success, reset))
+                self._ports.send(member, AppendResponse(self.term, index, self._round, message["success"], reset))
+            case "request_vote":
+                last = message["last_log_index"], message["last_log_term"]
+                self._ports.send(member, VoteRequest(message["term"], *last, is_forced=self._is_forced))
+            case "response_vote":
+                self._ports.send(member, VoteResponse(message["term"]))
             case _:
                 raise InvariantError(
                     f"PySyncObj sent an unexpected {message['type']} message; allowed: votes and append responses"

@@ -23,6 +23,7 @@ PRIVATE_ATTRIBUTES: Final = (
     "_SyncObj__newAppendEntriesTime",
     "_SyncObj__otherNodes",
     "_SyncObj__raftCommitIndex",
+    "_SyncObj__raftCurrentTerm",
     "_SyncObj__raftElectionDeadline",
     "_SyncObj__raftLastApplied",
     "_SyncObj__raftMatchIndex",

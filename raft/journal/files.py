@@ -202,7 +202,7 @@ class JournalFiles:
         if self._cipher is not None:
             parts = encrypt_parts(parts, self._cipher)
             record_bytes = sum(map(len, parts))
-        active = self._active
+        active = self._segments[-1]
         if active.end and active.end + frame_size(record_bytes) > self._segment_bytes:
             self.roll()
             active = self._active

@@ -133,7 +133,7 @@ class Driver:
 
     def flush_soon(self) -> None:
         """Make sure that a message that was just buffered is sent by the end of the next loop iteration."""
-        if not self._is_about_to_flush:
+        if not (self._is_about_to_flush or self._step_is_due):
             self.step_soon()
 
     def replicate(self) -> None:
@@ -180,7 +180,7 @@ class Driver:
         if not self._step_is_due:
             self._follow_ups.run(self._step)
 
-    def _step(self) -> None:
+    def _step(self) -> None:  # noqa: C901  each stage is skipped if it has nothing to do
         """Send, write, commit and apply, and schedule another step if that leaves work."""
         self._step_is_due = True
         has_backlog = False
@@ -190,7 +190,8 @@ class Driver:
             if self._written is not None and not self.is_closed:
                 self._log.done(self._written)
                 self._is_writing, self._written = False, None
-                self._outbox.flush()
+                if self._outbox.waiting:
+                    self._outbox.flush()
                 self.write()  # the disk writes the next records while these are applied
             was_due, self._tick_is_due = self._tick_is_due, False
             if not self.is_closed and (was_due or self._consensus.can_advance):

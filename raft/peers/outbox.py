@@ -22,7 +22,8 @@ class SyncedOutbox:
         """Create an empty outbox. `synced` returns the log sequence number up to which the journal is durable."""
         self._send = send
         self._synced = synced
-        self._waiting: dict[Member, deque[tuple[int, Message]]] = {}
+        self.waiting: dict[Member, deque[tuple[int, Message]]] = {}
+        """The queued messages of each member that has any, with the log sequence number that each waits for."""
 
     def put(self, member: Member, message: Message, lsn: int) -> bool:
         """Send or queue `message`, and return whether it was sent immediately.
@@ -31,27 +32,25 @@ class SyncedOutbox:
         messages to the same member.
         """
         gate = lsn if isinstance(message, GATED) else 0
-        waiting = self._waiting.get(member)
+        waiting = self.waiting.get(member)
         if waiting is None and (not gate or gate <= self._synced()):
             self._send(member, message)
             return True
         if waiting is None:
-            waiting = self._waiting[member] = deque()
+            waiting = self.waiting[member] = deque()
         waiting.append((gate, message))
         return False
 
     def flush(self) -> None:
         """Send the queued messages whose records are now durable. Call this after each fsync of the journal."""
-        if not self._waiting:
-            return
         synced = self._synced()
-        for member in list(self._waiting):
-            waiting = self._waiting[member]
+        for member in list(self.waiting):
+            waiting = self.waiting[member]
             while waiting and waiting[0][0] <= synced:
                 self._send(member, waiting.popleft()[1])
             if not waiting:
-                del self._waiting[member]
+                del self.waiting[member]
 
     def drop(self, member: Member) -> None:
         """Discard the messages queued for a member whose link is down. They would be stale when it reconnects."""
-        self._waiting.pop(member, None)
+        self.waiting.pop(member, None)

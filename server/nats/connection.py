@@ -237,7 +237,9 @@ class NatsConnection:
         that.
         """
         transport = self._transport
-        if transport is None or transport.is_closing() or transport.get_write_buffer_size() > WRITE_BUFFER_MAX:
+        if transport is None or transport.is_closing():
+            return False
+        if self._writing_paused and transport.get_write_buffer_size() > WRITE_BUFFER_MAX:
             return False
         transport.write(b"".join(parts))
         return True

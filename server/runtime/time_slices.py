@@ -4,6 +4,7 @@ A new leader must not be unresponsive for longer than its lease, however much st
 as an iterator that performs one small step each time it is advanced.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterator, MutableMapping
 from typing import Any, Final
 
@@ -27,6 +28,17 @@ def run_slice(steps: Iterator[object], monotonic_ns: Callable[[], int], slice_ns
         if monotonic_ns() >= pause_ns:
             return False
     return True
+
+
+def run_jobs(jobs: deque[Iterator[None]], monotonic_ns: Callable[[], int]) -> None:
+    """Advance `jobs` in order for one time slice, and remove those that are exhausted."""
+    pause_ns = monotonic_ns() + TIME_SLICE_NS
+    while jobs:
+        is_exhausted = next(jobs[0], True)
+        if is_exhausted:
+            jobs.popleft()
+        if monotonic_ns() >= pause_ns:
+            return
 
 
 def clear_in_steps(mapping: MutableMapping[Any, Any]) -> Iterator[None]:

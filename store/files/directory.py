@@ -122,11 +122,9 @@ class DataDirectory:
         self.path = directory
         self.store_path = directory / STORE_DIRECTORY
         self._lock = DirectoryLock(directory) if lock is None else lock
+        self.guard = self._lock.guard
+        """Checks before a write that the lock is still held."""
         self.store_path.mkdir(mode=0o700, exist_ok=True)
-
-    def guard(self) -> None:
-        """Check before a write that the lock is still held. See `DirectoryLock.guard`."""
-        self._lock.guard()
 
     def unlock(self) -> None:
         self._lock.release()

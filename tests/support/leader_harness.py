@@ -346,7 +346,7 @@ class Leader:
                 on_fatal=self.fatal.append,
             ),
         )
-        self.core = _idle_core(MAX_PAYLOAD)
+        self.core = Core(admit_nothing, handle_nothing, MAX_PAYLOAD)
         self.log = FakeLog(self.loop, self.store, self.events, self._deliver)
         self.frames_read: list[Frame] = []
         self.leadership: Leadership
@@ -417,13 +417,13 @@ class Leader:
         """Begin the next leadership from the applied state."""
         self.log.term += 1
         self.nats.subjects.clear()
-        self.core = _idle_core(self.nats.max_payload)
+        self.core = Core(admit_nothing, handle_nothing, self.nats.max_payload)
         self.begin()
 
     def other_node(self) -> tuple[Core, FakeNats]:
         """Create the private state of another cluster node. Its store and log are the same as this node's."""
         nats = FakeNats(self.events)
-        return _idle_core(MAX_PAYLOAD), nats
+        return Core(admit_nothing, handle_nothing, MAX_PAYLOAD), nats
 
     def swap(self, other: tuple[Core, FakeNats]) -> tuple[Core, FakeNats]:
         """Make `other` the leader, and return the private state of the previous leader."""
@@ -596,7 +596,3 @@ def leading(*, limits: StoreLimits | None = None, **options: object) -> Iterator
         assert leader.leadership.components.watchdog.found == 0, "a subscription was silent"
     finally:
         leader.store.close()
-
-
-def _idle_core(max_payload: int) -> Core:
-    return Core(admit_nothing, handle_nothing, max_payload)

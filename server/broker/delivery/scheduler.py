@@ -8,12 +8,11 @@ subscribers that keep up.
 from collections import OrderedDict, deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from itertools import chain
 from typing import Final, Generic, Protocol, TypeVar
 
 from server.broker.delivery.alarms import Alarms
 from server.broker.shell import Shell
-from server.runtime.time_slices import run_slice
+from server.runtime.time_slices import run_jobs, run_slice
 
 BACKLOG_MIN_NS: Final = 1_000_000
 """The minimum time per event loop iteration that is given to the backlog queue (dispatchers that are catching up or
@@ -142,7 +141,7 @@ class Scheduler(Generic[S]):
         """Run one time slice of each queue of delivery work."""
         try:
             if self._jobs:
-                run_slice(chain.from_iterable(self._unfinished_jobs()), self.shell.monotonic_ns)
+                run_jobs(self._jobs, self.shell.monotonic_ns)
             if self._acked:
                 run_slice(self._acked_steps(), self.shell.monotonic_ns)
             if self._backlog:
@@ -151,11 +150,6 @@ class Scheduler(Generic[S]):
             self.shell.report(error)
         if self._jobs or ((self._acked or self._backlog) and self.can_send()):
             self._run_soon()
-
-    def _unfinished_jobs(self) -> Iterator[Iterator[None]]:
-        while self._jobs:
-            yield self._jobs[0]
-            self._jobs.popleft()
 
     def _acked_steps(self) -> Iterator[None]:
         while self._acked and self.can_send():

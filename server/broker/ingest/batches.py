@@ -28,6 +28,8 @@ the duplicate deliveries after a failover (R11)."""
 BATCH_MAX_BYTES: Final = 4 * 1024 * 1024
 """Size at which a batch is full, in bytes. It bounds the latency and the memory use of one entry."""
 
+assert BATCH_MAX_BYTES <= WAITING_MAX_BYTES  # backpressure is updated only when the full batches change
+
 CHANNELS_MAX: Final = 1024
 """Maximum number of channels that receive messages in one log entry. Applying an entry blocks the event loop, and each
 channel adds to that time."""
@@ -100,7 +102,8 @@ class Batches:
     _cost: int = 0
     """Estimated time to apply the channel creations and operations collected for the next log entry, as a multiple of
     the time for one ordinary client request."""
-    _full: deque[EntryBatch] = field(default_factory=deque)
+    full: deque[EntryBatch] = field(default_factory=deque)
+    """The full batches that wait to be proposed, oldest first. Without any, the backlog is less than one batch."""
     _progress_wanted: bool = False
     _progress_timer: Cancellable | None = None
     _confirmed_acks: int = 0
@@ -182,7 +185,7 @@ class Batches:
 
         Otherwise it could be dropped for waiting too long, although a later operation depends on it.
         """
-        for one in chain(self._operations, *(batch.operations for batch in self._full)):
+        for one in chain(self._operations, *(batch.operations for batch in self.full)):
             if one.operation is operation:
                 one.deadline = math.inf
 
@@ -210,13 +213,13 @@ class Batches:
     @property
     def waiting_bytes(self) -> int:
         """The approximate size of the backlog: client input that is not yet in a log entry."""
-        return self.core.batch.size + (sum(batch.size for batch in self._full) if self._full else 0)
+        return self.core.batch.size + (sum(batch.size for batch in self.full) if self.full else 0)
 
     def waiting(self, channel: LiveChannel) -> Iterator[tuple[int, list[bytes]]]:
         """Yield (first sequence, messages) for each unproposed batch with messages of `channel`, newest first."""
         if channel.messages:
             yield channel.seq + 1 - len(channel.messages), channel.messages
-        for batch in reversed(self._full):
+        for batch in reversed(self.full):
             for one, first_seq, messages in batch.messages:
                 if one is channel:
                     yield first_seq, messages
@@ -231,18 +234,18 @@ class Batches:
             or self._cost >= REQUESTS_MAX
         )
         if is_full:
-            self._full.append(self._close())
+            self.full.append(self._close())
         return is_full
 
     @property
     def is_due(self) -> bool:
         return bool(
-            self._full or self.core.batch.channels or self._operations or self._creations or self._progress_wanted
+            self.full or self.core.batch.channels or self._operations or self._creations or self._progress_wanted
         )
 
     def take(self) -> EntryBatch:
         """Remove and return the oldest batch for proposing to Raft: a full one, or else the one still being filled."""
-        return self._full.popleft() if self._full else self._close()
+        return self.full.popleft() if self.full else self._close()
 
     def includes_progress(self, batch: EntryBatch) -> bool:
         """Return whether the log entry for `batch` should also carry subscriptions' delivery positions and acks.
@@ -276,10 +279,10 @@ class Batches:
         the same publishes (B401).
         """
         confirmed = self._confirmed_acks
-        batches = [*self._full, self._close()]
+        batches = [*self.full, self._close()]
         if self.shell.is_suspended:
             del batches[-1].acks[confirmed:]
-        self._full.clear()
+        self.full.clear()
         self.is_stopped = True
         self.is_failed = is_failed
         return batches

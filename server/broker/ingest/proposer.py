@@ -114,12 +114,12 @@ class Proposer:
             return
         if not (self.batches.is_due or self._on_idle):
             return  # the common case after a timer or a time slice
-        was_full = self.batches.close_if_full()
+        is_backlog_changed = self.batches.close_if_full()
         if not self._in_flight:
+            is_backlog_changed = bool(self.batches.full)
             self._propose_next()
-        elif not was_full:
-            return  # the common case under load: the backlog has not changed by a batch
-        self.on_backlog_changed()
+        if is_backlog_changed:
+            self.on_backlog_changed()
 
     def _propose_next(self) -> None:
         """Propose the oldest waiting batch that is not empty, unless the store or delivery must catch up first."""

@@ -102,7 +102,6 @@ class AppliedEntries:
                 self._acknowledge(batch)
                 self.shell.answer()
             self._entries.popleft()
-            yield
         except Exception as error:  # noqa: BLE001  the scheduler would only log it, but publishers are waiting
             self.shell.on_fatal(error)
 

@@ -44,8 +44,6 @@ class FlowControl:
         if self.shell.is_ended:
             return
         intake = self._patience.intake(self.batches.waiting_bytes, self.shell.monotonic_ns())
-        if intake is Intake.ALL and not (self._is_paused or self.gate.is_full or self.shell.is_suspended):
-            return
         self.gate.set_full(intake is Intake.NO_PUBLISHES)
         if not self.shell.is_suspended and intake is not Intake.NOTHING:
             self._resume()

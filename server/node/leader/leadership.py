@@ -207,7 +207,8 @@ class Leadership:
         components.proposer.kick()
         if components.engine.has_progress:
             components.batches.want_progress()
-        components.batches.confirm_received()
+        if core.batch.acks:
+            components.batches.confirm_received()
 
     def on_connected(self) -> None:
         """Resume delivery after the connection to NATS was restored."""

@@ -92,6 +92,10 @@ NEEDS = {
         without("raise_commit"),
         raft_rules.test_installed_snapshot_moves_commit_and_apply_forward,
     ),
+    "_SyncObj__raftCurrentTerm": (
+        [(consensus.Consensus, "term", property(lambda self: self._log.getCurrentTerm()))],
+        raft_rules.test_term_is_at_least_that_of_the_last_entry,
+    ),
     "_SyncObj__raftLastApplied": (
         [(Kernel, "continue_after", only_commits)],
         raft_rules.test_entries_up_to_the_applied_index_are_not_applied_again,

@@ -53,6 +53,7 @@ def test_nothing_is_read_while_held(leader):
 def test_reading_waits_for_both_reasons(leader, monkeypatch):
     """B401: reading resumes only when both backpressure and the suspension have ended, in either order."""
     monkeypatch.setattr("server.broker.ingest.backpressure.WAITING_MAX_BYTES", 10_000)
+    monkeypatch.setattr("server.broker.ingest.batches.BATCH_MAX_BYTES", 10_000)
     me = leader.client()
     for hold_ends_first in (True, False):
         leader.log.is_applying_at_once = False
