@@ -34,7 +34,7 @@ If that block is larger, or the new messages are, they start a new one.
 TAIL_MAX_BYTES: Final = 64 * 1024 * 1024
 """The default size limit of the in-memory cache of the newest messages, for all channels together, in bytes."""
 
-TAIL_MAX_BLOCKS: Final = 32 * 1024
+TAIL_MAX_BLOCKS: Final = 16 * 1024
 """The maximum number of blocks in that cache. Small blocks take more memory for their objects than for messages."""
 
 SPLIT_MAX_BYTES: Final = 8 * 1024 * 1024
@@ -95,6 +95,6 @@ FILE_MESSAGE_OVERHEAD: Final = 40
 """Bytes of overhead that the FILE store counts per message against max_bytes, like the original Go server (O511)."""
 
 assert BLOCK_SMALL_BYTES < BLOCK_MAX_BYTES
-assert WRITE_DUE_BLOCKS < TAIL_MAX_BLOCKS
+assert WRITE_DUE_BLOCKS <= TAIL_MAX_BLOCKS
 assert WRITE_DUE_BYTES < TAIL_MAX_BYTES
 assert SPLIT_MAX_BYTES <= TAIL_MAX_BYTES <= PENDING_MAX_BYTES

@@ -143,7 +143,7 @@ static PyObject *content_bytes(PyObject *Py_UNUSED(module), PyObject *argument)
     return status < 0 ? NULL : PyLong_FromUnsignedLongLong(sum);
 }
 
-/* ---- merging blocks */
+/* ---- checking and merging blocks */
 
 typedef struct {
     Py_buffer view;
@@ -167,6 +167,33 @@ static int open_block(PyObject *blocks, Py_ssize_t index, Block *block)
     PyBuffer_Release(&block->view);
     PyErr_SetString(PyExc_ValueError, "a block is shorter than its header and table");
     return -1;
+}
+
+static PyObject *checked_count(PyObject *Py_UNUSED(module), PyObject *arguments)
+{
+    PyObject *checksum, *block;
+    Py_buffer view;
+    if (!PyArg_UnpackTuple(arguments, "checked_count", 2, 2, &checksum, &block) ||
+        PyObject_GetBuffer(block, &view, PyBUF_SIMPLE) < 0)
+        return NULL;
+    Py_ssize_t size = view.len;
+    uint32_t count = size < HEADER_BYTES ? 0 : length_at(&view, 0), expected = count ? length_at(&view, 1) : 0;
+    uint64_t end = HEADER_BYTES + (uint64_t)count * LENGTH_BYTES;
+    for (uint32_t i = 0; i < count && end <= (uint64_t)size; i++)
+        end += length_at(&view, HEADER_BYTES / LENGTH_BYTES + (Py_ssize_t)i);
+    PyBuffer_Release(&view);
+    if (!count || end != (uint64_t)size)
+        Py_RETURN_NONE;
+    PyObject *body = PySequence_GetSlice(block, HEADER_BYTES, size);
+    PyObject *result = body ? PyObject_CallOneArg(checksum, body) : NULL;
+    Py_XDECREF(body);
+    if (!result)
+        return NULL;
+    unsigned long found = PyLong_AsUnsignedLong(result);
+    Py_DECREF(result);
+    if (PyErr_Occurred())
+        return NULL;
+    return found == expected ? PyLong_FromUnsignedLong(count) : Py_NewRef(Py_None);
 }
 
 static PyObject *run_end(PyObject *Py_UNUSED(module), PyObject *arguments)
@@ -341,6 +368,7 @@ static PyObject *find_appends(PyObject *Py_UNUSED(module), PyObject *envelope)
 
 static PyMethodDef functions[] = {
     {"pack", pack, METH_VARARGS, NULL},
+    {"checked_count", checked_count, METH_VARARGS, NULL},
     {"run_end", run_end, METH_VARARGS, NULL},
     {"join_blocks", join_blocks, METH_O, NULL},
     {"write_appends", write_appends, METH_O, NULL},

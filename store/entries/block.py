@@ -7,7 +7,7 @@ import struct
 import sys
 from array import array
 from collections.abc import Iterator, Sequence
-from functools import reduce
+from functools import partial, reduce
 from typing import Final
 
 import google_crc32c
@@ -18,9 +18,9 @@ from store.entries import message
 from store.errors import CorruptionError
 
 if IS_COMPILED:
-    from store.entries._packing import content_bytes, join_blocks, messages_end, pack, run_end, unpack
+    from store.entries._packing import checked_count, content_bytes, join_blocks, messages_end, pack, run_end, unpack
 else:
-    from store.entries.packing import content_bytes, join_blocks, messages_end, pack, run_end, unpack
+    from store.entries.packing import checked_count, content_bytes, join_blocks, messages_end, pack, run_end, unpack
 
 HEADER: Final = struct.Struct("<II")
 LENGTH_BYTES: Final = 4
@@ -32,6 +32,9 @@ _SMALL_BODY_BYTES: Final = 16 * 1024
 _IS_LITTLE_ENDIAN: Final = sys.byteorder == "little"
 assert array(LENGTH_CODE).itemsize == LENGTH_BYTES
 _checksum, _extend = google_crc32c.value, google_crc32c.extend
+
+intact_count: Final = partial(checked_count, _checksum)
+"""Return the number of messages in a block, or None if it is damaged. It is faster than `verify`, which says why."""
 
 
 def encode(messages: Sequence[bytes]) -> bytes:

@@ -5,7 +5,7 @@ A *table* holds the length of each message as a little-endian u32, and the *cont
 """
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import accumulate, pairwise
 from typing import Final
 
@@ -50,6 +50,15 @@ def unpack(table: bytes | memoryview, content: bytes | memoryview, /) -> list[by
 def content_bytes(table: bytes | memoryview, /) -> int:
     """Return the sum of the lengths in `table`."""
     return sum(_lengths(table))
+
+
+def checked_count(checksum: Callable[[bytes | memoryview], int], block: bytes | memoryview, /) -> int | None:
+    """Return the number of messages in a block, or None if it is empty or its size or checksum is wrong."""
+    count = int.from_bytes(block[:4], "little")
+    begin = _HEADER_BYTES + 4 * count
+    if not count or begin > len(block) or begin + sum(_lengths(block[_HEADER_BYTES:begin])) != len(block):
+        return None
+    return count if checksum(block[_HEADER_BYTES:]) == int.from_bytes(block[4:_HEADER_BYTES], "little") else None
 
 
 def run_end(blocks: list[bytes | memoryview], start: int, max_bytes: int, /) -> int:

@@ -61,7 +61,8 @@ def append(
         if size >= VIEW_MIN_BYTES and viewed is None:
             viewed = _large_channels(entry)
         data = view if size >= VIEW_MIN_BYTES and viewed and channel_id in viewed else view.tobytes()
-        if not is_own and (found := block.verify(data)[0]) != count:
+        if not is_own and block.intact_count(data) != count:
+            found, _ = block.verify(data)
             raise InvariantError(
                 f"entry {index}, channel {channel.name}: "
                 f"block has {found} messages, but its operation specifies {count}"

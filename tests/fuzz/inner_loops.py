@@ -19,6 +19,7 @@ from types import ModuleType
 from typing import Any
 from unittest.mock import patch
 
+import google_crc32c
 from google.protobuf.message import DecodeError
 
 from server.broker.ingest import core as core_module
@@ -36,6 +37,7 @@ from server.protocol.stan_pb2 import Ack, MsgProto, PubMsg
 from store.compiled import IS_COMPILED
 from store.entries import block, entry_pb2, message, packing
 from store.entries.message import varint
+from store.errors import CorruptionError
 
 NOW_NS = 1_700_000_000_123_456_789
 CHANNELS = ("a", "orders.eu", "é", "n" * 130)
@@ -231,9 +233,18 @@ def check_blocks_and_frames(chance: Random) -> None:
         assert result_or_none(module.join_frames, [*heads, b"PUB a "], messages) is None
 
 
-def check_merging(chance: Random) -> None:
+def verified_count(data: bytes | memoryview) -> int | None:
+    with suppress(CorruptionError):
+        return block.verify(data)[0]
+    return None
+
+
+def check_whole_blocks(chance: Random) -> None:
     def some_messages() -> list[bytes]:
         return [usually(chance, chance.randbytes(chance.randrange(40)), message.lost(1), b"") for _ in range(3)]
+
+    def with_checksum(data: bytes | memoryview) -> bytes:
+        return b"".join((data[:4], struct.pack("<I", google_crc32c.value(data[8:])), data[8:]))
 
     runs = [some_messages()[: chance.randint(1, 3)] for _ in range(chance.randint(1, 6))]
     blocks: list[bytes | memoryview] = [chance.choice((bytes, memoryview))(block.encode(run)) for run in runs]
@@ -241,6 +252,8 @@ def check_merging(chance: Random) -> None:
     messages = [one for run in runs for one in run]
     bounds = chance.randrange(len(blocks)), chance.randrange(300)
     for module in implementations(packing):
+        for one in (*damaged, *map(with_checksum, damaged)):
+            assert module.checked_count(google_crc32c.value, one) == verified_count(one)
         assert module.join_blocks(blocks) == (len(messages), packing.pack(messages, sys.maxsize))
         assert result_or_none(module.join_blocks, damaged) == result_or_none(packing.join_blocks, damaged)
         assert result_or_none(module.run_end, damaged, *bounds) == result_or_none(packing.run_end, damaged, *bounds)
@@ -289,7 +302,7 @@ def check_round(seed: int) -> None:
     try:
         check_scan(Random(seed))
         check_blocks_and_frames(Random(seed))
-        check_merging(Random(seed))
+        check_whole_blocks(Random(seed))
         check_appends(Random(seed))
     except Exception as error:
         error.add_note(f"reproduce with: python -m tests.fuzz.inner_loops --seed {seed} --rounds 1")
