@@ -8,6 +8,7 @@ import asyncio
 import sys
 from collections import Counter
 from collections.abc import Callable
+from statistics import median
 from types import FrameType
 
 import pytest
@@ -24,9 +25,10 @@ COMPREHENSIONS = ("<listcomp>", "<setcomp>", "<dictcomp>")
 PUBLISHES = 16
 
 
-def count_calls(work: Callable[[], object]) -> Counter[str]:
-    """Return the number of Python calls that each node makes during `work`, without those made by the checks."""
+def count_calls(work: Callable[[], object]) -> tuple[Counter[str], Counter[str]]:
+    """Return each node's Python calls during `work`, without those made by the checks, and its loop iterations."""
     counts: Counter[str] = Counter()
+    iterations: Counter[str] = Counter()
     check: FrameType | None = None
 
     def profile(frame: FrameType, event: str, _argument: object) -> None:
@@ -37,6 +39,8 @@ def count_calls(work: Callable[[], object]) -> Counter[str]:
             module = frame.f_globals.get("__name__", "")
             if module == "tests.simulation.checks":
                 check = frame
+                if frame.f_code.co_name == "after_call":
+                    iterations[frame.f_locals["process"].host.node_id] += 1
             elif module.startswith(COUNTED_PACKAGES) and frame.f_code.co_name not in COMPREHENSIONS:
                 process = getattr(asyncio._get_running_loop(), "owner", None)
                 if process is not None:
@@ -48,12 +52,20 @@ def count_calls(work: Callable[[], object]) -> Counter[str]:
         work()
     finally:
         sys.setprofile(previous)
-    return counts
+    return counts, iterations
 
 
-@pytest.mark.parametrize(("node_count", "leader_max", "follower_max"), [(1, 234, 0), (3, 438, 222)])
-def test_calls_per_synchronous_publish(node_count: int, leader_max: int, follower_max: int) -> None:
-    """The limits are about 5% above the counts. The third lowest sample has no heartbeat or store transaction."""
+@pytest.mark.parametrize(
+    ("node_count", "leader_max", "follower_max"), [(1, (163, 1), (0, 0)), (3, (313, 4), (156, 1))], ids=["one", "three"]
+)
+def test_calls_per_synchronous_publish(
+    node_count: int, leader_max: tuple[int, int], follower_max: tuple[int, int]
+) -> None:
+    """Each limit is a number of calls, about 5% above the count, and a number of loop iterations.
+
+    The median sample has no heartbeat or store transaction. A cluster leader needs an iteration for the publish, one
+    for its own journal write, and one for each follower's response.
+    """
     with Scenario(0, Profile(node_counts=(node_count,), disk_s=(0.0001,), write_s=1.0)) as world:
         leader_id = world.begin().host.node_id
         client = Client(world, "me")
@@ -67,5 +79,6 @@ def test_calls_per_synchronous_publish(node_count: int, leader_max: int, followe
         publish()
         samples = [count_calls(publish) for _ in range(PUBLISHES)]
         for node_id in world.hosts:
-            calls = sorted(sample[node_id] for sample in samples)[2]
-            assert 0 < calls <= (leader_max if node_id == leader_id else follower_max), node_id
+            calls_max, iterations_max = leader_max if node_id == leader_id else follower_max
+            assert 0 < median(calls[node_id] for calls, _ in samples) <= calls_max, node_id
+            assert 0 < median(iterations[node_id] for _, iterations in samples) <= iterations_max, node_id
