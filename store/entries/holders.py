@@ -380,7 +380,7 @@ def _indexes(page: bytes, slot: bytes) -> Iterator[int]:
 
 
 def _leading_zeros(slots: "array[int]") -> int:
-    return len(slots) - (int.from_bytes(slots, "big").bit_length() + 15) // 16  # faster than `lstrip`
+    return len(slots) - (len(slots.tobytes().lstrip(b"\0")) + 1) // 2
 
 
 def slots_of(data: bytes) -> "array[int]":

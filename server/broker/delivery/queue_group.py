@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import compress, count, cycle, islice
-from operator import attrgetter
 from typing import Final
 
 from server.broker.delivery.context import Context
@@ -41,9 +40,6 @@ several members in a queue group. Reassigning that many takes about 50 ms (B445)
 PAGES_PER_REPORT: Final = 256
 """Limits how long a search for departed queue members' messages blocks the event loop: each step scans at most this
 many pages of 256 sequences (about 3 ms), and its reassignments are replicated together."""
-
-FRAME_HEAD: Final = attrgetter("subscriber.frame_head")
-SLOT: Final = attrgetter("slot")
 
 Deadlines = Callable[[list[int], list[int]], Iterator[None]]
 """The type of a generator function that sets redelivery deadlines for the messages still unacknowledged when a queue
@@ -392,8 +388,8 @@ class QueueGroupDispatcher(Dispatcher):
         context, schedule, holders = self.context, self._schedule, self.window.holders
         assert first == holders.last + 1
         chosen = self._choice.distribute(len(messages))
-        delivery_frames_to(list(map(FRAME_HEAD, chosen)), messages, context.outbox.parts)
-        seqs, slots = range(first, first + len(messages)), array("H", list(map(SLOT, chosen)))
+        delivery_frames_to([one.subscriber.frame_head for one in chosen], messages, context.outbox.parts)
+        seqs, slots = range(first, first + len(messages)), array("H", [one.slot for one in chosen])
         holders.append(slots)
         now_ns = context.monotonic_ns()
         self._note_sent(chosen, first, now_ns)
@@ -517,7 +513,7 @@ class QueueGroupDispatcher(Dispatcher):
                 if seq <= window.reported_last:
                     window.moved.add(seq)
                     self.unreported += 1
-        delivery_frames_to(list(map(FRAME_HEAD, chosen)), frames, self.context.outbox.parts)
+        delivery_frames_to([one.subscriber.frame_head for one in chosen], frames, self.context.outbox.parts)
         self.context.scheduler.note_change(self)
         self._trace(chosen, seqs, is_redelivery=True)
         self.note_redelivered(frames)

@@ -28,9 +28,9 @@ typedef struct {
     Py_ssize_t size;
 } Span;
 
-/* What the current control line leads to. It is kept while the line repeats. All references are owned. */
+/* What the current control line leads to. It is kept while its key repeats. All references are owned. */
 typedef struct {
-    Span line;
+    Span line, key;
     PyObject *channel, *window; /* both NULL if the frames are ignored */
     PyObject *encoded_name;
     /* Only with a channel: */
@@ -205,6 +205,17 @@ static Outcome leave_route(Route *route)
     return outcome;
 }
 
+static Outcome set_ack_head(Scan *scan, Span reply)
+{
+    Route *route = &scan->route;
+    Py_CLEAR(route->ack_head);
+    PyObject *subject = bytes_of(reply);
+    route->ack_head = subject ? PyObject_CallOneArg(scan->reply_head, subject) : NULL;
+    Py_XDECREF(subject);
+    Py_ssize_t head_size = route->ack_head ? PyBytes_Size(route->ack_head) : -1;
+    return head_size < 0 ? FAILED : head_size ? DONE : HANDED_BACK;
+}
+
 static Outcome enter_channel(Scan *scan, PyObject *pair, Span reply)
 {
     Route *route = &scan->route;
@@ -214,12 +225,9 @@ static Outcome enter_channel(Scan *scan, PyObject *pair, Span reply)
     }
     route->channel = Py_NewRef(PyTuple_GET_ITEM(pair, 0));
     route->publishers = Py_NewRef(PyTuple_GET_ITEM(pair, 1));
-    PyObject *subject = bytes_of(reply);
-    route->ack_head = subject ? PyObject_CallOneArg(scan->reply_head, subject) : NULL;
-    Py_XDECREF(subject);
-    Py_ssize_t head_size = route->ack_head ? PyBytes_Size(route->ack_head) : -1;
-    if (head_size <= 0)
-        return head_size < 0 ? FAILED : HANDED_BACK;
+    Outcome outcome = set_ack_head(scan, reply);
+    if (outcome != DONE)
+        return outcome;
     PyObject *seq;
     if (!(route->encoded_name = attribute(route->channel, names.encoded_name, &PyBytes_Type)) ||
         !(route->messages = attribute(route->channel, names.messages, &PyList_Type)) ||
@@ -245,21 +253,24 @@ static Outcome enter_window(Route *route)
 static Outcome enter_route(Scan *scan, Span line)
 {
     Route *route = &scan->route;
-    if (leave_route(route) == FAILED)
-        return FAILED;
-    route->line = line;
     Span reply = line, key_span = line, space;
     Py_ssize_t spaces = 0, last_space = 0;
-    for (Py_ssize_t i = 0; i < line.size; i++) {
-        if (line.at[i] == ' ') {
-            spaces++;
-            last_space = i;
-        }
+    for (const unsigned char *at = line.at; (at = memchr(at, ' ', (size_t)(line.at + line.size - at))); at++) {
+        spaces++;
+        last_space = at - line.at;
     }
     if (spaces == 2)
         reply.size = 0;
     else if (spaces != 3 || !take(&reply, last_space, &key_span) || !take(&reply, 1, &space))
         return HANDED_BACK;
+    if (route->channel && is_equal(key_span, route->key)) { /* another publisher to the same channel */
+        route->line = line;
+        return set_ack_head(scan, reply);
+    }
+    if (leave_route(route) == FAILED)
+        return FAILED;
+    route->line = line;
+    route->key = key_span;
     PyObject *key = bytes_of(key_span);
     if (!key)
         return FAILED;

@@ -9,7 +9,6 @@ publishes, such as a new client or channel, drops nothing.
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from functools import lru_cache
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
@@ -72,6 +71,16 @@ class Routes(NamedTuple):
     """Returns the head of a PubAck frame for a reply subject, or b"" if nothing can be sent to it."""
 
 
+class _ReplyHeads(dict[bytes, bytes]):
+    """Caches the PubAck heads by reply subject. A hit costs half as much as with `functools.lru_cache`."""
+
+    def __missing__(self, reply: bytes) -> bytes:
+        if len(self) >= REPLY_HEADS_MAX:
+            self.clear()
+        head = self[reply] = pub_head_or_log(reply)
+        return head
+
+
 class LineParser:
     """Classifies control lines as publishes, acks or other messages, and keeps `Routes` consistent with the state."""
 
@@ -80,7 +89,7 @@ class LineParser:
         self._ack_sids: set[int] = set()
         self._windows: dict[bytes, AckWindow] = {}
         self._forwarded_acks: dict[bytes, str] = {}
-        self._routes = Routes({}, {}, set(), lru_cache(REPLY_HEADS_MAX)(pub_head_or_log))
+        self._routes = Routes({}, {}, set(), _ReplyHeads().__getitem__)
         self._publishers: set[bytes] = set()
         """The clients that have had a publish accepted. All channels that are not diverted share this set."""
         self._diverted_publishers: dict[str, set[bytes]] = {}

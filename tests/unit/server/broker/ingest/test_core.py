@@ -258,6 +258,17 @@ def test_publish_without_reply_is_stored():
     assert core.batch.acks == []
 
 
+def test_publishers_to_one_channel_get_their_own_acks(monkeypatch):
+    """Consecutive publishes differ only in their reply subjects, of which there are more than the cache holds."""
+    monkeypatch.setattr("server.broker.ingest.control_lines.REPLY_HEADS_MAX", 2)
+    core, gate = core_and_gate()
+    replies = [b"acks.%d" % (number % 5) for number in range(12)]
+    message = PubMsg(clientID="a", guid="g", subject="foo", data=b"z")
+    core.feed(b"".join(publish(message, reply=reply) for reply in replies), NOW)
+    assert pub_acks(core.batch.acks) == [(reply, PubAck(guid="g")) for reply in replies]
+    assert (gate.calls, gate.channels["foo"].seq) == (1, 12)
+
+
 def test_undecodable_publish_is_answered():
     """B25: garbage gets the publish error, with no guid, and the next publish is served."""
     core, gate = core_and_gate()
