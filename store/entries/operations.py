@@ -302,7 +302,7 @@ class Unsubscribe:
     subscription_id: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # not frozen, like Append
 class Progress:
     """Operation that replicates the delivery position and acks of a subscription that is not in a queue group.
 
@@ -330,7 +330,7 @@ class Progress:
     """
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # not frozen, like Append
 class GroupProgress:
     """Operation that replicates a queue group's deliveries and acks since its previous GroupProgress.
 
