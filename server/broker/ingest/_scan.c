@@ -34,7 +34,7 @@ typedef struct {
     PyObject *channel, *window; /* both NULL if the frames are ignored */
     PyObject *encoded_name;
     /* Only with a channel: */
-    PyObject *publishers, *messages, *ack_head;
+    PyObject *publishers, *messages;
     PyObject *settled_guids; /* NULL if there are none */
     Span publisher;          /* the last one that was found in `publishers` */
     uint64_t seq;            /* written back to the channel by `leave_route` */
@@ -47,6 +47,8 @@ typedef struct {
     PyObject *batch_channels, *timestamp, *acked;        /* owned */
     Py_ssize_t max_size, max_channels, count, payload_bytes, frame_bytes;
     Route route;
+    Span reply;         /* the reply subject of the last publish, which a publisher uses for all channels */
+    PyObject *ack_head; /* the head of a PubAck to `reply`; owned */
     unsigned char *pub_acks;
     Py_ssize_t pub_acks_size, pub_acks_capacity;
 } Scan;
@@ -193,7 +195,6 @@ static void release_route(Route *route)
     Py_XDECREF(route->publishers);
     Py_XDECREF(route->messages);
     Py_XDECREF(route->settled_guids);
-    Py_XDECREF(route->ack_head);
     Py_XDECREF(route->acked_seqs);
     *route = (Route){0};
 }
@@ -207,12 +208,14 @@ static Outcome leave_route(Route *route)
 
 static Outcome set_ack_head(Scan *scan, Span reply)
 {
-    Route *route = &scan->route;
-    Py_CLEAR(route->ack_head);
-    PyObject *subject = bytes_of(reply);
-    route->ack_head = subject ? PyObject_CallOneArg(scan->reply_head, subject) : NULL;
-    Py_XDECREF(subject);
-    Py_ssize_t head_size = route->ack_head ? PyBytes_Size(route->ack_head) : -1;
+    if (!is_equal(reply, scan->reply)) {
+        scan->reply = reply;
+        Py_CLEAR(scan->ack_head);
+        PyObject *subject = bytes_of(reply);
+        scan->ack_head = subject ? PyObject_CallOneArg(scan->reply_head, subject) : NULL;
+        Py_XDECREF(subject);
+    }
+    Py_ssize_t head_size = scan->ack_head ? PyBytes_Size(scan->ack_head) : -1;
     return head_size < 0 ? FAILED : head_size ? DONE : HANDED_BACK;
 }
 
@@ -331,7 +334,7 @@ static PyObject *encode_message(uint64_t seq, Span name, Span body, Span timesta
 
 static Outcome add_pub_ack(Scan *scan, Span guid)
 {
-    Span head = span_of(scan->route.ack_head), crlf = {(const unsigned char *)"\r\n", 2};
+    Span head = span_of(scan->ack_head), crlf = {(const unsigned char *)"\r\n", 2};
     Py_ssize_t needed = scan->pub_acks_size + head.size + guid.size + PUB_ACK_FRAMING_MAX;
     if (needed > scan->pub_acks_capacity) {
         unsigned char *larger = needed < PY_SSIZE_T_MAX / 2 ? PyMem_Realloc(scan->pub_acks, 2 * (size_t)needed) : NULL;
@@ -463,6 +466,7 @@ static PyObject *scan(PyObject *Py_UNUSED(module), PyObject *arguments)
     Py_XDECREF(state.batch_channels);
     Py_XDECREF(state.timestamp);
     Py_XDECREF(state.acked);
+    Py_XDECREF(state.ack_head);
     PyMem_Free(state.pub_acks);
     return result;
 }
