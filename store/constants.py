@@ -31,7 +31,7 @@ BLOCK_SMALL_BYTES: Final = 8 * 1024
 If that block is larger, or the new messages are, they start a new one.
 """
 
-TAIL_MAX_BYTES: Final = 64 * 1024 * 1024
+TAIL_MAX_BYTES: Final = 48 * 1024 * 1024
 """The default size limit of the in-memory cache of the newest messages, for all channels together, in bytes."""
 
 TAIL_MAX_BLOCKS: Final = 16 * 1024

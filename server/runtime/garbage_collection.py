@@ -20,7 +20,7 @@ number of collections of one generation that triggers a collection of the next o
 
 
 def pause() -> None:
-    """Disable garbage collection while the store is loaded, because none of the loaded objects is garbage."""
+    """Disable garbage collection while modules or the store are loaded, because hardly any new object is garbage."""
     gc.disable()
 
 
