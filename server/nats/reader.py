@@ -69,24 +69,30 @@ class Reader:
     def __init__(self) -> None:
         self.control: list[bytes] = []
         self._line_cache: dict[bytes, _Line] = {}
-        self._chunks: list[bytes] = []
+        self._chunks: list[bytes | memoryview] = []
         self._missing_bytes = 0
+        self._payload_sid: int | None = None
+        """The subscription ID of the incomplete message, if `_chunks` hold only its payload and not its whole frame.
+
+        This saves two copies of a message that has neither headers nor a reply subject, such as a Raft frame.
+        """
 
     def reset(self) -> None:
         """Discard any partial message and unconsumed control lines. Call this for each new connection."""
         self.control = []
         self._chunks = []
         self._missing_bytes = 0
+        self._payload_sid = None
 
     def feed(self, data: bytes) -> dict[int, Received]:
         """Return the messages that `data` completes, by subscription ID. Raises ProtocolError."""
         found: dict[int, Received] = {}
-        data = self._joined(data)
-        pos, end = 0, len(data)
+        data, pos = self._resume(data, found) if self._chunks else (data, 0)
+        end = len(data)
         while pos < end:
             line_end = data.find(b"\r\n", pos)
             if line_end < 0:
-                self._keep(data[pos:], 1)
+                self._keep_line(data[pos:])
                 break
             prefix, _, digits = data[pos:line_end].rpartition(b" ")
             line = self._line_cache.get(prefix) or self._parse(data[pos:line_end])
@@ -96,7 +102,7 @@ class Reader:
                 continue
             stop = start + _number(digits)
             if stop + 2 > end:
-                self._keep(data[pos:], stop + 2 - end)
+                self._keep_message(line, memoryview(data)[pos:], start - pos, stop - pos)
                 break
             pos = stop + 2
             received = found.get(line.sid)
@@ -116,22 +122,35 @@ class Reader:
                 received.subjects.append(line.subject)
         return found
 
-    def _joined(self, data: bytes) -> bytes:
-        """Return the buffered bytes followed by `data`, or b"" while the buffered message is still incomplete."""
-        if not self._chunks:
-            return data
-        self._chunks.append(data)
+    def _resume(self, data: bytes, found: dict[int, Received]) -> tuple[bytes, int]:
+        """Add `data` to the buffered input. Return the bytes that can now be parsed, and the offset to start from.
+
+        A message of which only the payload was buffered is added to `found` when it is complete.
+        """
+        sid, missing_bytes = self._payload_sid, self._missing_bytes
+        self._chunks.append(data if sid is None else memoryview(data)[: max(missing_bytes - 2, 0)])  # 2 for the CRLF
         self._missing_bytes -= len(data)
         if self._missing_bytes > 0:
-            return b""
-        chunks, self._chunks = self._chunks, []
-        return b"".join(chunks)
+            return b"", 0
+        joined, self._chunks, self._payload_sid = b"".join(self._chunks), [], None
+        if sid is None:
+            return joined, 0
+        found[sid] = Received([joined])
+        return data, missing_bytes
 
-    def _keep(self, rest: bytes, missing_bytes: int) -> None:
-        if missing_bytes == 1 and len(rest) > LINE_MAX_BYTES and b"\r\n" not in rest:
+    def _keep_message(self, line: _Line, frame: memoryview, start: int, stop: int) -> None:
+        """Buffer an incomplete frame, whose headers and payload will be at the offsets from `start` to `stop`."""
+        self._missing_bytes = stop + 2 - len(frame)
+        if line.header_bytes or line.reply:
+            self._chunks = [frame]
+        else:
+            self._chunks, self._payload_sid = [frame[start:stop]], line.sid
+
+    def _keep_line(self, rest: bytes) -> None:
+        if len(rest) > LINE_MAX_BYTES:
             raise ProtocolError("control line is not terminated", line=rest)
         self._chunks = [rest]
-        self._missing_bytes = missing_bytes
+        self._missing_bytes = 1
 
     def _parse(self, text: bytes) -> _Line | None:
         """Parse `MSG <subject> <sid> [reply] <size>` or `HMSG … <header size> <size>`. Other lines go to `control`."""

@@ -71,7 +71,8 @@ def merged(parts: list[dict[int, Received]]) -> dict[int, Received]:
 @pytest.mark.parametrize(("data", "expected", "control"), CASES.values(), ids=CASES)
 def test_reading(data: bytes, expected: dict[int, Received], control: list[bytes]) -> None:
     """The pieces in which bytes arrive make no difference."""
-    for pieces in ([data], [data[at : at + 1] for at in range(len(data))], [data[:-1], data[-1:] + b"PONG\r\nMSG x"]):
+    halves = [[data[:at], b"", data[at:] + b"PONG\r\nMSG x"] for at in range(len(data))]
+    for pieces in ([data], [data[at : at + 1] for at in range(len(data))], *halves):
         reader = Reader()
         assert merged([reader.feed(piece) for piece in pieces]) == expected
         assert [line for line in reader.control if line != b"PONG"] == control
