@@ -136,9 +136,9 @@ def _write_append(head: pb.MessageHead, message: AppendEntries) -> Sequence[_Raw
     target.previous_index = message.previous_index
     target.previous_term = message.previous_term
     target.round = message.round
-    commands = [entry.command for entry in entries]
+    commands, _, terms = zip(*entries, strict=True) if entries else ((), (), ())
     assert all(commands)
-    target.terms.extend([entry.term for entry in entries])
+    target.terms.extend(terms)
     target.sizes.extend(map(len, commands))
     return commands
 
