@@ -1,22 +1,15 @@
 """Decides whether a batch of journal records is written inline, on the event loop, or by the writer thread. Pure.
 
-Handing a batch to the thread and back costs about 0.15 ms (measured), which is more than an fsync on a fast disk. A
-slow fsync, however, would block the event loop. Only small batches are therefore written inline, and only while recent
-writes, on either thread, have been fast.
+Handing a batch to the thread and back costs about a third of the CPU time of a synchronous publish. A slow fsync,
+however, would block the event loop. Only small batches are therefore written inline, and only while recent writes, on
+either thread, have been fast.
 """
 
 from collections import deque
 from typing import Final
 
-FAST_SYNC_S: Final = 0.0003
+FAST_SYNC_S: Final = 0.001
 """Maximum duration in seconds of a journal write, with its fsync, that is fast enough to run on the event loop."""
-
-FOLLOWER_FAST_SYNC_S: Final = 0.001
-"""Maximum duration in seconds of a journal write that is fast enough to run on a clustered node's event loop.
-
-It is higher than a standalone node's limit, because in a cluster only followers write on the event loop, and the leader
-is waiting for their response.
-"""
 
 STALL_S: Final = 0.05
 """Duration in seconds of a journal write after which writes move from the event loop to the writer thread at once.
@@ -43,10 +36,9 @@ class InlineRule:
     The writer thread is used until `RECENT_WRITES` writes have been measured.
     """
 
-    __slots__ = ("_fast_s", "_recent", "_slow")
+    __slots__ = ("_recent", "_slow")
 
-    def __init__(self, fast_s: float = FAST_SYNC_S) -> None:
-        self._fast_s = fast_s
+    def __init__(self) -> None:
         self._recent: deque[bool] = deque()
         self._slow = 0
 
@@ -63,7 +55,7 @@ class InlineRule:
             self._recent.clear()
             self._slow = 0
             return
-        is_slow = duration_s > self._fast_s
+        is_slow = duration_s > FAST_SYNC_S
         self._recent.append(is_slow)
         self._slow += is_slow
         if len(self._recent) > RECENT_WRITES:

@@ -14,7 +14,6 @@ from pathlib import Path
 
 from raft.engine import CONFIGURATION
 from raft.journal.files import open_journal
-from raft.journal.inline_rule import FAST_SYNC_S, FOLLOWER_FAST_SYNC_S, InlineRule
 from raft.journal.log import Log
 from raft.journal.writer import FileWriter, JournalWriter, MemoryWriter
 from raft.membership import Member, decode_configuration
@@ -206,7 +205,6 @@ def _open_files(
             journal.files,
             post=loop.call_soon_threadsafe,
             on_failure=callbacks.on_fatal,
-            rule=InlineRule(FAST_SYNC_S if options.cluster is None else FOLLOWER_FAST_SYNC_S),
             guard=directory.guard,
         )
         undo.callback(writer.close)
