@@ -75,6 +75,13 @@ class Monitor:
             raise MonitorError(f"{self.url}{path}: {text[:200].strip()}")
         return self._document(text)
 
+    def get_optional_json(self, path: str) -> Entry | None:
+        """Return the JSON document at `path`, or None if the node's release has no such endpoint."""
+        status, text = self.fetch(path)
+        if status not in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):
+            raise MonitorError(f"{self.url}{path}: {text[:200].strip()}")
+        return self._document(text) if status == HTTPStatus.OK else None
+
     def health(self) -> tuple[str, str]:
         """Return the node's health (`ready`, `degraded` or `not ready`), and the reason if it is not `ready`."""
         status, text = self.fetch("/healthz", kind="ready")

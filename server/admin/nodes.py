@@ -11,10 +11,12 @@ from rich.style import Style
 from rich.text import Text
 
 from server.admin.columns import Column, Columns
+from server.admin.findings import HAS_LEADER, LOAD, SERVING_ROLES, distinct, read_problems, sentence, severity_rank
 from server.admin.lost_donors import lost_donor_warnings
-from server.admin.monitoring_client import Entry, Monitor, MonitorError, NotFoundError, Sample
+from server.admin.monitoring_client import Entry, Monitor, MonitorError, NotFoundError
 from server.admin.numbers import short, uptime
 from server.admin.output import clean
+from server.monitoring.status.problems import SERVER, UNKNOWN, Problem, other_version, stalled_move, unreachable
 from server.runtime.background import map_in_threads, start_in_thread
 from server.version import UNKNOWN_COMMIT
 
@@ -23,20 +25,16 @@ Result = TypeVar("Result")
 TERM: Final = "stan_raft_term"
 COMMITTED: Final = "stan_raft_commit_index"
 APPLIED: Final = "stan_raft_applied_index"
-LOAD: Final = "stan_event_loop_busy_ratio"
 BUILD: Final = "stan_build_info"
 IS_MEMBER: Final = "stan_raft_is_member"
-HAS_LEADER: Final = "stan_leader_known"
-PEER_UP: Final = "stan_raft_peer_up"
 LEVEL: Final = "stan_feature_level"
 LEVEL_USED: Final = "stan_feature_level_used"
-LEVEL_AWAITED: Final = "stan_feature_level_awaited"
 
 STRAGGLER_S: Final = 1.0
 """Seconds to wait for the other nodes once one has responded, so that a hung node does not delay a listing."""
 
-LOAD_MAX: Final = 0.7
-"""Event loop utilisation above which a serving node gets a warning. The alert StanEventLoopBusy uses it too."""
+HEALTH_KINDS: Final = ("not_ready", "publishes_refused", "disk_low")
+"""The kinds of a node's own problems that `NodeStatus.error` describes."""
 
 GROUP: Final = Column("GROUP")
 """The table column for the name of a node's Raft cluster, shown first if channels are partitioned among clusters."""
@@ -68,7 +66,7 @@ class NodeStatus:
     error: str = ""
     """The reason why `health` is not `ready`."""
     warning: str = ""
-    """A problem that does not affect `health` yet, such as high load or an unreachable peer."""
+    """The known `problems` that do not affect `health`, such as high load or an unreachable peer, as one text."""
     cluster_id: str | None = None
     cluster_group: str | None = None
     """The name of the node's Raft cluster if channels are partitioned among several clusters, otherwise empty."""
@@ -93,6 +91,9 @@ class NodeStatus:
     bytes: int | None = None
     load: float | None = None
     """Fraction of the last minute during which the node's event loop was busy, from 0 to 1."""
+    problems: Sequence[Problem] = ()
+    """The problems that the node knows of, including those elsewhere in its cluster."""
+    problems_omitted: int = 0
 
     @property
     def cluster(self) -> tuple[str | None, str | None]:
@@ -111,12 +112,17 @@ def read_nodes(monitors: Sequence[Monitor]) -> list[NodeStatus]:
     for node, committed, _, _ in found:
         newest[node.cluster] = max(newest.get(node.cluster, 0), committed)
     with_leader = [node.cluster for node, *_ in found if node.role == "leader" or node.is_ready]
+    leaders = {node.cluster: node for node, *_ in found if node.role == "leader"}
     nodes = []
     for node, _, applied, donors in found:
         responding = {group or "" for cluster_id, group in with_leader if cluster_id == node.cluster_id}
-        warnings = (node.warning, *lost_donor_warnings(node.cluster_group or "", donors, responding))
+        problems = [*node.problems, *_other_version(node, leaders.get(node.cluster))]
+        for channel, donor in donors.items():
+            texts = lost_donor_warnings(node.cluster_group or "", {channel: donor}, responding)
+            problems += (stalled_move(channel, text) for text in texts)
         lag = None if applied is None else max(newest[node.cluster] - applied, 0)
-        nodes.append(replace(node, lag=lag, warning="; ".join(filter(None, warnings))))
+        node = replace(node, lag=lag, problems=distinct(problems))
+        nodes.append(replace(node, warning=_warning(node)))
     return nodes
 
 
@@ -175,14 +181,45 @@ def nodes_table(nodes: Sequence[NodeStatus], *, truncate: bool = False) -> Colum
 
 
 def nodes_text(nodes: Sequence[NodeStatus]) -> Group:
-    """Return the table of nodes, followed by their errors and warnings."""
+    """Return the table of nodes, followed by the problems of all their clusters."""
+    by_scope: dict[tuple[str, str], list[Problem]] = {}
+    for node in sorted(nodes, key=lambda one: one.role not in SERVING_ROLES):  # a leader's findings are the newest
+        scope = (node.cluster_id or "", node.cluster_group or "") if node.node_id else (node.url, "")
+        by_scope.setdefault(scope, []).extend(
+            replace(one, place=node.url) if one.place == SERVER else one
+            for one in node.problems
+            if one.kind != "unchecked" or not _is_covered(node, nodes)
+        )
+    listed = [(group, one) for (_, group), problems in by_scope.items() for one in distinct(problems)]
     texts = [
-        Text(clean(f"{' '.join(filter(None, (node.cluster_group, node.node_id or node.url)))}: {text}"))
-        for node in nodes
-        for text in (node.error, node.warning)
-        if text
+        Text(clean(f"{one.severity}: {f'group {group}, ' if group else ''}{sentence(one)}"))
+        for group, one in sorted(listed, key=lambda pair: severity_rank(pair[1]))
     ]
+    if omitted := max((node.problems_omitted for node in nodes), default=0):
+        texts.append(Text(f"Further problems that are not listed: at least {omitted}"))
     return Group(nodes_table(nodes), *texts)
+
+
+def _is_covered(node: NodeStatus, nodes: Sequence[NodeStatus]) -> bool:
+    """Return whether `node` is a follower or a standby whose leader or active server was queried too."""
+    if node.role == "ft_standby":  # it reports no cluster ID
+        return any(other.role == "ft_active" for other in nodes)
+    return node.role != "leader" and any(other.role == "leader" and other.cluster == node.cluster for other in nodes)
+
+
+def _other_version(node: NodeStatus, leader: NodeStatus | None) -> list[Problem]:
+    """Compare two nodes' versions here too, because releases before 0.5.0 do not report theirs to other nodes."""
+    if leader is None or not (node.node_id and node.version and leader.version) or node.version == leader.version:
+        return []
+    return [other_version(node.node_id, node.version, leader.version)]
+
+
+def _warning(node: NodeStatus) -> str:
+    def is_in_error(problem: Problem) -> bool:
+        is_own = problem.place == node.url or (problem.kind in HEALTH_KINDS and problem.node == (node.node_id or ""))
+        return bool(node.error) and (is_own or problem.kind in ("no_quorum", "unowned"))
+
+    return "; ".join(sentence(one) for one in node.problems if one.severity != UNKNOWN and not is_in_error(one))
 
 
 def _read_serverz(monitor: Monitor) -> Entry:
@@ -199,12 +236,12 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None, dict[str, str]
         serverz = monitor.get_json("/streaming/serverz")
         health, error = monitor.health()
         samples = monitor.samples((TERM, COMMITTED, APPLIED, LOAD, BUILD, IS_MEMBER, HAS_LEADER, LEVEL, LEVEL_USED))
-        peers = monitor.series(PEER_UP) if _role_name(serverz) == "leader" else []
-        awaited = monitor.series(LEVEL_AWAITED) if peers else []
+        values = {name: sample.value for name, sample in samples.items()}
+        problems, omitted = read_problems(monitor, serverz, _role_name(serverz), (health, error), values)
     except MonitorError as failure:
         reason = str(failure).removeprefix(f"{monitor.url}: ")
-        return NodeStatus(url=monitor.url, health="unreachable", error=reason), 0, None, {}
-    values = {name: sample.value for name, sample in samples.items()}
+        problems = [unreachable(monitor.url, reason)]
+        return NodeStatus(url=monitor.url, health="unreachable", error=reason, problems=problems), 0, None, {}
     commit = samples[BUILD].labels.get("commit") if BUILD in samples else None
     if health == "ready" and values.get(HAS_LEADER) == 0:
         health, error = "no leader", "no leader is known"
@@ -212,12 +249,10 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None, dict[str, str]
         text = f"no cluster group owns {_channels(unowned)}: see `stan-admin channels assign`"
         health, error = "degraded" if health == "ready" else health, "; ".join(filter(None, (error, text)))
     applied = values.get(APPLIED)
-    warnings = (_peers_warning(peers), _level_warning(awaited, peers), _load_warning(serverz, values.get(LOAD, 0)))
     node = NodeStatus(
         url=monitor.url,
         health=health,
         error=error,
-        warning="; ".join(filter(None, (*warnings, _stale_warning(serverz)))),
         cluster_id=serverz["cluster_id"],
         cluster_group=serverz.get("cluster_group", ""),
         node_id=serverz.get("node_id"),
@@ -234,41 +269,15 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None, dict[str, str]
         messages=serverz["total_msgs"],
         bytes=serverz["total_bytes"],
         load=values.get(LOAD),
+        problems=problems,
+        problems_omitted=omitted,
     )
     donors = serverz.get("arriving_channels", {})
     return node, int(values.get(COMMITTED, 0)), None if applied is None else int(applied), donors
 
 
-def _peers_warning(peers: Sequence[Sample]) -> str:
-    """Return a warning about cluster members that the leader cannot reach, even those not listed in `--monitor`."""
-    down = ", ".join(f'"{peer.labels["peer"]}"' for peer in peers if not peer.value)
-    return f"the leader cannot reach {down}: see `stan-admin cluster peers`" if down else ""
-
-
-def _level_warning(awaited: Sequence[Sample], peers: Sequence[Sample]) -> str:
-    down = {peer.labels["peer"] for peer in peers if not peer.value}
-    old = ", ".join(f'"{one.labels["peer"]}"' for one in awaited if one.labels["peer"] not in down)
-    return f"the next feature level is waiting for {old} to be upgraded: docs/operate/upgrade.md" if old else ""
-
-
-def _stale_warning(serverz: Entry) -> str:
-    stale = serverz.get("stale_channels")
-    advice = "see `stan-admin channels discard` and docs/operate/backup.md"
-    return f"it keeps a stale copy of {_channels(stale)}: {advice}" if stale else ""
-
-
 def _channels(names: Sequence[str]) -> str:
     return f"channel{'s' * (len(names) > 1)} " + ", ".join(f'"{name}"' for name in names)
-
-
-def _load_warning(serverz: Entry, load: float) -> str:
-    """Return a warning if the load is high. Followers and candidates are exempt, as they may be catching up."""
-    if load <= LOAD_MAX or _role_name(serverz) in ("follower", "candidate"):
-        return ""
-    return (
-        f"its event loop was busy for {load:.0%} of the last minute. If this persists, partition the channels across "
-        "several servers or clusters: docs/operate/partitioning.md"
-    )
 
 
 def _role_name(serverz: Entry) -> str:

@@ -42,7 +42,7 @@ clients_app = command_group("clients", "List and close clients.")
 
 @app.command()
 def status(urls: Urls = DEFAULT_URLS, as_json: AsJson = False) -> None:
-    """Show the role, health and totals of each node.
+    """Show the role, health and totals of each node, and list the current problems.
 
     The exit status is 1 if any node is unreachable, not ready, without a leader or low on disk space, or if a channel
     has no owner.

@@ -97,6 +97,10 @@ class ClusterNode:
     def connection(self) -> NatsConnection:
         return self._connection.connection
 
+    @property
+    def link(self) -> RaftConnection:
+        return self._connection
+
     def adopt_limits(self, limits: StoreLimits) -> None:
         """Set the digest of channel limits that this node announces to its peers.
 

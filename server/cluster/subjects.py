@@ -51,6 +51,11 @@ class RaftSubjects:
         """The subject for operators' requests to transfer leadership."""
         return self.node("node.transfer")
 
+    @property
+    def reports(self) -> str:
+        """The subject on which every node publishes its status for the others. No node ID contains a slash."""
+        return self.node("status/report")
+
 
 def machines_subject(cluster_id: str) -> str:
     """Return the subject on which every node of every cluster group reports the machine that it runs on (O802)."""

@@ -12,6 +12,7 @@ from server.nats.embedded.command import LOOPBACK
 from server.nats.embedded.supervisor import Supervisor
 from server.runtime import descriptors
 
+from .console import history
 from .console.overview import Overview
 from .endpoints.streaming import StreamingEndpoints
 from .http.listener import MonitoringPort
@@ -19,23 +20,33 @@ from .http.server import MonitoringServer
 from .http.varz_client import fetch_varz
 from .metrics.process import read_process
 from .metrics.prometheus import metrics
+from .periodic import Periodic, run_in_slices
 from .response import EndpointResponse
 from .routes import normalize_base_path
 from .source import MonitoringSource
+from .status.view import StatusView
 
 
 class Monitoring:
     """The monitoring endpoints of one node."""
 
-    def __init__(self, options: Options, source: MonitoringSource, child: Supervisor | None) -> None:
+    def __init__(
+        self, options: Options, source: MonitoringSource, child: Supervisor | None, status: StatusView | None = None
+    ) -> None:
+        """Without `status`, the node shows only what it knows itself, and surveys only on request."""
+        status = status or StatusView(source, monotonic_ns)
         self._options = options
         self._source = source
         self._child = child
+        self._history = history.History(source, monotonic_ns)
+        self._sampler = Periodic("sampling of rates", self._sample)
         self._server = MonitoringServer(
-            respond=StreamingEndpoints(source, _descriptors).respond,
+            respond=StreamingEndpoints(
+                source, _descriptors, status=status.document, history=self._history.document
+            ).respond,
             metrics=self._metrics,
             health=source.health,
-            event=Overview(source, monotonic_ns).chunks,
+            event=Overview(source, status, monotonic_ns).chunks,
             has_child=child is not None,
             child_port=lambda: 0 if child is None else child.http_port,
             child_host=LOOPBACK,
@@ -44,10 +55,16 @@ class Monitoring:
 
     def start(self, port: MonitoringPort, accepting: asyncio.Event) -> None:
         self._server.start(port, accepting)
+        self._sampler.start(0)
 
     async def stop(self) -> None:
         """Close the port and its connections. This takes at most about a second."""
+        await self._sampler.stop()
         await self._server.stop()
+
+    async def _sample(self) -> float:
+        await run_in_slices(self._history.sample())
+        return history.INTERVAL_S
 
     async def _metrics(self, query: str) -> EndpointResponse:
         varz: Mapping[str, object] | None = None

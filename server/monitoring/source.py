@@ -5,7 +5,7 @@ All methods run on the event loop's thread without yielding, so the values from 
 records into a list, because the dictionaries can change in between (O311).
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, Protocol
@@ -13,9 +13,11 @@ from typing import Final, Protocol
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
 from server.broker.delivery.engine import DeliveryStatistics
+from server.broker.delivery.given_up import GivenUp
 from server.cluster.feature_level import FeatureLevel
 from server.config.model import Options
 from server.extensions.jetstream.status import MirrorOrSource
+from server.extensions.moves.service import RunningMove
 from server.nats.embedded.supervisor import Statistics as ChildStatistics
 from store.machine.state import State
 
@@ -121,8 +123,12 @@ class Internals:
 
     Until then, channel counts can be lower than those that the node reported before it restarted.
     """
-    jetstream: Sequence[MirrorOrSource] = ()
-    """The JetStream mirrors and sources; empty unless this node is the leader."""
+    jetstream: Callable[[], Sequence[MirrorOrSource]] = tuple
+    """Lists the JetStream mirrors and sources, of which there are none unless this node is the leader."""
+    moves: Callable[[], Iterable[RunningMove]] = tuple
+    """Lists the unfinished channel moves, of which there are none unless this node is the leader."""
+    reachable: Collection[str] = ()
+    """The IDs of the other cluster nodes that this node can reach."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -151,6 +157,8 @@ class Health:
     """The error that blocks writes to the store while they are being retried (O565); empty if writes succeed."""
     space_shortage: str = ""
     """A message that names the nearly full disk or store and the consequence (O602); empty if there is enough space."""
+    is_backlog_full: bool = False
+    """True while publishes are refused because the Raft log does not keep up with them."""
 
 
 class MonitoringSource(Protocol):
@@ -170,6 +178,12 @@ class MonitoringSource(Protocol):
 
     def dispatchers(self) -> Dispatchers:
         """Return the objects that deliver messages to subscriptions and queue groups (dispatchers), not a copy.
+
+        The mapping is empty unless this node is the leader.
+        """
+
+    def given_up(self) -> Mapping[int, GivenUp]:
+        """Return the counts of dead-lettered and dropped messages, by subscription ID or queue group ID, not a copy.
 
         The mapping is empty unless this node is the leader.
         """

@@ -7,6 +7,7 @@ import asyncio
 import logging
 import os
 from functools import partial
+from typing import TYPE_CHECKING
 
 from raft.errors import RaftError
 from server.clock import SystemClock
@@ -42,6 +43,9 @@ from server.storage.shared_storage import check_shared_storage
 from server.storage.streams.layout import record_location
 from store.errors import StoreError
 
+if TYPE_CHECKING:
+    from server.monitoring.status.watch import StatusWatch
+
 logger = logging.getLogger(__name__)
 
 
@@ -65,6 +69,7 @@ class Server:
         self._slow_stops = early.slow_stops
         self._ft_group: FtGroup | None = None
         self._role: RaftRole | None = None
+        self._watch: StatusWatch | None = None
         early.on_reload = self._apply_reload
 
     async def start(self) -> None:
@@ -117,9 +122,19 @@ class Server:
             return
         from server.monitoring.service import Monitoring  # noqa: PLC0415  aiohttp is slow to import, and often unused
 
-        monitoring = Monitoring(self._reloader.options, self._source, self._early.nats.child)
+        monitoring = Monitoring(self._reloader.options, self._source, self._early.nats.child, self._status_watch().view)
         self._stops.push_async_callback(monitoring.stop)
         monitoring.start(port, accepting)
+
+    def _status_watch(self) -> "StatusWatch":
+        """Start the watch on first use. A server needs none unless it has a monitoring port or is in a cluster."""
+        if self._watch is None:
+            from server.monitoring.status.watch import StatusWatch  # noqa: PLC0415  often unused
+
+            self._watch = StatusWatch(self._source)
+            self._stops.push_async_callback(self._watch.stop)
+            self._watch.start()
+        return self._watch
 
     async def _serve(self, nats: NatsAccess, router: ClientRouter, lock: StoreLock | None = None) -> None:
         """Recover the store, and then serve clients or take part in the cluster.
@@ -155,6 +170,10 @@ class Server:
         )
         self._source.raft, self._source.level = role.raft, role.level
         self._stops.push_async_callback(role.stop)
+        if cluster is not None and options.cluster is not None:
+            self._status_watch().connect(cluster.link, options.cluster.secret.get_secret_value().encode())
+        if self._watch is not None:
+            role.on_serving = self._watch.on_leadership_gained
         if cluster is not None and options.store == "SQL":
             step_down = partial(role.step_down.begin, "this node's database is not responding")
             watch = DatabaseWatch(lambda: data.store.write_error, step_down, self._loop)

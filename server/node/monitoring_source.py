@@ -5,19 +5,21 @@ when the component starts. The code here only reads the components.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
 from raft.engine import Role
 from raft.node import RaftNode
 from server.broker.delivery.engine import DeliveryStatistics
+from server.broker.delivery.given_up import GivenUp
 from server.clock import now_ns
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.ft.group import FtGroup
 from server.config.model import Options
 from server.extensions.jetstream.mirrors import Mirrors
 from server.extensions.jetstream.status import MirrorOrSource
+from server.extensions.moves.service import Moves, RunningMove
 from server.monitoring.losses import NO_DISPATCHERS, Dispatchers
 from server.monitoring.source import (
     ROLES,
@@ -99,6 +101,9 @@ class NodeMonitoringSource:
         """
         return NO_DISPATCHERS if self._leadership is None else self._leadership.components.engine.dispatchers
 
+    def given_up(self) -> Mapping[int, GivenUp]:
+        return {} if self._leadership is None else self._leadership.components.delivery.given_up
+
     def traffic(self) -> Traffic:
         """Return the counts of messages and bytes received and sent since startup."""
         return Traffic() if self.router is None else self.router.traffic()
@@ -119,7 +124,9 @@ class NodeMonitoringSource:
             loop_load=self.load.share,
             level=self.level,
             is_caught_up=self._has_caught_up(),
-            jetstream=() if leadership is None else _jetstream(leadership),
+            jetstream=self._jetstream,
+            moves=self._moves,
+            reachable=() if self.raft is None else {member.node_id for member in self.raft.peer_infos()},
         )
 
     def health(self) -> Health:
@@ -139,11 +146,20 @@ class NodeMonitoringSource:
             is_member=raft is None or raft.is_member,
             store_error="" if self.data is None else self.data.store.write_error,
             space_shortage="" if self.router is None else self.router.shortage,
+            is_backlog_full=self._leadership is not None and self._leadership.components.gate.is_full,
         )
 
     @property
     def _leadership(self) -> Leadership | None:
         return None if self.router is None else self.router.leadership
+
+    def _jetstream(self) -> list[MirrorOrSource]:
+        extensions = () if self._leadership is None else self._leadership.components.extensions
+        return [copy for one in extensions if isinstance(one, Mirrors) for copy in one.mirrors_and_sources()]
+
+    def _moves(self) -> Iterator[RunningMove]:
+        extensions = () if self._leadership is None else self._leadership.components.extensions
+        return (move for one in extensions if isinstance(one, Moves) for move in one.running())
 
     def _is_standby(self) -> bool:
         return self.ft_group is not None and self.data is None
@@ -196,11 +212,6 @@ class NodeMonitoringSource:
         self._lag_ns = max(0, round((now_s - due_s) * 1e9))
         self.load.sample(now_s, self.selector.busy_s)
         self._timer = self.loop.call_at(now_s + LAG_SAMPLE_INTERVAL_S, self._sample, now_s + LAG_SAMPLE_INTERVAL_S)
-
-
-def _jetstream(leadership: Leadership) -> list[MirrorOrSource]:
-    extensions = leadership.components.extensions
-    return [copy for one in extensions if isinstance(one, Mirrors) for copy in one.mirrors_and_sources()]
 
 
 def _delivery(leadership: Leadership) -> DeliveryStatistics:

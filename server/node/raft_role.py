@@ -73,6 +73,8 @@ class RaftRole:
         self._shutdown = shutdown
         self._loop = loop = asyncio.get_running_loop()
         self._limit_warnings = LimitWarnings()
+        self.on_serving: Callable[[], None] = lambda: None
+        """Called when this node has begun to serve clients."""
         self._is_damage_logged = False
         self._lobby: Lobby | None = None
         self._promotion: asyncio.Task[None] | None = None
@@ -212,6 +214,7 @@ class RaftRole:
                 )
             )
             await leadership.begin()
+            self.on_serving()
             if self._lobby is not None:
                 await self._lobby.close()
             await self._router.connection.wait_permitted()  # a subscription that NATS denies leaves clients unserved

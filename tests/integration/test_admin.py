@@ -116,7 +116,7 @@ async def test_node_that_cannot_be_reached(server, client):
     done = await run(server, "status", *both)
     assert done.status == 1
     assert [line.split()[1] for line in done.out.splitlines()[1:3]] == ["unreachable", "leader"]
-    assert done.out.endswith(f"{nobody}: connection refused\n")
+    assert f"error: {nobody}: connection refused. " in done.out
     clients = (await run(server, "clients", "ls", *both, "--json", how=in_process)).document
     assert [(one["id"], one["subs_count"]) for one in clients] == [("me", 2)]
 

@@ -66,7 +66,7 @@ def test_restore_of_the_donor_and_of_the_recipient(tmp_path: Path) -> None:
         client = connect("third")
         assert responses.no_owner("orders") in client.publish("orders", "refused")
         found = in_process(*status)
-        assert (found.status, 'no cluster group owns channel "orders"' in found.out) == (1, True)
+        assert (found.status, 'channel "orders": no cluster group owns it' in found.out) == (1, True)
         assert "restarts it at sequence 1" in " ".join(in_process(*assign, "--dry-run").out.split())
         assert in_process(*assign, "--yes", "--json").document["epoch"] == 1000
         recipient.wait_for_log('Channel "orders" belongs to group "donor"')

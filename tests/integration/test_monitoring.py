@@ -12,6 +12,7 @@ import pytest
 import trustme
 
 from server.protocol import stan_pb2 as pb
+from server.version import VERSION
 from tests.support.certificates import write_certificate
 from tests.support.nats_process import NatsProcess
 from tests.support.pages import fetch, page, wait_page
@@ -262,6 +263,16 @@ async def test_every_node_shows_the_same(nodes: ThreeNodes) -> None:
         assert [one["is_stalled"] for one in shown[0]["subscriptions"]] == [True, False]
         traffic = {node.node_id: page(f"{monitor(node)}/streaming/serverz")["in_msgs"] for node in nodes.running}
         assert traffic == {node.node_id: 9 if node is leader else 0 for node in nodes.running}
+
+
+def test_every_node_knows_the_others(nodes: ThreeNodes) -> None:
+    """O350, O352, O353: once the reports have arrived, each node has checked everything, and has the leader's view."""
+    for node in nodes.running:
+        status = wait_page(f"{monitor(node)}/streaming/statusz", lambda found: not found["problems"], timeout_s=60)
+        assert [one["is_up"] for one in status["nodes"]] == [True] * 3
+        assert all(one["version"] == VERSION and one["disk_free_bytes"] > 0 for one in status["nodes"])
+        assert (status["copies"], status["moves"]) == ([], [])
+        assert page(f"{monitor(node)}/streaming/historyz")["interval_s"] == 10
 
 
 def test_state_and_role(nodes: ThreeNodes) -> None:

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, field
 
+from server.broker.delivery.given_up import GivenUpCounts
 from server.config.channel_limits import ChannelLimits
 from server.config.cluster import ClusterOptions
 from server.config.model import Options, StoreLimits
@@ -90,6 +91,7 @@ class MonitoringSource:
     rest: Internals = NO_INTERNALS
     probed: Health = HEALTHY
     served: Dispatchers = field(default_factory=dict)
+    abandoned: GivenUpCounts = field(default_factory=GivenUpCounts)
 
     def options(self) -> Options:
         """The options that are currently in effect."""
@@ -106,6 +108,10 @@ class MonitoringSource:
     def dispatchers(self) -> Dispatchers:
         """The dispatchers that deliver messages."""
         return self.served
+
+    def given_up(self) -> GivenUpCounts:
+        """The dead-lettered and dropped messages of each consumer."""
+        return self.abandoned
 
     def traffic(self) -> Traffic:
         """Messages in and out."""

@@ -10,13 +10,19 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
+from unittest.mock import Mock
 
 from raft.engine import Role
 from server.config.units import SECOND_NS
-from server.monitoring.console.overview import members
+from server.extensions.jetstream.status import CopyStatus
+from server.extensions.moves.service import RunningMove
+from server.monitoring.console.history import SERIES, History
 from server.monitoring.endpoints import health
 from server.monitoring.endpoints.streaming import StreamingEndpoints
 from server.monitoring.source import ServerState
+from server.monitoring.status.problems import PROBLEMS_MAX
+from server.monitoring.status.survey import ROWS_MAX
+from server.monitoring.status.view import StatusView
 from store.machine.state import State
 from tests.support.monitoring_source import CLUSTERED, GROUPED, HEALTHY, MonitoringSource
 from tests.unit.server.monitoring.overview_harness import LEADER, STORAGE, Node
@@ -66,13 +72,22 @@ def fields_of(described: Described) -> dict[str, Found]:
 
 def busy_source() -> MonitoringSource:
     """Return a node of a cluster group that has clients, channels, subscriptions and some per-channel limits."""
-    return MonitoringSource(busy().state, GROUPED, CLUSTERED)
+    state = busy().state
+    source = MonitoringSource(state, GROUPED, CLUSTERED)
+    record = next(one for one in state.subscriptions.values() if not one.group_id)
+    counts = source.abandoned.of(record.subscription_id, "orders", record)
+    counts.dead_letters.add(1, 0)
+    counts.dropped.add(1, 0)
+    return source
 
 
 def pages_of(source: MonitoringSource) -> StreamingEndpoints:
     """Return the JSON endpoints of `source`."""
     return StreamingEndpoints(
-        source, lambda: (41, 1024) if source.known is not None and source.known.channels else (0, 0)
+        source,
+        lambda: (41, 1024) if source.known is not None and source.known.channels else (0, 0),
+        status=StatusView(source, int).document,
+        history=History(source, int).document,
     )
 
 
@@ -152,13 +167,35 @@ def _events() -> Iterator[Document]:
     yield node.event()
     node.source.rest = replace(node.source.rest, delivery=None)
     node.source.current = GROUPED
-    yield node.event()
+    for status in _statuses():
+        yield node.event() | dict(status)
 
 
-def _members() -> Iterator[Document]:
-    """Yield the cluster members as reported by a leader and by a follower."""
-    for raft, node_id in ((LEADER, "b"), (replace(LEADER, role=Role.FOLLOWER, peers=()), "a")):
-        yield from members(raft, node_id)
+def _statuses() -> Iterator[Document]:
+    """Yield the status of a leader that has every kind of entry, and of a follower without a report from it."""
+    node = Node()
+    copies = [CopyStatus("a", "A", "to", 7, 2, ""), CopyStatus("b", "B", "from", 7, None, "not connected")]
+    node.source.rest = replace(
+        node.source.rest,
+        storage=replace(STORAGE, disk_free_bytes=1),
+        jetstream=lambda: [Mock(copy_status=partial(replace, one)) for one in copies],
+        moves=lambda: [RunningMove("c", "eu", "us", "copying", "")],
+    )
+    yield _document(node.source, "statusz")
+    follower = replace(LEADER, role=Role.FOLLOWER, peers=(), leader_id="a")
+    node.source.rest = replace(node.source.rest, raft=follower, storage=None)
+    node.source.probed = replace(HEALTHY, is_serving=False)
+    yield _document(node.source, "statusz")
+
+
+def _histories() -> Iterator[Document]:
+    node = Node()
+    history = History(node.source, lambda: node.now_ns)
+    for writes in (10, 11):
+        node.now_ns += SECOND_NS
+        node.source.rest = replace(node.source.rest, storage=replace(STORAGE, journal_sync_count=writes))
+        list(history.sample())
+    yield history.document()
 
 
 def _channels() -> Iterator[Document]:
@@ -171,6 +208,18 @@ def _subscriptions() -> Iterator[Document]:
     yield from _inside(_of_both("clientsz", "subs=1"), "clients", "*", "subscriptions", "*", "*")
 
 
+_STATUS: Final = {
+    "nodes": "the cluster members, described below; empty unless clustered",
+    "now": "the server's time, in seconds since the Unix epoch",
+    "problems": f"at most {PROBLEMS_MAX} current problems, worst first; empty only if all was checked and is well",
+    "problems_omitted": "number of further problems",
+    "load": "share of the last minute in which the node's event loop was busy, from 0 to 1",
+    "disk_free_bytes": "free space on the volume of the node's data directory; null if it has none",
+    "copies": f"at most {ROWS_MAX} mirrors and sources, stopped ones first and then by lag; null if unknown",
+    "copies_omitted": "number of further mirrors and sources",
+    "moves": f"at most {ROWS_MAX} unfinished channel moves from or to this cluster group; null if unknown",
+    "moves_omitted": "number of further moves",
+}
 _CLUSTER_ID: Final = "cluster ID"
 _CLUSTER_GROUP: Final = "name of the cluster group; absent without `--cluster_group`"
 _SERVER_ID: Final = "server ID, which changes at every start"
@@ -326,6 +375,9 @@ DOCUMENTS: Final = (
             "is_stalled": "whether delivery is paused until the subscriber acknowledges messages",
             "lost_count": "number of messages that limits removed before the subscription or its queue group "
             "received them; the total is replicated, and followers may lag behind the leader",
+            "dead_letter_count": "number of messages of the subscription or its queue group that the current leader "
+            "has dead-lettered; absent if 0, and on followers",
+            "dropped_count": "the same for messages that were dropped after `max_deliveries`",
         },
     ),
     Described(
@@ -356,18 +408,78 @@ DOCUMENTS: Final = (
             "out_bytes_per_s": "bytes sent to subscribers per second",
             "redelivered_per_s": "messages redelivered per second",
             "journal_write_ms": "average milliseconds per journal write, including fsync; null if there were no writes",
-            "nodes": "the cluster members, described below",
+            **_STATUS,
         },
     ),
     Described(
-        "An entry of `nodes` in an event",
-        "The leader has the status of every cluster member. Other nodes have only their own and the leader's.",
-        _members,
+        "`/streaming/statusz`",
+        "Every node of a cluster shows its leader's findings, which are a few seconds old. Texts contain names as "
+        "clients chose them, so escape them for display.",
+        _statuses,
+        _STATUS,
+    ),
+    Described(
+        "An entry of `nodes`",
+        "A node that has no report from the leader knows only the role and reachability of itself and the leader.",
+        lambda: _inside(_statuses(), "nodes", "*"),
         {
             "id": "ID of the node",
             "role": "`Leader`, `Follower`, `Candidate` or `Non-member`; empty if unknown",
             "is_up": "whether the node is reachable; null if unknown",
             "lag": "log entries that the node is missing (for the local node, has not applied); null if unknown",
+            "version": "version of the node; this and the next two fields are null if it has sent no report",
+            "load": _STATUS["load"],
+            "disk_free_bytes": _STATUS["disk_free_bytes"],
+        },
+    ),
+    Described(
+        "An entry of `problems`",
+        "",
+        lambda: _inside(_statuses(), "problems", "*"),
+        {
+            "kind": "one of the [kinds of problem](../operate/monitor.md#problems); later releases may add more",
+            "severity": "`error`, `warning`, or `unknown` for something that could not be checked",
+            "place": "the node, or the channel and its consumer",
+            "text": "what is wrong",
+            "advice": "the next step",
+            "node": "ID of the node concerned, or empty",
+            "channel": "name of the channel concerned, or empty",
+        },
+    ),
+    Described(
+        "An entry of `copies`",
+        "",
+        lambda: _inside(list(_statuses())[:1], "copies", "*"),
+        {
+            "channel": "channel name",
+            "stream": "name of the JetStream stream",
+            "direction": "`to` for a mirror, `from` for a source",
+            "lag": "number of messages not copied yet; null if unknown",
+            "lost": "number of messages that could not be copied",
+            "error": "why copying has stopped; empty while it works",
+        },
+    ),
+    Described(
+        "An entry of `moves`",
+        "",
+        lambda: _inside(list(_statuses())[:1], "moves", "*"),
+        {
+            "channel": "channel name",
+            "from": "the donor",
+            "to": "the recipient",
+            "phase": "`copying`, or on the donor `handing over` once the move is committed",
+        },
+    ),
+    Described(
+        "`/streaming/historyz`",
+        "The arrays have one element per interval of the last hour, oldest first, and are empty after a restart. A "
+        "rate is null where it would be null in an event.",
+        _histories,
+        {
+            "now": _STATUS["now"],
+            "interval_s": "length of an interval in seconds",
+            "at": "end of each interval, in seconds since the Unix epoch",
+            **dict.fromkeys(SERIES, "as in an event, averaged over the interval"),
         },
     ),
     Described(

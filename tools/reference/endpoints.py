@@ -105,6 +105,10 @@ PATHS: Final = (
     Path("/streaming/storez", (_ANYWHERE,), "limits and contents of the store"),
     Path("/streaming/clientsz", ("offset", "limit", "subs", "client", _ANYWHERE), "connected clients"),
     Path("/streaming/channelsz", ("offset", "limit", "subs", "channel", _ANYWHERE), "channels"),
+    Path(
+        "/streaming/statusz", (_ANYWHERE,), "[current problems](../operate/monitor.md#problems), nodes, mirrors, moves"
+    ),
+    Path("/streaming/historyz", (_ANYWHERE,), "the rates of this node in the last hour"),
     Path("/streaming/isFTActive", (), "200 on the active server of an FT group, otherwise 204"),
     Path(routes.CONSOLE, (), "the web console: [monitor.md](../operate/monitor.md#the-console)"),
     Path(routes.EVENTS, (), "server-sent events with JSON data, one per second, until the client disconnects"),

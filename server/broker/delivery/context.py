@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from server.broker.delivery.dead_letter_channels import DeadLetterChannels
+from server.broker.delivery.given_up import GivenUpCounts
 from server.broker.delivery.probes import Probes
 from server.broker.delivery.scheduler import Scheduler
 from server.broker.ingest.batches import Batches
@@ -48,6 +49,8 @@ class Context:
     """The number of messages that were moved to a dead-letter channel."""
     dropped: int = 0
     """The number of messages that reached `max_deliveries` and were dropped for lack of a dead-letter channel."""
+    given_up: GivenUpCounts = field(default_factory=GivenUpCounts)
+    """The previous two counts for each consumer."""
     unflushed_bytes: int = 0
     sent_bytes: int = 0
     """The total size of all delivered and redelivered messages, in bytes."""

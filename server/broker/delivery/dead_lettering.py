@@ -11,11 +11,12 @@ from typing import Final, Protocol
 
 from server.broker.delivery.attempts import Attempts
 from server.broker.delivery.context import Context
+from server.broker.delivery.given_up import GivenUp
 from server.config.channel_limits import EffectiveLimits
 from server.protocol.dead_letter import DeadLetter
 from server.protocol.stan_pb2 import MsgProto
 from store.entries.operations import GroupProgress, Progress
-from store.machine.state import Channel, Refusal, Result
+from store.machine.state import Channel, Group, Refusal, Result, Subscription
 
 GIVE_UP_MAX: Final = 128
 """The maximum number of messages that are dropped or dead-lettered without yielding to the event loop. That many take
@@ -31,6 +32,8 @@ class DeadLetterOrigin(Protocol):
     The subscription's dispatcher implements it. See `dispatcher.py` for the details.
     """
 
+    key: int
+    record: Subscription | Group
     context: Context
     channel: Channel
     limits: EffectiveLimits
@@ -94,6 +97,7 @@ class DeadLettering:
             context.dead_letter_channels.log_outcome(letter, "is dropped")
             self.dispatcher.drop(seq)
             context.dropped += 1
+            self._counts().dropped.add(1, context.monotonic_ns())
             return True
         if seq > self.dispatcher.replicated_last or not context.dead_letter_channels.has_capacity:
             return True  # the log is lagging, so retry at the next deadline
@@ -121,5 +125,10 @@ class DeadLettering:
         self._moving.difference_update(seqs)
         if not isinstance(result, Refusal):
             self.dispatcher.context.dead_letters += len(seqs)
+            self._counts().dead_letters.add(len(seqs), self.dispatcher.context.monotonic_ns())
             for seq in seqs:
                 self.dispatcher.mark_acked(seq)
+
+    def _counts(self) -> GivenUp:
+        origin = self.dispatcher
+        return origin.context.given_up.of(origin.key, origin.channel.name, origin.record)

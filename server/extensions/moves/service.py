@@ -3,7 +3,7 @@
 import json
 from collections.abc import Iterator
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from server.broker.requests.partition import ChannelRequest
 from server.broker.requests.transfer import ChannelTransfer
@@ -18,6 +18,21 @@ from server.nats.message import Message
 
 FAILURE_TTL_S: Final = 1.0
 """Time for which the error of a failed move is kept for the operator's next poll, in seconds."""
+
+SILENT_NS: Final = 10_000_000_000
+"""Time without a message from the other side after which monitoring reports a move as stalled, in nanoseconds."""
+
+_PHASES: Final = {Stage.OFFERED: "copying", Stage.COPYING: "copying", Stage.RELEASED: "handing over"}
+
+
+class RunningMove(NamedTuple):
+    """An unfinished move, for monitoring. `error` is the reason why it does not advance, or empty."""
+
+    channel: str
+    donor: str
+    recipient: str
+    phase: str
+    error: str
 
 
 class Moves(Extension):
@@ -50,6 +65,17 @@ class Moves(Extension):
 
     def donors(self, name: str) -> list[Donor]:
         return [one for one in self._sides.get(name, {}).values() if isinstance(one, Donor)]
+
+    def running(self) -> Iterator[RunningMove]:
+        now_ns = self.port.shell.monotonic_ns()
+        for sides in self._sides.values():
+            for move, side in sides.items():
+                if phase := _PHASES.get(side.stage):
+                    progress = side.progress if isinstance(side, Donor) else None
+                    error = side.trouble or ("" if progress is None else progress.error)
+                    if now_ns - side.heard_ns >= SILENT_NS:
+                        error = f'cluster group "{side.peer}" does not respond'
+                    yield RunningMove(move.channel, move.donor, move.recipient, phase, error)
 
     def _note_failure(self, move: MoveId, error: str) -> None:
         self.failures[move.channel, move.recipient] = error

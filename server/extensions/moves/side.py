@@ -39,6 +39,8 @@ class Side:
     move: MoveId
     trouble: str = ""
     """The error that delays the move on this side."""
+    heard_ns: int = field(default=0, kw_only=True)
+    """The monotonic time of the other side's last message, or else of this side's start."""
     _events: deque[tuple[Event, pb.Envelope, Callable[[], None] | None]] = field(default_factory=deque)
     _wake: Callable[[None], None] | None = None
     _timer: Cancellable | None = None
@@ -66,11 +68,14 @@ class Side:
         return diversion is not None and self.transfer.diversions.get(self.move.channel) is diversion
 
     def start(self, on_over: Callable[[], object]) -> None:
+        self.heard_ns = self.port.shell.monotonic_ns()
         name = f'Moving channel "{self.move.channel}" from group "{self.move.donor}" to "{self.move.recipient}"'
         self.port.shell.start(partial(self._run, on_over), name, retry_s=RESTART_S)
 
     def post(self, event: Event, message: pb.Envelope | None = None, then: Callable[[], None] | None = None) -> None:
         """Queue an event. `then` is called once it has been handled."""
+        if event < Event.START:
+            self.heard_ns = self.port.shell.monotonic_ns()
         if event >= Event.START or len(self._events) < WAITING_MAX:
             self._events.append((event, message or pb.Envelope(), then))
         if self._wake is not None:

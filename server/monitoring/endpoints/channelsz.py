@@ -8,7 +8,6 @@ from datetime import tzinfo
 from typing import Final
 
 from server.monitoring.chunks import Fragment, Fragments
-from server.monitoring.losses import Dispatchers
 from server.monitoring.source import MonitoringSource
 from store.machine.state import Channel, State
 
@@ -33,8 +32,7 @@ def channel_list_fragments(source: MonitoringSource, state: State, query: Query,
     yield Fragment(open_object(fields, ""), len(state.channels) * SORT_US)
     if channels:
         yield Fragment(more_fields([("channels", "")], ""), 0)
-        dispatchers = source.dispatchers()
-        objects = (channel_fragments(state, one, dispatchers, has_subs=True, pad=INDENT * 2) for one in channels)
+        objects = (channel_fragments(source, state, one, has_subs=True, pad=INDENT * 2) for one in channels)
         yield from array(objects, INDENT)
     elif names:
         yield Fragment(more_fields([("names", "")], ""), 0)
@@ -43,14 +41,14 @@ def channel_list_fragments(source: MonitoringSource, state: State, query: Query,
 
 
 def channel_fragments(
-    state: State, channel: Channel, dispatchers: Dispatchers, *, has_subs: bool, pad: str = ""
+    source: MonitoringSource, state: State, channel: Channel, *, has_subs: bool, pad: str = ""
 ) -> Fragments:
     """Generate the JSON object of one channel, with its subscriptions if `has_subs` is set and it has any (O332)."""
     if not has_subs:
         number = len(channel.subscription_ids) + channel.offline_groups
         yield Fragment(closed_object(_fields(channel, number), pad), CHANNEL_US)
         return
-    writer = SubscriptionWriter(pad + INDENT * 2, dispatchers)
+    writer = SubscriptionWriter(pad + INDENT * 2, source.dispatchers(), source.given_up())
     entries = yield from writer.look_up(state, channel.subscription_ids, channel.group_ids)
     yield Fragment(open_object(_fields(channel, len(entries)), pad), CHANNEL_US)
     if entries:

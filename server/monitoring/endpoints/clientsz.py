@@ -9,7 +9,6 @@ from datetime import tzinfo
 from typing import Final
 
 from server.monitoring.chunks import Fragment, Fragments
-from server.monitoring.losses import Dispatchers
 from server.monitoring.source import MonitoringSource
 from store.machine.state import Client, State
 
@@ -28,14 +27,15 @@ def client_list_fragments(source: MonitoringSource, state: State, query: Query, 
     fields = [*identity(source, zone), *paging(query, count=len(clients), total=len(state.clients))]
     yield Fragment(open_object([*fields, ("clients", "")], ""), len(state.clients) * SORT_US)
     pad = INDENT * 2
-    writer = SubscriptionWriter(pad + INDENT * 3, source.dispatchers())
+    writer = SubscriptionWriter(pad + INDENT * 3, source.dispatchers(), source.given_up())
     yield from array((_client(state, one, writer, pad, has_subs=query.has_subs) for one in clients), INDENT)
     yield Fragment(close_object(""), 0)
 
 
-def client_fragments(state: State, client: Client, dispatchers: Dispatchers, *, has_subs: bool) -> Fragments:
+def client_fragments(source: MonitoringSource, state: State, client: Client, *, has_subs: bool) -> Fragments:
     """Generate the JSON object of one client (O328)."""
-    return _client(state, client, SubscriptionWriter(INDENT * 3, dispatchers), "", has_subs=has_subs)
+    writer = SubscriptionWriter(INDENT * 3, source.dispatchers(), source.given_up())
+    return _client(state, client, writer, "", has_subs=has_subs)
 
 
 def _client(state: State, client: Client, writer: SubscriptionWriter, pad: str, *, has_subs: bool) -> Fragments:

@@ -3,14 +3,15 @@
 Requests are validated here, before the response starts. The body is then generated lazily while it is being sent.
 """
 
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+import json
+from collections.abc import Callable, Generator, Iterator
+from dataclasses import dataclass, field
 from datetime import tzinfo
 from enum import StrEnum
 from http import HTTPStatus
 from typing import Final, assert_never
 
-from server.monitoring.chunks import Fragment, Fragments, into_chunks
+from server.monitoring.chunks import CHUNK_US, Fragment, Fragments, into_chunks
 from server.monitoring.response import EndpointResponse
 from server.monitoring.source import MonitoringSource, ServerState
 from store.machine.state import State
@@ -37,6 +38,8 @@ class JsonEndpoint(StrEnum):
     STORE = "storez"
     CLIENTS = "clientsz"
     CHANNELS = "channelsz"
+    STATUS = "statusz"
+    HISTORY = "historyz"
 
 
 class NotFoundError(QueryError):
@@ -66,6 +69,10 @@ class StreamingEndpoints:
     """Returns the number of open file descriptors of this process and their limit; 0 if unknown (O317)."""
     zone: tzinfo | None = None
     """Time zone of the timestamps in responses; None selects the local zone."""
+    status: Callable[[], Generator[Fragment, None, dict[str, object]]] = field(kw_only=True)
+    """Gathers the document of `statusz` in slices."""
+    history: Callable[[], dict[str, object]] = field(kw_only=True)
+    """Returns the document of `historyz`."""
 
     def respond(self, path: str, query: str) -> EndpointResponse | None:
         """Return the response for a decoded path and an undecoded query, or None for a path outside `/streaming`."""
@@ -87,7 +94,7 @@ class StreamingEndpoints:
         except QueryError as error:
             return _text_response(error.status, str(error))
 
-    def _fragments(self, endpoint: JsonEndpoint, query: Query) -> Fragments:
+    def _fragments(self, endpoint: JsonEndpoint, query: Query) -> Fragments:  # noqa: PLR0911  a case per endpoint
         """Return the body of a JSON endpoint as lazily generated pieces of text.
 
         Raises NotFoundError if the requested client or channel is unknown.
@@ -105,16 +112,25 @@ class StreamingEndpoints:
                 client = state.clients.get(query.client)
                 if client is None:
                     raise NotFoundError("Client", query.client, is_recovered=self._is_recovered())
-                return client_fragments(state, client, self.source.dispatchers(), has_subs=query.has_subs)
+                return client_fragments(self.source, state, client, has_subs=query.has_subs)
             case JsonEndpoint.CHANNELS:
                 if not query.channel:
                     return channel_list_fragments(self.source, state, query, self.zone)
                 channel = state.channels.get(query.channel)
                 if channel is None:
                     raise NotFoundError("Channel", query.channel, is_recovered=self._is_recovered())
-                return channel_fragments(state, channel, self.source.dispatchers(), has_subs=query.has_subs)
+                return channel_fragments(self.source, state, channel, has_subs=query.has_subs)
+            case JsonEndpoint.STATUS | JsonEndpoint.HISTORY:
+                return self._console_fragments(endpoint)
             case _:
                 assert_never(endpoint)
+
+    def _console_fragments(self, endpoint: JsonEndpoint) -> Fragments:
+        if endpoint is JsonEndpoint.STATUS:
+            document = yield from self.status()
+        else:
+            document = self.history()
+        yield Fragment(json.dumps(document, separators=(",", ":")), CHUNK_US)
 
     def _is_recovered(self) -> bool:
         """Return whether startup recovery has finished, so that the channels, clients and subscriptions are complete.

@@ -1,12 +1,15 @@
 """Formats subscriptions as JSON: their identity, last sent sequence and pending count (O334, O335, O340). Pure.
 
-All values except the count of lost messages (O342) are replicated, so every node reports the same.
+All values except the counts of lost (O342), dead-lettered and dropped (O351) messages are replicated, so every
+node reports the same.
 """
 
 from collections.abc import Generator, Iterable, Mapping
 from itertools import islice
+from types import MappingProxyType
 from typing import Final
 
+from server.broker.delivery.given_up import GivenUp
 from server.monitoring.chunks import Fragment
 from server.monitoring.losses import NO_DISPATCHERS, Dispatchers, lost_count
 from store.machine.state import Channel, FormerMember, Group, State, Subscription
@@ -42,7 +45,12 @@ class SubscriptionWriter:
     for all its members.
     """
 
-    def __init__(self, pad: str, dispatchers: Dispatchers = NO_DISPATCHERS) -> None:
+    def __init__(
+        self,
+        pad: str,
+        dispatchers: Dispatchers = NO_DISPATCHERS,
+        given_up: Mapping[int, GivenUp] = MappingProxyType({}),
+    ) -> None:
         self._next = f",\n{pad}{INDENT}"
         self._open = f"{{\n{pad}{INDENT}"
         self._close = f"\n{pad}}}"
@@ -50,6 +58,7 @@ class SubscriptionWriter:
         """The queue groups of the subscriptions that were looked up, by group ID."""
         self._pending: dict[int, Mapping[int, int]] = {}
         self._dispatchers = dispatchers
+        self._given_up = given_up
         self._channels: Mapping[int, Channel] = {}
 
     def look_up(
@@ -76,8 +85,7 @@ class SubscriptionWriter:
 
     def fragment(self, entry: Entry) -> Fragment:
         """Return the JSON object of one subscription or offline queue group."""
-        owner = self._groups.get(entry.group_id, entry)  # a queue member reports its group's lost count
-        lost = lost_count(owner, self._channels.get(entry.channel_id), self._dispatchers)
+        losses = self._loss_fields(self._groups.get(entry.group_id, entry))  # a queue member reports its group's
         if isinstance(entry, Group):  # shown as its last member, with all the group's pending messages
             pending, cost_us = self._pending_by_slot(entry)
             text = self._text(
@@ -87,7 +95,7 @@ class SubscriptionWriter:
                 is_offline=True,
                 last_sent=entry.holders.last,
                 pending_count=sum(pending.values()),
-                lost=lost,
+                losses=losses,
             )
             return Fragment(text, cost_us + FORMAT_US)
         is_durable, is_offline = bool(entry.durable_name), not entry.is_online
@@ -101,7 +109,7 @@ class SubscriptionWriter:
                 is_offline=is_offline,
                 last_sent=group.holders.last,
                 pending_count=pending.get(entry.slot, 0),
-                lost=lost,
+                losses=losses,
             )
             return Fragment(text, cost_us + FORMAT_US)
         text = self._text(
@@ -111,9 +119,17 @@ class SubscriptionWriter:
             is_offline=is_offline,
             last_sent=entry.last_sent,
             pending_count=entry.last_sent - entry.floor - entry.acked.count(),
-            lost=lost,
+            losses=losses,
         )
         return Fragment(text, len(entry.acked) * RANGE_US + FORMAT_US)
+
+    def _loss_fields(self, owner: Entry) -> str:
+        """Return the field `lost_count`, and the counts of dead-lettered and dropped messages that are not 0."""
+        text = f'{self._next}"lost_count": {lost_count(owner, self._channels.get(owner.channel_id), self._dispatchers)}'
+        if counts := self._given_up.get(owner.group_id if isinstance(owner, Group) else owner.subscription_id):
+            totals = (("dead_letter_count", counts.dead_letters.total), ("dropped_count", counts.dropped.total))
+            text += "".join(f'{self._next}"{key}": {total}' for key, total in totals if total)
+        return text
 
     def _pending_by_slot(self, group: Group) -> tuple[Mapping[int, int], float]:
         """Return the number of unacknowledged messages of each queue member, and the CPU cost in microseconds.
@@ -136,7 +152,7 @@ class SubscriptionWriter:
         is_offline: bool,
         last_sent: int,
         pending_count: int,
-        lost: int,
+        losses: str,
     ) -> str:
         separator = self._next
         return (
@@ -151,8 +167,7 @@ class SubscriptionWriter:
             f'{separator}"last_sent": {last_sent}'
             f'{separator}"pending_count": {pending_count}'
             f'{separator}"is_stalled": {boolean(value=pending_count >= subscriber.max_in_flight > 0)}'
-            f'{separator}"lost_count": {lost}'
-            f"{self._close}"
+            f"{losses}{self._close}"
         )
 
     def _optional_field(self, key: str, name: str) -> str:

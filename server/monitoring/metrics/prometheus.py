@@ -58,7 +58,7 @@ def _fragments(
 ) -> Fragments:
     server, internals = source.server(), source.internals()
     yield Fragment(_node(source, server, internals, process), _NODE_US)
-    yield from jetstream.jetstream_fragments(internals.jetstream)
+    yield from jetstream.jetstream_fragments(internals.jetstream())
     if varz is not None:
         yield Fragment(varz_lines(varz), _NODE_US / 3)
     state = source.state()

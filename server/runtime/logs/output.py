@@ -53,11 +53,14 @@ _LABELS: Final = {
 
 _LEVELS: Final = {label: level for level, (label, _, _) in _LABELS.items()}
 
-# Log lines contain text from clients, so a control character must neither break the line nor reach a terminal.
+# Log lines contain text from clients, so a control character must neither break the line nor reach a terminal, and a
+# bidirectional control must not reorder what follows it. Source: Bidi_Control in Unicode's PropList.txt.
+_LAYOUT_CODES: Final = (0x061C, 0x200E, 0x200F, *range(0x2028, 0x202F), *range(0x2066, 0x206A))  # with line separators
 _CONTROLS: Final = {code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0))} | {
     ord("\n"): "\\n",
     ord("\r"): "\\r",
     ord("\t"): "\\t",
+    **{code: f"\\u{code:04x}" for code in _LAYOUT_CODES},
 }
 _CONTROLS_EXCEPT_NEWLINE: Final = {code: text for code, text in _CONTROLS.items() if code != ord("\n")}
 

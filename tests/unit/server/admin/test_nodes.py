@@ -12,6 +12,7 @@ from rich.console import Console
 from server.admin import nodes
 from server.admin.monitoring_client import Monitor, MonitorError, NotFoundError, Sample
 from server.admin.nodes import best, nodes_text, read_from_best, read_nodes
+from server.monitoring.status.problems import Problem
 
 PAGE = {
     "cluster_id": "orders", "state": "CLUSTERED", "version": "1", "uptime": "5s", "channels": 1, "clients": 2,
@@ -28,12 +29,17 @@ class Node(Monitor):
         self.metrics = {"stan_raft_commit_index": committed, "stan_raft_applied_index": applied}
         self.labels, self.verdict = {}, ("ready", "")
         self.peers, self.awaited = {}, {}
+        self.status = {"problems": [], "problems_omitted": 0}
+        """The document of `statusz`, or None for a release before 0.5.0."""
         if load is not None:
             self.metrics["stan_event_loop_busy_ratio"] = load
 
     def get_json(self, path, **parameters):
         assert (path, parameters) == ("/streaming/serverz", {})
         return self.document
+
+    def get_optional_json(self, path):
+        return self.status
 
     def health(self):
         return self.verdict
@@ -50,7 +56,7 @@ class Node(Monitor):
 class Gone(Monitor):
     """One that does not."""
 
-    def _answer(self, path, parameters):
+    def _response(self, path, parameters):
         raise MonitorError(f"{self.url}: gone")
 
 
@@ -111,16 +117,36 @@ def test_load(role, load, is_warned):
     warnings = lines(node)[2:]
     assert len(warnings) == is_warned
     for text in warnings:
-        assert text.startswith("eu a: its event loop was busy for 83% of the last minute.")
+        assert text.startswith('warning: group eu, node "a": its event loop was busy for 83% of the last minute.')
         assert text.endswith("docs/operate/partitioning.md")
 
 
 def test_member_that_the_leader_cannot_reach():
     """It is named although it is not among the monitored nodes. The leader is still ready."""
     node = Node("a")
-    node.peers = {"b": 1, "zz": 0}
-    assert lines(node)[2:] == ['a: the leader cannot reach "zz": see `stan-admin cluster peers`']
+    node.status, node.peers = None, {"b": 1, "zz": 0}
+    down, unchecked = lines(node)[2:]
+    assert down.startswith('error: node "zz": the leader cannot reach it. ')
+    assert unchecked.startswith('unknown: node "a": version 1 does not report lost messages')
+    assert read_nodes([node])[0].warning == down.removeprefix("error: ")
     assert read_nodes([node])[0].is_ready
+
+
+def test_problems_are_listed_once_and_escaped():
+    """O350: followers repeat their leader's findings, and need not say what only the leader can check."""
+    leader, follower, old = Node("a"), Node("b", "Follower"), Node("c", "Follower")
+    lost = Problem("lost", "error", 'durable "x\u202e\x1b"', "2 lost", "Fix it")
+    silent = Problem("version", "unknown", 'node "c"', "no report", "Upgrade")
+    leader.status = {"problems": [vars(lost) | {"later_field": 1}, vars(silent)], "problems_omitted": 3}
+    follower.status["problems"] = [vars(lost) | {"text": "1 lost"}]
+    old.status, old.document["version"] = None, "0"
+    assert lines(follower, old, leader)[4:] == [
+        'error: durable "x\\u202e\\x1b": 2 lost. Fix it',
+        'warning: node "c": it runs version 0, and the leader runs 1. Finish the upgrade: docs/operate/upgrade.md',
+        "Further problems that are not listed: at least 3",
+    ]
+    assert lines(old)[2].startswith('unknown: node "c"')
+    assert all(node.is_ready for node in read_nodes([leader, follower, old]))
 
 
 def test_feature_level():
@@ -128,7 +154,8 @@ def test_feature_level():
     node = Node("a")
     node.metrics |= {"stan_feature_level": 2, "stan_feature_level_used": 0}
     node.peers, node.awaited = {"b": 1, "c": 0}, {"b": 1, "c": 1}
-    head, row, warning = lines(node)
+    node.status = None
+    head, row, _down, warning, _unchecked = lines(node)
     assert dict(zip(head.split(), row.split(), strict=True))["LEVEL"] == "2"
     assert 'the next feature level is waiting for "b" to be upgraded' in warning
     assert [(one.feature_level_used, one.is_ready) for one in read_nodes([node, Node("b")])] == [

@@ -9,6 +9,7 @@ from server.broker.delivery.engine import DeliveryStatistics
 from server.config.model import Options
 from server.monitoring.console.overview import Overview
 from server.monitoring.source import StorageStatistics
+from server.monitoring.status.view import StatusView
 from tests.support.monitoring_source import CLUSTERED, NO_INTERNALS, MonitoringSource
 from tests.unit.server.monitoring.page_harness import busy
 
@@ -52,7 +53,8 @@ class Node:
         self.source = MonitoringSource(self.machine.state, Options(cluster_id="orders"), CLUSTERED)
         self.source.rest = replace(NO_INTERNALS, delivery=DELIVERY, storage=STORAGE, raft=LEADER)
         self.now_ns = 0
-        self.overview = Overview(self.source, lambda: self.now_ns)
+        self.status = StatusView(self.source, lambda: self.now_ns)
+        self.overview = Overview(self.source, self.status, lambda: self.now_ns)
 
     def event(self) -> dict:
         """Return the next event."""

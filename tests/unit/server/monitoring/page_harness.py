@@ -5,7 +5,9 @@ from array import array
 from datetime import timedelta, timezone
 
 from server.config.model import Options
+from server.monitoring.console.history import History
 from server.monitoring.endpoints.streaming import StreamingEndpoints
+from server.monitoring.status.view import StatusView
 from store.entries.operations import (
     CloseClient,
     CreateChannel,
@@ -27,9 +29,15 @@ ORDERS, INVOICES, AUDIT, EXPIRED = range(1, 5)
 """Channels of `busy`."""
 
 
-def pages(source: MonitoringSource) -> StreamingEndpoints:
+def pages(source: MonitoringSource, descriptors: tuple[int, int] = DESCRIPTORS) -> StreamingEndpoints:
     """Return the endpoints, with the clock near noon in a time zone other than UTC."""
-    return StreamingEndpoints(source, lambda: DESCRIPTORS, ZONE)
+    return StreamingEndpoints(
+        source,
+        lambda: descriptors,
+        ZONE,
+        status=StatusView(source, int).document,
+        history=History(source, int).document,
+    )
 
 
 def source_of(state: State | None, **options: object) -> MonitoringSource:

@@ -49,6 +49,9 @@ class Raft:
     def statistics(self) -> NodeStatistics:
         return self.figures
 
+    def peer_infos(self) -> dict:
+        return {}
+
 
 @pytest.fixture
 def leader():

@@ -14,7 +14,7 @@ from server.config.cluster import ClusterOptions
 from server.config.model import StoreLimits
 from server.extensions.moves import moves_pb2 as pb
 from server.extensions.moves.protocol import Event
-from server.extensions.moves.service import Moves
+from server.extensions.moves.service import SILENT_NS, Moves
 from server.extensions.moves.side import RETRY_S
 from server.node.leader.shell import LeaderShell
 from server.protocol.data_api import Request
@@ -102,6 +102,18 @@ def earlier_request(leader: Leader, subject: str, **fields: object) -> dict[str,
     leader.feed(leader.message(f"{EARLIER}.{subject}", json.dumps(fields).encode(), "r.earlier"))
     (answer,) = leader.take("r.earlier")
     return json.loads(answer.payload)
+
+
+def test_monitoring_sees_a_move_and_its_stall(groups: Groups) -> None:
+    """O350: a move counts as stalled while the other cluster group is silent."""
+    (moves,) = (one for one in groups.us.leadership.components.extensions if isinstance(one, Moves))
+    groups.command()
+    groups.run(1, lambda event: event is not Event.RELEASE)
+    assert list(moves.running()) == [("foo", "us", "eu", "copying", "")]
+    groups.run(int(SILENT_NS / 1e9 / RETRY_S) + 1, lambda _event: False)
+    assert [one.error for one in moves.running()] == ['cluster group "eu" does not respond']
+    groups.run(16)
+    assert (list(moves.running()), groups.stored()) == ([], (False, True))
 
 
 def test_data_larger_than_max_payload_is_sent_in_parts(groups: Groups) -> None:

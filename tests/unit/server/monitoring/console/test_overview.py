@@ -1,13 +1,14 @@
 """Covers server/monitoring/console/overview.py."""
 
-from dataclasses import replace
+from dataclasses import astuple, replace
 
 import pytest
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
 from server.config.units import SECOND_NS
-from server.monitoring.console.overview import STALE_NS, members
+from server.monitoring.console.overview import STALE_NS
+from server.monitoring.status.view import members
 from tests.support.monitoring_source import GROUPED, TRAFFIC
 from tests.unit.server.monitoring.overview_harness import LEADER, STORAGE, Node
 from tests.unit.server.monitoring.page_harness import ORDERS
@@ -107,4 +108,4 @@ def test_shortage_of_space_is_a_problem() -> None:
 )
 def test_members(raft: NodeStatistics, node_id: str, expected: list[tuple[object, ...]]) -> None:
     """A leader hears of all nodes, a follower of its leader; nothing is guessed."""
-    assert [tuple(member.values()) for member in members(raft, node_id)] == expected
+    assert [astuple(member) for member in members(raft, node_id)] == expected

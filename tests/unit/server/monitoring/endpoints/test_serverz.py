@@ -7,13 +7,12 @@ from dataclasses import replace
 import pytest
 
 from server.monitoring.channel_totals import SLICE_SIZE
-from server.monitoring.endpoints.streaming import StreamingEndpoints
 from server.monitoring.source import ServerState
 from server.version import VERSION
 from store.entries.operations import CloseClient, CloseSubscription, Unsubscribe
 from store.machine.state import State
 from tests.support.monitoring_source import CLUSTERED, GROUPED, STANDALONE
-from tests.unit.server.monitoring.page_harness import ORDERS, busy, page, source_of, text_of
+from tests.unit.server.monitoring.page_harness import ORDERS, busy, page, pages, source_of, text_of
 from tests.unit.server.monitoring.test_channel_totals import crowded
 from tests.unit.store.builders import subscribe
 
@@ -95,7 +94,7 @@ def test_before_recovery_everything_is_zero():
 )
 def test_descriptors_that_are_not_known_are_absent(descriptors, shown):
     """O317: absent if 0."""
-    answer = StreamingEndpoints(source_of(State()), lambda: descriptors).respond("/streaming/serverz", "")
+    answer = pages(source_of(State()), descriptors).respond("/streaming/serverz", "")
     document = json.loads("".join(answer.body))
     assert {key: document[key] for key in ("open_fds", "max_fds") if key in document} == shown
 
@@ -141,7 +140,7 @@ def test_each_request_shows_the_figures_of_its_time():
 @pytest.mark.parametrize(("channels", "pieces"), [(0, 1), (SLICE_SIZE, 1), (3 * SLICE_SIZE, 3)])
 def test_few_channels_are_one_piece(channels, pieces):
     """O311: probes ask for this page, so it is sent at once unless summing takes long."""
-    answer = StreamingEndpoints(source_of(crowded(channels)), lambda: (1, 2)).respond("/streaming/serverz", "")
+    answer = pages(source_of(crowded(channels))).respond("/streaming/serverz", "")
     assert len(list(answer.body)) == pieces
 
 

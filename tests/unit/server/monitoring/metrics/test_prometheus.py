@@ -75,7 +75,7 @@ INTERNALS = Internals(
     longest_iteration_s=0.012,
     loop_load=0.83,
     level=FeatureLevel(lambda: 0, lambda: {Member("b", ""): 0}),
-    jetstream=(
+    jetstream=lambda: (
         SimpleNamespace(copy_status=lambda: CopyStatus("a", "A", "to", 7, 2, "")),
         SimpleNamespace(copy_status=lambda: CopyStatus("b", "B", "from", 7, None, "it is away")),
         SimpleNamespace(copy_status=lambda: CopyStatus("c", "C", "from", 7, 5, "", lost=3)),

@@ -120,10 +120,10 @@ def test_lines_without_time(stderr: Callable[[], str]) -> None:
 
 
 def test_control_characters_are_escaped(stderr: Callable[[], str]) -> None:
-    """Text of clients neither breaks a line nor reaches the terminal."""
+    """O198: text of clients neither breaks nor reorders a line, and does not reach the terminal."""
     set_up(logtime=False)
-    logging.getLogger("server").info("%s", "a\nb\r\tc\x1b[31m\x7f\x85\u00e9")
-    assert stderr().partition("STREAM: ")[2] == "a\\nb\\r\\tc\\x1b[31m\\x7f\\x85\u00e9\n"
+    logging.getLogger("server").info("%s", "a\nb\r\tc\x1b[31m\x7f\x85\u00e9\u202e\u2066\u2028")
+    assert stderr().partition("STREAM: ")[2] == "a\\nb\\r\\tc\\x1b[31m\\x7f\\x85\u00e9\\u202e\\u2066\\u2028\n"
 
 
 def test_tracebacks_follow_their_line(stderr: Callable[[], str]) -> None:
@@ -440,9 +440,9 @@ def test_objects_have_a_time_with_its_zone(stderr: Callable[[], str], is_utc: bo
     assert [line["time"] for line in object_lines(stderr())] == [expected]
 
 
-@pytest.mark.parametrize("text", ['a\nb\r\tc\x1b[31m\x7f\x85\u2028"\\', "\u00e9\U0001f600"])
+@pytest.mark.parametrize("text", ['a\nb\r\tc\x1b[31m\x7f\x85\u2028\u202e"\\', "\u00e9\U0001f600"])
 def test_objects_are_ascii_lines(tmp_path: Path, text: str) -> None:
-    """Whatever a client sent comes out as it was, yet is one line that no terminal obeys."""
+    """O198: whatever a client sent comes out as it was, yet is one line that no terminal obeys."""
     path = tmp_path / "log"
     output.set_up(output.LogOptions(is_json=True, log_file=str(path)))
     logging.getLogger("server").info("%s", text)

@@ -1,0 +1,69 @@
+"""Counts the dead-lettered and dropped messages of each subscription and queue group, for monitoring (O351). Pure.
+
+The counts are not replicated. They outlive their subscription, because a subscriber that fails often disconnects too.
+"""
+
+from collections import OrderedDict
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from store.machine.state import Group, Subscription
+
+RECENT_NS: Final = 300_000_000_000
+"""The time for which a loss of messages is reported as a current problem, in nanoseconds."""
+
+CONSUMERS_MAX: Final = 10_000
+"""The number of consumers whose counts are kept. The one that has not given up a message for longest is forgotten."""
+
+
+class Consumer(NamedTuple):
+    """The names that identify a plain subscription or a queue group to an operator. Those that do not apply are ""."""
+
+    channel: str
+    client_id: str = ""
+    durable: str = ""
+    queue_group: str = ""
+
+    @classmethod
+    def of(cls, channel: str, record: Subscription | Group) -> "Consumer":
+        if isinstance(record, Group):
+            return cls(channel, "", record.durable_name, record.name)
+        return cls(channel, record.client_id, record.durable_name)
+
+
+@dataclass(slots=True)
+class RecentCount:
+    """A counter that also knows how much it has grown since it last stayed unchanged for `RECENT_NS`."""
+
+    total: int = 0
+    _recent: int = 0
+    _last_ns: int = 0
+
+    def add(self, count: int, now_ns: int) -> None:
+        self.total += count
+        self._recent, self._last_ns = self.recent(now_ns) + count, now_ns
+
+    def recent(self, now_ns: int) -> int:
+        return self._recent if now_ns - self._last_ns < RECENT_NS else 0
+
+
+@dataclass(slots=True)
+class GivenUp:
+    """The messages of one consumer that have reached `max_deliveries` under this leader."""
+
+    consumer: Consumer
+    dead_letters: RecentCount = field(default_factory=RecentCount)
+    dropped: RecentCount = field(default_factory=RecentCount)
+
+
+class GivenUpCounts(OrderedDict[int, GivenUp]):
+    """The counts by subscription ID or queue group ID, the most recently used last."""
+
+    def of(self, key: int, channel: str, record: Subscription | Group) -> GivenUp:
+        """Return the counts of a consumer that is giving up a message."""
+        if key not in self:
+            self[key] = GivenUp(Consumer.of(channel, record))
+            if len(self) > CONSUMERS_MAX:
+                self.popitem(last=False)
+        self.move_to_end(key)
+        return self[key]

@@ -1,0 +1,1 @@
+"""The list of current problems, and the facts that nodes gather and exchange for it."""

@@ -1,0 +1,117 @@
+"""The facts from which the list of problems is derived. Pure.
+
+Nodes send `Report` to each other as JSON, with these field names as keys. A receiver ignores unknown keys, so a field
+may be added if it has a default, but not renamed or removed.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True, kw_only=True)
+class NodeFacts:
+    """What a node knows about itself."""
+
+    id: str
+    """The node's ID in its cluster. Empty before recovery, and if the server is not clustered."""
+    version: str
+    is_serving: bool = False
+    """Whether the node serves clients, as a leader, an active server of an FT group or a standalone server."""
+    unready: str = ""
+    """The reason why the node fails its readiness check."""
+    shortage: str = ""
+    """The description of a lack of storage space, and of its effect."""
+    is_backlog_full: bool = False
+    """Whether publishes are refused because the Raft log does not keep up with them."""
+    load: float | None = None
+    disk_free_bytes: int | None = None
+
+
+@dataclass(frozen=True)
+class Member:
+    """One node's view of a cluster member. `role` is empty, and the other fields are None, if unknown."""
+
+    id: str
+    role: str = ""
+    is_up: bool | None = None
+    lag: int | None = None
+
+
+@dataclass(frozen=True)
+class Loss:
+    """Messages that a consumer, a mirror or a source has recently failed to process."""
+
+    kind: str
+    """`lost`, `dead_letters` or `dropped` for a consumer, and `copy_lost` for a mirror or source."""
+    channel: str
+    consumer: str
+    """The description of the consumer, such as `queue group "workers"`."""
+    count: int
+
+
+@dataclass(frozen=True)
+class Copy:
+    """A JetStream mirror or source. `CopyStatus` describes the fields."""
+
+    channel: str
+    stream: str
+    direction: str
+    lag: int | None
+    lost: int
+    error: str
+
+
+@dataclass(frozen=True)
+class Move:
+    """An unfinished channel move. `error` is the reason why it does not advance, or empty."""
+
+    channel: str
+    donor: str
+    recipient: str
+    phase: str
+    error: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class LeaderFacts:
+    """What only the node that serves clients knows. The lists are truncated, and their worst entries come first."""
+
+    members: Sequence[Member] = ()
+    awaited: Sequence[str] = ()
+    """The IDs of the nodes that keep the next feature level from coming into effect."""
+    unowned: Sequence[str] = ()
+    stale: Sequence[str] = ()
+    losses: Sequence[Loss] = ()
+    copies: Sequence[Copy] = ()
+    moves: Sequence[Move] = ()
+    copy_count: int = 0
+    move_count: int = 0
+    problem_count: int = 0
+    """The number of unowned and stale channels, losses, stopped copies and stalled moves before truncation."""
+
+
+@dataclass(frozen=True)
+class Report:
+    """The message that a cluster node sends to the others. Only the leader's has `leader`."""
+
+    node: NodeFacts
+    leader: LeaderFacts | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Facts:
+    """Everything that is known at one node."""
+
+    own: NodeFacts
+    has_leader: bool = True
+    """False if the node is in a cluster or an FT group, and is not in contact with a server that serves clients."""
+    is_standby: bool = False
+    leader_id: str = ""
+    leader: LeaderFacts | None = None
+    """The node's own findings if it serves clients, or else those in a current report from its leader."""
+    peers: Mapping[str, NodeFacts] = field(default_factory=dict)
+    """The other members that have sent a current report, by ID."""
+    unreachable: Sequence[str] = ()
+    """The IDs of the members that this node cannot reach."""
+    is_partial: bool = False
+    """True if the facts were read from the metrics of a release before 0.5.0, which has no reports and no losses."""

@@ -1,0 +1,210 @@
+"""Turns facts into the list of current problems, for the console and `stan-admin status` (O350). Pure.
+
+The list is empty only if everything was checked and is well: whatever could not be checked is an entry too. Names are
+not escaped here, because each display does that in its own way.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from .facts import Facts, LeaderFacts, NodeFacts
+
+ERROR: Final = "error"
+WARNING: Final = "warning"
+UNKNOWN: Final = "unknown"
+SEVERITIES: Final = (ERROR, WARNING, UNKNOWN)
+"""The severities, worst first. An `unknown` problem is something that could not be checked."""
+
+PROBLEMS_MAX: Final = 20
+
+SAME_KIND_MAX: Final = 5
+"""The maximum number of listed problems of one kind, so that a fault with many effects does not hide the others."""
+
+LOAD_MAX: Final = 0.7
+"""Event loop utilisation above which a serving node gets a warning. The alert StanEventLoopBusy uses it too."""
+
+SERVER: Final = "this server"
+"""The place of a problem of a server that has no node ID."""
+
+CLUSTER: Final = "cluster"
+
+_UPGRADE: Final = "Finish the upgrade: docs/operate/upgrade.md"
+
+_LOSSES: Final = {
+    "lost": (
+        ERROR,
+        "lost, because the channel's limits or a purge removed messages that it had not processed",
+        "Fix or remove the consumer, or raise the limits: docs/operate/monitor.md#lost-messages",
+    ),
+    "dropped": (
+        ERROR,
+        "dropped after max_deliveries attempts",
+        "Fix the consumer, and set `dead_letters` to keep such messages: docs/operate/dead-letters.md",
+    ),
+    "dead_letters": (
+        WARNING,
+        "dead-lettered after max_deliveries attempts",
+        "Fix the consumer, then replay the messages: docs/operate/dead-letters.md",
+    ),
+    "copy_lost": (ERROR, "lost instead of copied", "See `stan-admin jetstream status` for the sequences"),
+}
+"""The severity, the fate of the messages and the advice, by `Loss.kind`."""
+
+
+@dataclass(frozen=True)
+class Problem:
+    """One entry of the list. The field names are JSON keys, and docs/operate/monitor.md lists the kinds."""
+
+    kind: str
+    severity: str
+    place: str
+    text: str
+    """What is wrong."""
+    advice: str
+    """The next step. Backticks mark commands and configuration keys."""
+    node: str = ""
+    channel: str = ""
+
+
+def find_problems(facts: Facts) -> tuple[list[Problem], int]:
+    """Return the worst problems, and the number of further ones."""
+    found = list(_of_node(facts.own))
+    omitted = 0
+    if not facts.has_leader:
+        found.insert(0, _no_leader(facts))
+    elif facts.is_partial or (facts.leader is None and not facts.own.unready):
+        found.append(_unchecked(facts))
+    down = set() if facts.leader is None else {one.id for one in facts.leader.members if one.is_up is False}
+    for peer in facts.peers.values():
+        if peer.id not in down:
+            found += _of_node(peer)
+    if facts.leader is not None:
+        of_channels = list(_of_channels(facts.leader))
+        found += (*_of_members(facts, facts.leader), *of_channels)
+        omitted = max(facts.leader.problem_count - len(of_channels), 0)
+    listed = _worst(found)
+    return listed, omitted + len(found) - len(listed)
+
+
+def unreachable(url: str, reason: str) -> Problem:
+    """Return the problem of a monitoring port that does not respond."""
+    return Problem("node_down", ERROR, url, reason, "Check that the server is running, and that it has `-m`")
+
+
+def other_version(node_id: str, version: str, leader_version: str) -> Problem:
+    text = f"it runs version {version}, and the leader runs {leader_version}"
+    return _at_node(node_id, "version", WARNING, text, _UPGRADE)
+
+
+def stalled_move(channel: str, text: str) -> Problem:
+    advice = "Check both cluster groups with `stan-admin groups`"
+    return _at_channel(channel, "", "move_stalled", WARNING, text, advice)
+
+
+def copy_name(direction: str, stream: str) -> str:
+    return f'{"mirror to" if direction == "to" else "source from"} stream "{stream}"'
+
+
+def _worst(problems: Iterable[Problem]) -> list[Problem]:
+    counts: Counter[str] = Counter()
+    listed = []
+    for problem in sorted(problems, key=lambda one: SEVERITIES.index(one.severity)):
+        counts[problem.kind] += 1
+        if counts[problem.kind] <= SAME_KIND_MAX:
+            listed.append(problem)
+    return listed[:PROBLEMS_MAX]
+
+
+def _no_leader(facts: Facts) -> Problem:
+    if facts.is_standby:
+        text = "no active server is known, so clients are not served"
+        return Problem("no_quorum", ERROR, "FT group", text, "If no standby takes over, see this server's log")
+    text = "no leader is known, so clients are not served"
+    if facts.unreachable:
+        text += f'; node "{facts.own.id}" cannot reach ' + ", ".join(f'"{one}"' for one in facts.unreachable)
+    advice = "A quorum needs more than half of the nodes: start those that are down, and check their NATS routes"
+    return Problem("no_quorum", ERROR, CLUSTER, text, advice)
+
+
+def _unchecked(facts: Facts) -> Problem:
+    if facts.is_standby:
+        text = "a standby cannot check consumers, mirrors or the store"
+        return _at_node("", "unchecked", UNKNOWN, text, "Query the active server of the FT group")
+    if facts.is_partial:
+        text = f"version {facts.own.version} does not report lost messages, dead letters or stopped mirrors here"
+        return _at_node(facts.own.id, "unchecked", UNKNOWN, text, "See `stan-admin pending`, the metrics and the log")
+    if facts.leader_id in ("", facts.own.id):
+        text = "consumers and mirrors have not been checked yet"
+        return _at_node(facts.own.id, "unchecked", UNKNOWN, text, "Wait a few seconds")
+    text = f'the leader "{facts.leader_id}" has sent no report, so consumers, mirrors and other nodes are not checked'
+    advice = "Releases before 0.5.0 send none. Query the leader's monitoring port, or run `stan-admin status` on it"
+    return Problem("unchecked", UNKNOWN, CLUSTER, text, advice, node=facts.leader_id)
+
+
+def _of_node(node: NodeFacts) -> Iterator[Problem]:
+    if node.unready:
+        yield _at_node(node.id, "not_ready", ERROR, node.unready, "If this persists, see its log")
+    if node.shortage:
+        kind, severity = ("publishes_refused", ERROR) if node.is_serving else ("disk_low", WARNING)
+        advice = "Free or add space, or purge channels: docs/operate/run.md#disk-space"
+        yield _at_node(node.id, kind, severity, node.shortage, advice)
+    elif node.is_backlog_full:
+        text = "publishes are refused: they arrive faster than they can be stored"
+        advice = "Look for a slow disk or database, on the followers too"
+        yield _at_node(node.id, "publishes_refused", ERROR, text, advice)
+    if node.is_serving and node.load is not None and node.load > LOAD_MAX:  # a busy follower may be catching up
+        text = f"its event loop was busy for {node.load:.0%} of the last minute"
+        advice = (
+            "If this persists, partition the channels across several servers or clusters: docs/operate/partitioning.md"
+        )
+        yield _at_node(node.id, "load", WARNING, text, advice)
+
+
+def _of_members(facts: Facts, leader: LeaderFacts) -> Iterator[Problem]:
+    known = {**facts.peers, facts.own.id: facts.own}
+    serving = known.get(facts.leader_id, facts.own)
+    for member in leader.members:
+        node = known.get(member.id)
+        if member.is_up is False:
+            advice = "Start it, or check its NATS routes. See `stan-admin cluster peers`"
+            yield _at_node(member.id, "node_down", ERROR, "the leader cannot reach it", advice)
+        elif member.id in leader.awaited:
+            text = f'the next feature level is waiting for "{member.id}" to be upgraded'
+            yield _at_node(member.id, "version", WARNING, text, _UPGRADE)
+        elif node is not None and node.version != serving.version:
+            yield other_version(member.id, node.version, serving.version)
+        elif node is None and not facts.is_partial:
+            text = "it has sent no report, so its version and disk space are not checked"
+            yield _at_node(member.id, "version", UNKNOWN, text, f"Releases before 0.5.0 send none. {_UPGRADE}")
+
+
+def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
+    for name in leader.unowned:
+        yield _at_channel(name, "", "unowned", ERROR, "no cluster group owns it", "See `stan-admin channels assign`")
+    for name in leader.stale:
+        advice = "See `stan-admin channels discard` and docs/operate/backup.md"
+        yield _at_channel(name, "", "stale", WARNING, "this cluster group keeps a stale copy of it", advice)
+    for loss in leader.losses:
+        if loss.kind in _LOSSES:  # a later release may report more kinds, which count as omitted
+            severity, fate, advice = _LOSSES[loss.kind]
+            text = f"{loss.count} {'message was' if loss.count == 1 else 'messages were'} recently {fate}"
+            yield _at_channel(loss.channel, loss.consumer, loss.kind, severity, text, advice)
+    for copy in leader.copies:
+        if copy.error:
+            name, advice = copy_name(copy.direction, copy.stream), "See `stan-admin jetstream status` and the log"
+            yield _at_channel(copy.channel, name, "copy_stopped", ERROR, f"copying has stopped: {copy.error}", advice)
+    for move in leader.moves:
+        if move.error:
+            text = f'its move from "{move.donor}" to "{move.recipient}" has stalled: {move.error}'
+            yield stalled_move(move.channel, text)
+
+
+def _at_node(node_id: str, kind: str, severity: str, text: str, advice: str) -> Problem:
+    return Problem(kind, severity, f'node "{node_id}"' if node_id else SERVER, text, advice, node=node_id)
+
+
+def _at_channel(name: str, part: str, kind: str, severity: str, text: str, advice: str) -> Problem:
+    place = f'channel "{name}", {part}' if part else f'channel "{name}"'
+    return Problem(kind, severity, place, text, advice, channel=name)

@@ -1,0 +1,76 @@
+"""Encodes the reports that the nodes of a cluster send to each other, and keeps those received (O352). Pure.
+
+A message is an HMAC-SHA256, keyed with the cluster secret if there is one, followed by a `Report` as JSON. Reports only
+inform operators: nothing in the cluster depends on them.
+"""
+
+import hmac
+import json
+from dataclasses import replace
+from functools import cache
+from typing import Final
+
+from pydantic import TypeAdapter
+
+from .facts import LeaderFacts, Report
+
+CURRENT_NS: Final = 10_000_000_000
+"""The age at which a report no longer counts, in nanoseconds."""
+
+SENDERS_MAX: Final = 64
+"""The maximum number of nodes whose reports are kept. Without a cluster secret, any NATS client can send some."""
+
+_MAC_BYTES: Final = 32
+
+
+class Reports:
+    """The latest report of each other node."""
+
+    def __init__(self, secret: bytes, subject: str) -> None:
+        self._key = hmac.digest(secret, subject.encode(), "sha256")  # not valid for Raft, or in another cluster group
+        self._received: dict[str, tuple[int, Report]] = {}
+
+    def encode(self, report: Report, max_bytes: int) -> bytes | None:
+        """Return the message for `report`, with its lists shortened to fit `max_bytes`, or None if it cannot fit."""
+        while True:
+            body = json.dumps(report, default=vars, separators=(",", ":")).encode()
+            if _MAC_BYTES + len(body) <= max_bytes:
+                return self._mac(body) + body
+            if report.leader is None or (halved := _halved(report.leader)) == report.leader:
+                return None
+            report = replace(report, leader=halved)
+
+    def receive(self, message: bytes, now_ns: int) -> bool:
+        """Keep the report in `message` if it is valid. Return whether it is the only current one from its sender."""
+        mac, body = message[:_MAC_BYTES], message[_MAC_BYTES:]
+        if not hmac.compare_digest(mac, self._mac(body)):
+            return False
+        try:
+            report = _adapter().validate_python(json.loads(body))
+        except (ValueError, RecursionError):
+            return False
+        is_new = report.node.id not in self.current(now_ns)
+        if is_new and len(self._received) >= SENDERS_MAX:
+            return False
+        self._received[report.node.id] = now_ns, report
+        return is_new
+
+    def current(self, now_ns: int) -> dict[str, Report]:
+        """Return the reports that are not too old, by node ID."""
+        self._received = {name: one for name, one in self._received.items() if now_ns - one[0] < CURRENT_NS}
+        return {name: report for name, (_, report) in self._received.items()}
+
+    def _mac(self, body: bytes) -> bytes:
+        return hmac.digest(self._key, body, "sha256")
+
+
+@cache
+def _adapter() -> TypeAdapter[Report]:
+    """Build the validator on first use, so that it does not delay the start."""
+    return TypeAdapter(Report)
+
+
+def _halved(facts: LeaderFacts) -> LeaderFacts:
+    """Drop half of each list that has a count, from which the receiver can tell that entries are missing."""
+    lists = {name: getattr(facts, name) for name in ("unowned", "stale", "losses", "copies", "moves")}
+    return replace(facts, **{name: items[: len(items) // 2] for name, items in lists.items()})

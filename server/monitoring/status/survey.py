@@ -1,0 +1,164 @@
+"""Examines the consumers, mirrors, sources and moves of a leader, in slices (O350, O351). Pure.
+
+The store has only totals of lost messages. A loss is recent if a total has grown since an earlier survey, so the first
+survey of a leadership only records the totals.
+"""
+
+from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Generic, TypeVar
+
+from server.broker.delivery.given_up import Consumer, GivenUp, RecentCount
+from server.extensions.jetstream.status import MirrorOrSource
+from server.monitoring.chunks import CHUNK_US, Fragment, Fragments
+from server.monitoring.losses import lost_count
+from server.monitoring.source import MonitoringSource
+from store.machine.state import Group, State, Subscription
+
+from .facts import Copy, LeaderFacts, Loss, Move
+from .problems import SAME_KIND_MAX, copy_name
+
+Item = TypeVar("Item")
+
+ROWS_MAX: Final = 50
+"""The maximum number of mirrors and sources, and of moves, that are listed."""
+
+NAME_MAX: Final = 256
+"""The maximum number of characters of a consumer's name that a problem repeats. Clients choose these names."""
+
+CONSUMER_US: Final = 1.0
+COPY_US: Final = 6.0
+"""The approximate cost of examining one consumer, and one mirror or source, in microseconds."""
+
+
+@dataclass(slots=True)
+class _Worst(Generic[Item]):
+    """Keeps the `size` items with the highest rank, without sorting all items at once."""
+
+    size: int
+    rank: Callable[[Item], tuple[int, ...]]
+    count: int = 0
+    _items: list[Item] = field(default_factory=list)
+
+    def add(self, item: Item) -> None:
+        self.count += 1
+        self._items.append(item)
+        if len(self._items) >= 2 * self.size:
+            self._items = self.items()
+
+    def items(self) -> list[Item]:
+        return sorted(self._items, key=self.rank, reverse=True)[: self.size]
+
+
+class Survey:
+    """The surveys of one leadership. Several runs may be in progress at once."""
+
+    def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
+        self._source = source
+        self._monotonic_ns = monotonic_ns
+        self._lost: dict[int | str, tuple[Loss, RecentCount]] = {}
+        """The totals that are not 0, by the ID of a consumer, or by the channel name of a mirror or source."""
+        self._applied: int | None = None
+        """The log index at which the consumers were last examined. Only a log entry can remove messages."""
+        self.latest: LeaderFacts | None = None
+        """The result of the last run, without the facts about cluster members."""
+
+    def run(self) -> Generator[Fragment, None, LeaderFacts]:
+        """Examine everything, and return the findings. The fragments have only a cost, and no text."""
+        state, internals, is_first = self._source.state() or State(), self._source.internals(), self.latest is None
+        applied = None if internals.raft is None else internals.raft.last_applied
+        if applied is None or applied != self._applied:
+            for records in (state.subscriptions, state.groups):
+                consumers: list[Subscription | Group] = list(records.values())
+                yield from _visit(consumers, lambda one: self._examine(state, one, is_first=is_first), CONSUMER_US)
+            self._applied = applied
+        copies = _Worst[Copy](ROWS_MAX, lambda one: (bool(one.error), one.lag or 0))
+        stopped = 0
+
+        def add_copy(link: MirrorOrSource) -> None:
+            nonlocal stopped
+            copy = self._examine_copy(link, is_first=is_first)
+            copies.add(copy)
+            stopped += bool(copy.error)
+
+        yield from _visit(internals.jetstream(), add_copy, COPY_US)
+        losses = yield from self._recent_losses(state)
+        moves = sorted((Move(*one) for one in internals.moves()), key=lambda one: not one.error)
+        unowned, stale = state.unowned(), sorted(state.stale)
+        stalled = sum(bool(one.error) for one in moves)
+        self.latest = LeaderFacts(
+            unowned=unowned[:SAME_KIND_MAX],
+            stale=stale[:SAME_KIND_MAX],
+            losses=[loss for kind in losses for loss in kind.items()],
+            copies=copies.items(),
+            moves=moves[:ROWS_MAX],
+            copy_count=copies.count,
+            move_count=len(moves),
+            problem_count=len(unowned) + len(stale) + sum(kind.count for kind in losses) + stopped + stalled,
+        )
+        return self.latest
+
+    def _examine(self, state: State, record: Subscription | Group, *, is_first: bool) -> None:
+        if isinstance(record, Subscription) and record.group_id:  # its queue group has the count
+            return
+        channel = state.channels_by_id.get(record.channel_id)
+        if channel is not None and (total := lost_count(record, channel, self._source.dispatchers())):
+            key = record.group_id if isinstance(record, Group) else record.subscription_id
+            if key not in self._lost:
+                loss = Loss("lost", channel.name, _describe(Consumer.of(channel.name, record)), 0)
+                self._lost[key] = loss, RecentCount(total if is_first else 0)
+            self._raise_total(key, total)
+
+    def _examine_copy(self, link: MirrorOrSource, *, is_first: bool) -> Copy:
+        status = link.copy_status()
+        if status.lost:
+            if status.channel not in self._lost:
+                loss = Loss("copy_lost", status.channel, copy_name(status.direction, status.stream), 0)
+                self._lost[status.channel] = loss, RecentCount(status.lost if is_first else 0)
+            self._raise_total(status.channel, status.lost)
+        return Copy(status.channel, status.stream, status.direction, status.lag, status.lost, status.trouble)
+
+    def _raise_total(self, key: int | str, total: int) -> None:
+        counter = self._lost[key][1]
+        if total > counter.total:
+            counter.add(total - counter.total, self._monotonic_ns())
+
+    def _recent_losses(self, state: State) -> Generator[Fragment, None, list[_Worst[Loss]]]:
+        """Return the largest recent losses of each kind, and forget the old losses of what no longer exists."""
+        now_ns = self._monotonic_ns()
+        kinds = ("lost", "copy_lost", "dropped", "dead_letters")
+        found = {kind: _Worst[Loss](SAME_KIND_MAX, lambda one: (one.count,)) for kind in kinds}
+
+        def add_lost(key: int | str) -> None:
+            if key not in self._lost:  # another run has removed it
+                return
+            loss, counter = self._lost[key]
+            if count := counter.recent(now_ns):
+                found[loss.kind].add(Loss(loss.kind, loss.channel, loss.consumer, count))
+            elif not (key in state.subscriptions or key in state.groups or key in state.channels):
+                del self._lost[key]
+
+        def add_given_up(one: GivenUp) -> None:
+            for kind, counter in (("dropped", one.dropped), ("dead_letters", one.dead_letters)):
+                if count := counter.recent(now_ns):
+                    found[kind].add(Loss(kind, one.consumer.channel, _describe(one.consumer), count))
+
+        yield from _visit(list(self._lost), add_lost, 2 * CONSUMER_US)
+        yield from _visit(list(self._source.given_up().values()), add_given_up, 2 * CONSUMER_US)
+        return list(found.values())
+
+
+def _visit(items: Sequence[Item], visit: Callable[[Item], None], cost_us: float) -> Fragments:
+    size = int(CHUNK_US / cost_us)
+    for start in range(0, len(items), size):
+        current_slice = items[start : start + size]
+        for item in current_slice:
+            visit(item)
+        yield Fragment("", len(current_slice) * cost_us)
+
+
+def _describe(consumer: Consumer) -> str:
+    _, client_id, durable, group = (name if len(name) <= NAME_MAX else f"{name[:NAME_MAX]}..." for name in consumer)
+    if group:
+        return f'queue group "{durable}:{group}"' if durable else f'queue group "{group}"'
+    return f'durable "{durable}" of client "{client_id}"' if durable else f'subscription of client "{client_id}"'

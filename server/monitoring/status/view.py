@@ -1,0 +1,148 @@
+"""Combines a node's own facts with the reports of the other nodes into `/streaming/statusz` (O350, O352). Pure."""
+
+from collections.abc import Callable, Generator
+from dataclasses import replace
+from typing import Final
+
+from raft.node.statistics import NodeStatistics
+from server.config.units import SECOND_NS
+from server.monitoring.chunks import Fragment, Fragments
+from server.monitoring.endpoints.health import ready
+from server.monitoring.source import ROLES, Health, Internals, MonitoringSource
+from server.version import VERSION
+
+from .facts import Facts, LeaderFacts, Member, NodeFacts, Report
+from .problems import find_problems
+from .reports import Reports
+from .survey import Survey
+
+NON_MEMBER: Final = "Non-member"
+"""Displayed instead of the role of a node that was removed from the cluster or is still joining it (O640)."""
+
+
+class StatusView:
+    """One node's knowledge of the problems of its cluster."""
+
+    def __init__(self, source: MonitoringSource, monotonic_ns: Callable[[], int]) -> None:
+        self._source = source
+        self._monotonic_ns = monotonic_ns
+        self._survey: tuple[int, Survey] | None = None
+        """The Raft term in which this node last served clients, and its survey."""
+        self.reports: Reports | None = None
+        """The reports of the other nodes; None until this node is connected to a cluster."""
+
+    def survey(self) -> Fragments:
+        """Renew the findings about consumers, mirrors and moves, if this node serves clients."""
+        if (survey := self._current_survey(self._source.internals(), self._source.health())) is not None:
+            yield from survey.run()
+
+    def has_findings(self) -> bool:
+        """Return whether this node serves clients, and has completed a survey since it began to."""
+        return self.report().leader is not None
+
+    def report(self) -> Report:
+        """Return what this node has to tell the others. The leader's findings are those of its last survey."""
+        return self._report(self._source.internals(), self._source.health())
+
+    def document(self, *, is_fresh: bool = True) -> Generator[Fragment, None, dict[str, object]]:
+        """Return the fields of `/streaming/statusz`. Unless `is_fresh` is set, an earlier survey is good enough."""
+        if is_fresh or not self.has_findings():
+            yield from self.survey()
+        internals = self._source.internals()
+        facts = self._facts(internals, self._source.health())
+        problems, omitted = find_problems(facts)
+        leader = facts.leader or LeaderFacts()
+        moves = [
+            {"channel": one.channel, "from": one.donor, "to": one.recipient, "phase": one.phase} for one in leader.moves
+        ]
+        return {
+            "nodes": _nodes(facts, internals.raft),
+            "now": round(self._source.server().now_ns / SECOND_NS, 3),
+            "problems": [vars(one) for one in problems],
+            "problems_omitted": omitted,
+            "load": facts.own.load,
+            "disk_free_bytes": facts.own.disk_free_bytes,
+            "copies": None if facts.leader is None else [vars(one) for one in leader.copies],
+            "copies_omitted": leader.copy_count - len(leader.copies),
+            "moves": None if facts.leader is None else moves,
+            "moves_omitted": leader.move_count - len(moves),
+        }
+
+    def _current_survey(self, internals: Internals, health: Health) -> Survey | None:
+        if not health.is_serving:
+            return None
+        term = 0 if internals.raft is None else internals.raft.term
+        if self._survey is None or self._survey[0] != term:
+            self._survey = term, Survey(self._source, self._monotonic_ns)
+        return self._survey[1]
+
+    def _report(self, internals: Internals, health: Health) -> Report:
+        free_bytes = -1 if internals.storage is None else internals.storage.disk_free_bytes
+        own = NodeFacts(
+            id=self._source.server().node_id,
+            version=VERSION,
+            is_serving=health.is_serving,
+            unready=ready(health, needs_leader=False),
+            shortage=health.space_shortage,
+            is_backlog_full=health.is_backlog_full,
+            load=round(internals.loop_load, 3),
+            disk_free_bytes=None if free_bytes < 0 else free_bytes,
+        )
+        survey = self._current_survey(internals, health)
+        leader = None if survey is None else survey.latest
+        if leader is not None and internals.raft is not None and own.id:
+            awaited = [] if internals.level is None else internals.level.awaited()
+            leader = replace(leader, members=members(internals.raft, own.id), awaited=awaited)
+        return Report(own, leader)
+
+    def _facts(self, internals: Internals, health: Health) -> Facts:
+        own, raft = self._report(internals, health), internals.raft
+        others = [] if raft is None or not own.node.id else [one for one in raft.members if one != own.node.id]
+        received = {} if self.reports is None or not health.is_member else self.reports.current(self._monotonic_ns())
+        reports = {name: received[name] for name in others if name in received}
+        leader_id = (raft.leader_id or "") if raft is not None and own.node.id else ""
+        return Facts(
+            own=own.node,
+            has_leader=health.is_leader_known or not (health.is_clustered or health.is_standby),
+            is_standby=health.is_standby,
+            leader_id=leader_id,
+            leader=reports.get(leader_id, own).leader if health.is_leader_known else None,
+            peers={name: report.node for name, report in reports.items()},
+            unreachable=[one for one in others if one not in internals.reachable],
+        )
+
+
+def members(raft: NodeStatistics, node_id: str) -> list[Member]:
+    """Return the role, reachability and lag of each cluster member, as seen from the local node `node_id`.
+
+    The leader has this information for all members. Other nodes have it only for themselves and their leader.
+    """
+    peers = {peer.node_id: peer for peer in raft.peers}
+    nodes = []
+    for name in sorted({*raft.members, node_id}):
+        role, is_up, lag = "", None, None
+        if name == node_id:
+            role, is_up = ROLES[raft.role] if raft.is_member else NON_MEMBER, True
+            lag = raft.commit_index - raft.last_applied if raft.is_member else None
+        elif name in peers:
+            role, is_up = "Follower", peers[name].is_up
+            lag = raft.last_index - peers[name].match_index
+        elif name == raft.leader_id:
+            role, is_up = "Leader", True
+        nodes.append(Member(name, role, is_up, None if lag is None else max(lag, 0)))
+    return nodes
+
+
+def _nodes(facts: Facts, raft: NodeStatistics | None) -> list[dict[str, object]]:
+    """Return the entries of `nodes`: the leader's view of the other members if it is known, with their reports."""
+    if raft is None or not facts.own.id:
+        return []
+    seen = {one.id: one for one in (facts.leader or LeaderFacts()).members if one.id != facts.own.id}
+    known = {**facts.peers, facts.own.id: facts.own}
+    entries = []
+    for member in (seen.get(one.id, one) for one in members(raft, facts.own.id)):
+        node = None if member.is_up is False else known.get(member.id)
+        entries.append(
+            vars(member) | {name: getattr(node, name, None) for name in ("version", "load", "disk_free_bytes")}
+        )
+    return entries

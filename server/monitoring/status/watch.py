@@ -1,0 +1,65 @@
+"""Keeps a node's status current in the background: repeats the leader's survey, and exchanges reports (O350, O352)."""
+
+import asyncio
+from typing import Final
+
+from server.clock import monotonic_ns
+from server.cluster.connection import RaftConnection
+from server.monitoring.periodic import Periodic, run_in_slices
+from server.monitoring.source import MonitoringSource
+
+from .reports import Reports
+from .view import StatusView
+
+INTERVAL_S: Final = 2.0
+"""The interval between two reports, and the minimum interval between two surveys, in seconds."""
+
+SURVEY_SHARE: Final = 0.005
+"""The share of the event loop's time that surveys may take. With 100,000 consumers, they are 20 seconds apart."""
+
+
+class StatusWatch:
+    """Runs on every cluster node, even without a monitoring port, and on any other server that has such a port."""
+
+    def __init__(self, source: MonitoringSource) -> None:
+        self.view = StatusView(source, monotonic_ns)
+        self._connection: RaftConnection | None = None
+        self._surveys = Periodic("status survey", self._survey)
+        self._reports = Periodic("status report", self._send_report)
+
+    def start(self) -> None:
+        self._surveys.start(INTERVAL_S)
+
+    def connect(self, connection: RaftConnection, secret: bytes) -> None:
+        """Begin to exchange reports with the other nodes of the cluster."""
+        reports = self.view.reports = Reports(secret, connection.subjects.reports)
+        self._connection = connection
+
+        def receive(message: bytes, _reply: bytes) -> None:
+            if reports.receive(message, monotonic_ns()):
+                self._reports.wake()  # the sender has just started, and knows nothing yet
+
+        connection.listen(connection.subjects.reports, receive)
+        self._reports.start(0)
+
+    def on_leadership_gained(self) -> None:
+        """Survey at once, because only losses after the first survey are noticed."""
+        self._surveys.wake()
+
+    async def stop(self) -> None:
+        await asyncio.gather(self._surveys.stop(), self._reports.stop())
+
+    async def _survey(self) -> float:
+        had_findings = self.view.has_findings()
+        cost_s = await run_in_slices(self.view.survey())
+        if not had_findings and self.view.has_findings():
+            self._reports.wake()
+        return max(INTERVAL_S, cost_s / SURVEY_SHARE)
+
+    async def _send_report(self) -> float:
+        connection, reports = self._connection, self.view.reports
+        assert connection is not None
+        assert reports is not None
+        if (message := reports.encode(self.view.report(), connection.max_bytes)) is not None:
+            connection.publish(connection.subjects.reports, message)
+        return INTERVAL_S

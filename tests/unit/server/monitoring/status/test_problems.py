@@ -1,0 +1,81 @@
+"""Covers server/monitoring/status/problems.py."""
+
+from dataclasses import replace
+
+import pytest
+
+from server.monitoring.status.facts import Copy, Facts, LeaderFacts, Loss, Member, Move, NodeFacts
+from server.monitoring.status.problems import PROBLEMS_MAX, SAME_KIND_MAX, find_problems
+
+A = NodeFacts(id="a", version="2", is_serving=True, load=0.7)
+B = NodeFacts(id="b", version="2", load=0.9)
+LEADER = LeaderFacts(
+    members=[Member("a", is_up=True), Member("b", is_up=True)],
+    copies=[Copy("x", "X", "to", 900, 3, "")],
+    moves=[Move("x", "eu", "us", "copying")],
+)
+
+
+def found(a=A, b=B, leader=LEADER):
+    """Return the kinds and places, which must be the same on the leader `a` and on its follower `b`."""
+    problems = find_problems(Facts(own=a, leader_id="a", leader=leader, peers={"b": b}))
+    assert problems == find_problems(Facts(own=b, leader_id="a", leader=leader, peers={"a": a}))
+    assert all(one.text and one.advice for one in problems[0])
+    return [(one.kind, one.place) for one in problems[0]]
+
+
+def test_all_is_well():
+    """O350: lag, old losses, a running move and a busy follower are not problems."""
+    assert found() == []
+
+
+@pytest.mark.parametrize(
+    ("changes", "kind", "place"),
+    [
+        ({"a": replace(A, shortage="full")}, "publishes_refused", 'node "a"'),
+        ({"a": replace(A, is_backlog_full=True)}, "publishes_refused", 'node "a"'),
+        ({"a": replace(A, load=0.71)}, "load", 'node "a"'),
+        ({"b": replace(B, shortage="full")}, "disk_low", 'node "b"'),
+        ({"b": replace(B, unready="no database")}, "not_ready", 'node "b"'),
+        ({"b": replace(B, version="3")}, "version", 'node "b"'),
+        ({"leader": replace(LEADER, awaited=["b"])}, "version", 'node "b"'),
+        ({"leader": replace(LEADER, members=[Member("c", is_up=True)])}, "version", 'node "c"'),
+        ({"leader": replace(LEADER, members=[Member("c", is_up=False)], awaited=["c"])}, "node_down", 'node "c"'),
+        ({"leader": replace(LEADER, unowned=["x"])}, "unowned", 'channel "x"'),
+        ({"leader": replace(LEADER, stale=["x"])}, "stale", 'channel "x"'),
+        ({"leader": replace(LEADER, losses=[Loss("dropped", "x", "me", 1)])}, "dropped", 'channel "x", me'),
+        ({"leader": replace(LEADER, moves=[Move("x", "eu", "us", "copying", "no")])}, "move_stalled", 'channel "x"'),
+        (
+            {"leader": replace(LEADER, copies=[Copy("x", "X", "from", None, 0, "no")])},
+            "copy_stopped",
+            'channel "x", source from stream "X"',
+        ),
+    ],
+)
+def test_each_problem_has_its_place(changes, kind, place):
+    """O350: the leader and a follower list the same."""
+    assert found(**changes) == [(kind, place)]
+
+
+@pytest.mark.parametrize(
+    ("facts", "kind", "words"),
+    [
+        (Facts(own=B, leader_id="a"), "unchecked", 'the leader "a" has sent no report'),
+        (Facts(own=A, leader_id="a"), "unchecked", "not been checked yet"),
+        (Facts(own=B, is_standby=True), "unchecked", "a standby cannot check"),
+        (Facts(own=B, has_leader=False, unreachable=["a", "c"]), "no_quorum", 'node "b" cannot reach "a", "c"'),
+        (Facts(own=B, has_leader=False, is_standby=True), "no_quorum", "no active server"),
+    ],
+)
+def test_without_the_leaders_findings_the_list_is_not_empty(facts, kind, words):
+    """O350: it says why."""
+    (problem,), _ = find_problems(facts)
+    assert (problem.kind, words in problem.text) == (kind, True)
+
+
+def test_one_kind_does_not_hide_the_others():
+    """O350: errors come first, and what is left out here or by the leader is counted."""
+    losses = [Loss(kind, str(number), "me", 1) for kind in ("dead_letters", "lost", "new") for number in range(30)]
+    problems, omitted = find_problems(Facts(own=A, leader=LeaderFacts(losses=losses, problem_count=100)))
+    assert [one.kind for one in problems] == ["lost"] * SAME_KIND_MAX + ["dead_letters"] * SAME_KIND_MAX
+    assert (len(problems) <= PROBLEMS_MAX, omitted) == (True, 100 - len(problems))

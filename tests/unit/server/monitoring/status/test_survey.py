@@ -1,0 +1,104 @@
+"""Covers server/monitoring/status/survey.py and server/broker/delivery/given_up.py, with a leader in virtual time."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+from server.broker.delivery import given_up
+from server.broker.delivery.given_up import RECENT_NS, GivenUpCounts
+from server.config.channel_limits import ChannelLimits
+from server.config.model import StoreLimits
+from server.extensions.jetstream.status import CopyStatus
+from server.monitoring.chunks import CHUNK_US
+from server.monitoring.status.facts import Loss
+from server.monitoring.status.survey import ROWS_MAX, Survey
+from store.machine.state import State
+from tests.support.leader_harness import Leader, leading
+from tests.support.monitoring_source import MonitoringSource
+from tests.unit.server.monitoring.overview_harness import LEADER
+from tests.unit.server.monitoring.page_harness import busy, page
+
+
+def source_of(leader: Leader) -> MonitoringSource:
+    components = leader.leadership.components
+    served, counts = components.engine.dispatchers, components.delivery.given_up
+    return MonitoringSource(leader.store.state, served=served, abandoned=counts)
+
+
+def losses(survey: Survey) -> list[Loss]:
+    assert all(step.cost_us <= CHUNK_US for step in survey.run())
+    return list(survey.latest.losses)
+
+
+def test_consumers_that_give_up_messages():
+    """O351: each is named for five minutes, even after it has disconnected, and its counts stay."""
+    channels = {"foo": ChannelLimits(max_deliveries=1, dead_letters="dead"), "bar": ChannelLimits(max_deliveries=1)}
+    with leading(limits=StoreLimits(channels=channels), hb_interval_ns=10**18) as leader:
+        me, source, later = leader.client(), source_of(leader), [0]
+        survey = Survey(source, lambda: leader.monotonic_ns() + later[0])
+        me.subscribe("foo", "one", durable="d", ack_wait_s=1)
+        me.subscribe("bar", "two", group="g", ack_wait_s=1)
+        me.publish("foo", 3)
+        me.publish("bar", 2)
+        assert losses(survey) == []
+        leader.loop.move(5)
+        me.end("subclose", "foo", "one")
+        assert losses(survey) == [
+            Loss("dropped", "bar", 'queue group "g"', 2),
+            Loss("dead_letters", "foo", 'durable "d" of client "me"', 3),
+        ]
+        later[0] = RECENT_NS
+        assert losses(survey) == []
+        shown = [page(source, "channelsz", f"channel={name}&subs=1")["subscriptions"][0] for name in channels]
+        assert [(one.get("dead_letter_count"), one.get("dropped_count")) for one in shown] == [(3, None), (None, 2)]
+
+
+def test_only_recent_losses_are_reported():
+    """O350: what a stalled subscription and an offline durable lost before the first survey is not a problem."""
+    with leading(limits=StoreLimits(max_msgs=2)) as leader:
+        me, now_ns = leader.client(), [0]
+        survey = Survey(source_of(leader), lambda: now_ns[0])
+        me.subscribe("foo", "stalled", max_in_flight=1)
+        me.subscribe("foo", "offline", durable="d", group="g")
+        me.end("subclose", "foo", "offline")
+        for _ in range(5):
+            me.publish("foo")
+        assert losses(survey) == []
+        for count in (1, 2):
+            me.publish("foo")
+            assert losses(survey) == [
+                Loss("lost", "foo", 'subscription of client "me"', count),
+                Loss("lost", "foo", 'queue group "d:g"', count),
+            ]
+        now_ns[0] = RECENT_NS
+        assert losses(survey) == []
+
+
+def test_an_idle_leader_does_not_examine_its_consumers_again():
+    source = MonitoringSource(busy().state)
+    source.rest = replace(source.rest, raft=LEADER)
+    survey = Survey(source, int)
+    first, second = (sum(step.cost_us for step in survey.run()) for _ in range(2))
+    assert second < first
+
+
+def test_the_worst_mirrors_are_listed():
+    """O350: stopped ones come first, and one that loses messages is named."""
+    statuses = [CopyStatus(str(number), "S", "to", 0, number, "" if number != 3 else "no") for number in range(300)]
+    source = MonitoringSource(State())
+    links = [SimpleNamespace(copy_status=lambda number=number: statuses[number]) for number in range(300)]
+    source.rest = replace(source.rest, jetstream=lambda: links)
+    survey = Survey(source, int)
+    assert losses(survey) == []
+    statuses[5] = replace(statuses[5], lost=4)
+    assert losses(survey) == [Loss("copy_lost", "5", 'mirror to stream "S"', 4)]
+    assert [one.lag for one in survey.latest.copies] == [3, *range(299, 300 - ROWS_MAX, -1)]
+    assert (survey.latest.copy_count, survey.latest.problem_count) == (300, 2)
+
+
+def test_counts_are_bounded(monkeypatch):
+    """O351: the least recently used are forgotten."""
+    monkeypatch.setattr(given_up, "CONSUMERS_MAX", 2)
+    counts, record = GivenUpCounts(), next(iter(busy().state.subscriptions.values()))
+    for key in (1, 2, 1, 3):
+        counts.of(key, "foo", record)
+    assert list(counts) == [1, 3]
