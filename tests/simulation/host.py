@@ -287,6 +287,7 @@ def simulated(world: "Simulation") -> Iterator[None]:
         "server.nats.connection.dial": lambda address, name, _: asyncio.get_running_loop().owner.dial(address, name),
         "server.clock.time": SimpleNamespace(time_ns=lambda: EPOCH_NS + time.now_ns, monotonic_ns=monotonic_ns),
         "server.cluster.snapshots.ThreadPoolExecutor": SnapshotThread,
+        "server.node.app.Server._status_watch": lambda _server: SimpleNamespace(connect=lambda _link, _secret: None),
         "server.node.app.allocator": SimpleNamespace(tune=lambda _environment: None),
         "server.node.app.garbage_collection": SimpleNamespace(resume=lambda: None),
         "raft.snapshot.files.threading": SimpleNamespace(Thread=lambda target, name: SimpleNamespace(start=target)),
