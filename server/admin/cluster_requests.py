@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 from rich.style import Style
 
 from raft.consensus.admission import LEADERSHIP_LOST, NOT_LEADER
+from server.admin import original
 from server.admin.columns import Column, Columns
 from server.admin.connection_options import ClusterAddress
 from server.admin.numbers import short
@@ -25,6 +26,8 @@ from server.nats.address import parse
 from server.nats.dial import Security
 from server.nats.link import Link, NoRespondersError, new_inbox
 from server.protocol.names import is_inbox
+from server.protocol.responses import CLIENT_REPLACED
+from server.protocol.subjects import DEFAULT_DISCOVER_PREFIX, Subjects
 
 Result = TypeVar("Result")
 
@@ -68,6 +71,7 @@ class Cluster:
             self._probe,
             f'no leader of cluster "{cluster_id}" responds at {link.connection.connected_url}: '
             "wrong cluster ID or cluster group, no quorum, or the server is not clustered",
+            lambda: refuse_original(link, cluster_id),
         )
 
     async def members(self) -> Members:
@@ -202,6 +206,16 @@ async def request_once(link: Link, subject: str, payload: bytes, timeout_s: floa
     return await link.request_or_raise(subject, payload, timeout_s)
 
 
+async def refuse_original(link: Link, cluster_id: str, timeout_s: float = REQUEST_TIMEOUT_S) -> None:
+    """Raise OriginalServerError if the original serves this cluster ID. Ruling that out can take `timeout_s`."""
+    try:
+        reply = await request_once(link, Subjects(cluster_id).ping, original.PING, timeout_s)
+    except (TimeoutError, ServerError):
+        return
+    if CLIENT_REPLACED.encode() in reply:
+        raise original.OriginalServerError(cluster_id)
+
+
 @asynccontextmanager
 async def connected(urls: Sequence[str], security: Security) -> AsyncIterator[Link]:
     """Yield a connection to one of these NATS servers, or to a server that they advertise.
@@ -216,8 +230,12 @@ async def connected(urls: Sequence[str], security: Security) -> AsyncIterator[Li
         link.fail_requests(NatsUnavailableError(f"the connection to the NATS server was lost: {reason}"))
 
     def on_control(line: bytes) -> None:
-        if control.verb(line) is control.Verb.ERROR:
-            link.fail_requests(ServerError(f"NATS server: {control.fault(line).text}"))
+        if control.verb(line) is not control.Verb.ERROR:
+            return
+        fault = control.fault(line)
+        # Operators need no permission for the ping of `refuse_original`.
+        if not fault.subject.startswith(f"{DEFAULT_DISCOVER_PREFIX}."):
+            link.fail_requests(ServerError(f"NATS server: {fault.text}"))
 
     link = Link(
         name="stan-admin",

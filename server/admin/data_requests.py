@@ -6,7 +6,7 @@ import socket
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from server.admin.cluster_requests import request_all, request_once, run_connected
+from server.admin.cluster_requests import refuse_original, request_all, request_once, run_connected
 from server.admin.connection_options import ClusterAddress
 from server.admin.retries import REQUEST_TIMEOUT_S, AttemptFailedError, Effect, Retries
 from server.errors import NatsUnavailableError, ServerError
@@ -28,6 +28,7 @@ class DataLink:
         self._cluster_id = cluster_id
         self._operator = f"{_user()}@{socket.gethostname()}"
         self._may_probe = True
+        self._has_polled = False
         self._retries: dict[object, Retries[object]] = {}
         """The state for retrying requests after a leader change, by channel.
 
@@ -45,6 +46,7 @@ class DataLink:
                 lambda: self._probe(channel),
                 f'no server of cluster "{self._cluster_id}" accepts data requests: wrong cluster ID, no leader,'
                 " or servers started without -allow_data_requests",
+                lambda: refuse_original(self._link, self._cluster_id),
             )
 
         async def send(_leader: object) -> Result:
@@ -58,9 +60,12 @@ class DataLink:
 
     async def poll(self, request: Request[Result]) -> Result | None:
         """Send a request once and return its result, or None if no leader replies within `POLL_TIMEOUT_S`."""
+        is_first, self._has_polled = not self._has_polled, True
         try:
             found = await self._exchange(request, POLL_TIMEOUT_S)
         except (TimeoutError, NatsUnavailableError):
+            if is_first:
+                await refuse_original(self._link, self._cluster_id, POLL_TIMEOUT_S)
             return None
         return None if found.get("error") in responses.LOST else _result_of(request, found)
 

@@ -9,8 +9,9 @@ from typing import Final
 
 from rich.style import Style
 
+from server.admin import original
 from server.admin.columns import Column, Columns
-from server.admin.monitoring_client import Entry, Monitor
+from server.admin.monitoring_client import SERVER_PATH, Entry, Monitor, MonitorError
 from server.admin.numbers import short
 
 CHANNELS_PATH: Final = "/streaming/channelsz"
@@ -42,12 +43,21 @@ OFFLINE: Final = Style(dim=True)
 
 def read_channels(monitor: Monitor, *, offset: int = 0, limit: int = 0) -> Iterator[Entry]:
     """Yield the channels in order of name, each with its subscriptions."""
-    return monitor.entries(CHANNELS_PATH, "channels", offset=offset, limit=limit)
+    channels = monitor.entries(CHANNELS_PATH, "channels", offset=offset, limit=limit)
+    return map(original.convert_channel, channels) if original.is_original(_listable_server(monitor)) else channels
 
 
 def read_channel(monitor: Monitor, name: str) -> Entry:
     """Return the named channel with its subscriptions. Raises NotFoundError if it does not exist."""
-    return monitor.get_json(CHANNELS_PATH, channel=name, subs=1)
+    is_original = original.is_original(_listable_server(monitor))
+    channel = monitor.get_json(CHANNELS_PATH, channel=name, subs=1)
+    return original.convert_channel(channel) if is_original else channel
+
+
+def read_clients(monitor: Monitor, *, offset: int = 0, limit: int = 0) -> Iterator[Entry]:
+    """Yield the clients in order of ID, without their subscriptions."""
+    _listable_server(monitor)
+    return monitor.entries(CLIENTS_PATH, "clients", has_subs=False, offset=offset, limit=limit)
 
 
 def subscriptions_of(channel: Entry) -> list[Entry]:
@@ -101,7 +111,8 @@ def channels_table(channels: Sequence[Entry]) -> Columns:
 
 
 def clients_table(clients: Sequence[Entry]) -> Columns:
-    return Columns(CLIENT_COLUMNS, [(one["id"], str(one["subs_count"]), one["hb_inbox"]) for one in clients])
+    # The original has no `subs_count` before release 0.21.0.
+    return Columns(CLIENT_COLUMNS, [(one["id"], str(one.get("subs_count", "-")), one["hb_inbox"]) for one in clients])
 
 
 def subscriptions_table(subscriptions: Sequence[Entry], *, truncate: bool = False) -> Columns:
@@ -130,6 +141,14 @@ def state(subscription: Entry) -> str:
     if subscription["is_offline"]:
         return "offline"
     return "stalled" if subscription["is_stalled"] else ""
+
+
+def _listable_server(monitor: Monitor) -> Entry:
+    """Return the node's `serverz` document. Raises MonitorError for an original whose lists would be falsely empty."""
+    serverz = monitor.get_json(SERVER_PATH)
+    if original.is_original(serverz) and not original.has_state(serverz):
+        raise MonitorError(f"{monitor.url} is an FT standby or is still starting: pass an active server to --monitor")
+    return serverz
 
 
 def _backlog(subscription: Entry) -> int:

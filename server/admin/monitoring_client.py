@@ -19,6 +19,8 @@ TIMEOUT_S: Final = 5.0
 PAGE_ENTRIES: Final = 1000
 """Number of list entries requested per page."""
 
+SERVER_PATH: Final = "/streaming/serverz"
+
 NATS_GREETING: Final = "INFO {"
 """The first bytes that a NATS server sends on its client port."""
 
@@ -71,6 +73,8 @@ class Monitor:
         status, text = self.fetch(path, **parameters)
         if status == HTTPStatus.NOT_FOUND and {"client", "channel"} & parameters.keys():
             raise NotFoundError(text.strip())
+        if status == HTTPStatus.NOT_FOUND and path == SERVER_PATH:  # for example, an external NATS server's port
+            raise self._not_streaming()
         if status != HTTPStatus.OK:
             raise MonitorError(f"{self.url}{path}: {text[:200].strip()}")
         return self._document(text)
@@ -159,8 +163,11 @@ class Monitor:
         except ValueError:
             document = None
         if not isinstance(document, dict):
-            raise MonitorError(f"{self.url} is not the monitoring port of a streaming server")
+            raise self._not_streaming()
         return document
+
+    def _not_streaming(self) -> MonitorError:
+        return MonitorError(f"{self.url} is not the monitoring port of a streaming server")
 
 
 def _reason(error: Exception) -> str:

@@ -10,6 +10,7 @@ from rich.console import Group
 from rich.style import Style
 from rich.text import Text
 
+from server.admin import original
 from server.admin.columns import Column, Columns
 from server.admin.findings import HAS_LEADER, LOAD, SERVING_ROLES, distinct, read_problems, sentence, severity_rank
 from server.admin.lost_donors import lost_donor_warnings
@@ -225,15 +226,19 @@ def _warning(node: NodeStatus) -> str:
 def _read_serverz(monitor: Monitor) -> Entry:
     """Return the node's `serverz` document with `is_ready` added, or an empty one if the node is unreachable."""
     try:
-        return monitor.get_json("/streaming/serverz") | {"is_ready": monitor.health()[0] != "not ready"}
+        serverz = monitor.get_json("/streaming/serverz")
+        health, _ = original.health(serverz) if original.is_original(serverz) else monitor.health()
     except MonitorError:
         return {}
+    return serverz | {"is_ready": health != "not ready"}
 
 
 def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None, dict[str, str]]:
     """Return a node's status without `lag`, its commit index, its applied index if known, and its channels' donors."""
     try:
         serverz = monitor.get_json("/streaming/serverz")
+        if original.is_original(serverz):
+            return _original_status(monitor.url, serverz), 0, None, {}
         health, error = monitor.health()
         samples = monitor.samples((TERM, COMMITTED, APPLIED, LOAD, BUILD, IS_MEMBER, HAS_LEADER, LEVEL, LEVEL_USED))
         values = {name: sample.value for name, sample in samples.items()}
@@ -274,6 +279,29 @@ def _read(monitor: Monitor) -> tuple[NodeStatus, int, int | None, dict[str, str]
     )
     donors = serverz.get("arriving_channels", {})
     return node, int(values.get(COMMITTED, 0)), None if applied is None else int(applied), donors
+
+
+def _original_status(url: str, serverz: Entry) -> NodeStatus:
+    """Return the status of a node that runs the original server, which reports nothing but `serverz`."""
+    health, error = original.health(serverz)
+    totals = serverz if original.has_state(serverz) else {}
+    return NodeStatus(
+        url=url,
+        health=health,
+        error=error,
+        problems=original.problems(serverz),
+        cluster_id=serverz["cluster_id"] or None,
+        cluster_group="",
+        node_id=serverz.get("node_id"),
+        role=_role_name(serverz),
+        version=serverz["version"],
+        uptime=serverz["uptime"],
+        channels=totals.get("channels"),
+        clients=totals.get("clients"),
+        subscriptions=totals.get("subscriptions"),
+        messages=totals.get("total_msgs"),
+        bytes=totals.get("total_bytes"),
+    )
 
 
 def _channels(names: Sequence[str]) -> str:

@@ -69,12 +69,19 @@ class Retries(Generic[Leader]):
     """Sends requests to whichever leader answers `probe`, and retries them across leader changes.
 
     `probe` returns a value that differs from one leadership to the next. `no_leader_error` is the error message for the
-    case that no leader answers.
+    case that no leader answers. `diagnose` runs beside the probes if the very first one is not answered promptly, and
+    raises ServerError if it finds that waiting is pointless.
     """
 
-    def __init__(self, probe: Callable[[], Awaitable[Leader]], no_leader_error: str) -> None:
+    def __init__(
+        self,
+        probe: Callable[[], Awaitable[Leader]],
+        no_leader_error: str,
+        diagnose: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
         self._probe = probe
         self._no_leader_error = no_leader_error
+        self._diagnose = diagnose
         self._was_found = False
 
     async def leader(self, *, other_than: Leader | None = None) -> Leader:
@@ -147,9 +154,12 @@ class Retries(Generic[Leader]):
         probes: list[asyncio.Future[Leader]] = []
         give_up_s = loop.time() + NO_RESPONDERS_TIMEOUT_S
         pause: asyncio.Future[Any] = asyncio.ensure_future(asyncio.sleep(0))
+        diagnosis = asyncio.ensure_future(self._diagnose_later())
         try:
             while True:
                 await asyncio.wait((pause, *probes), return_when=asyncio.FIRST_COMPLETED)
+                if diagnosis.done() and not self._was_found:
+                    diagnosis.result()
                 for probe in [one for one in probes if one.done()]:
                     probes.remove(probe)
                     try:
@@ -167,7 +177,12 @@ class Retries(Generic[Leader]):
                     probes.append(asyncio.ensure_future(self._probe()))
                     pause = asyncio.ensure_future(asyncio.sleep(RETRY_INTERVAL_S))
         finally:
-            await _cancel(pause, *probes)
+            await _cancel(pause, diagnosis, *probes)
+
+    async def _diagnose_later(self) -> None:
+        await asyncio.sleep(RETRY_INTERVAL_S)
+        if self._diagnose is not None and not self._was_found:
+            await self._diagnose()
 
 
 async def _cancel(*tasks: asyncio.Future[Any]) -> None:

@@ -113,11 +113,9 @@ def list_subscriptions(
 @clients_app.command("ls")
 def list_clients(urls: Urls = DEFAULT_URLS, offset: Offset = 0, limit: Limit = 0, as_json: AsJson = False) -> None:
     """List connected clients, sorted by ID."""
-    from server.admin.listings import CLIENTS_PATH, clients_table  # noqa: PLC0415
+    from server.admin.listings import clients_table, read_clients  # noqa: PLC0415
 
-    clients = _read(
-        urls, lambda monitor: list(monitor.entries(CLIENTS_PATH, "clients", has_subs=False, offset=offset, limit=limit))
-    )
+    clients = _read(urls, lambda monitor: list(read_clients(monitor, offset=offset, limit=limit)))
     show(clients, as_json=as_json, render=lambda: clients_table(clients))
 
 

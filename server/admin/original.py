@@ -1,0 +1,96 @@
+"""What `stan-admin` knows about the original Go server, on which operators run it before they migrate (O804). Pure.
+
+The original has the same `/streaming` endpoints, but no `/metrics`. Its `/healthz` belongs to the embedded NATS server,
+and says nothing about streaming: it is missing before release 0.24.0, and always fails with an external NATS server.
+"""
+
+from collections import defaultdict
+from dataclasses import replace
+from typing import Any, Final
+
+from server.errors import ServerError
+from server.monitoring.status.facts import Facts, NodeFacts
+from server.monitoring.status.problems import Problem, find_problems
+
+Document = dict[str, Any]
+"""A JSON object from a monitoring endpoint."""
+
+PING: Final = b"\x0a\x00"
+"""A client's ping whose connID is present but empty.
+
+The original replies as to any unknown client, and neither logs nor changes anything. This server does not reply (B72).
+"""
+
+_NEVER_REPORTED: Final = "disk space, load, lost messages, its connection to NATS"
+_NOT_REPORTED_BY_ROLE: Final = {
+    "Leader": ", whether its followers are up and up to date",
+    "Follower": ", whether it has a leader and is up to date",
+    "CLUSTERED": ", its role, whether it has a leader and is up to date",  # releases before 0.14.0 report no role
+    "FT_STANDBY": ", whether another server is active",
+}
+
+
+class OriginalServerError(ServerError):
+    """The command needs requests that the original does not have. Nothing was changed."""
+
+    def __init__(self, cluster_id: str) -> None:
+        super().__init__(
+            f'cluster "{cluster_id}" runs the original NATS Streaming server, which does not support this command.'
+            " Only status, top, pending, channels ls, channels info, subs ls and clients ls work until you migrate:"
+            " docs/operate/migrate.md"
+        )
+
+
+def is_original(serverz: Document) -> bool:
+    """Return whether a `serverz` document is the original's. This server reports its Python version in `go`."""
+    return not str(serverz.get("go", "python")).startswith("python")
+
+
+def has_state(serverz: Document) -> bool:
+    """Return whether the server has read its store. Until then it reports no cluster ID, and that it is empty."""
+    return bool(serverz["cluster_id"])
+
+
+def health(serverz: Document) -> tuple[str, str]:
+    """Return `ready`, `no leader` or `not ready`, as far as `serverz` shows it, and the reason unless it is `ready`."""
+    state, role = serverz["state"], serverz.get("role")
+    if state in ("FAILED", "SHUTDOWN") or role == "Shutdown":
+        return "not ready", "the server has failed" if state == "FAILED" else "the server is shutting down"
+    if not has_state(serverz) and state != "FT_STANDBY":
+        return "not ready", "the server is starting"
+    return ("no leader", "no leader is known") if role == "Candidate" else ("ready", "")
+
+
+def problems(serverz: Document) -> list[Problem]:
+    """Return what `health` has found, and an entry that lists what it could not take into account."""
+    verdict, reason = health(serverz)
+    own = NodeFacts(
+        id=serverz.get("node_id", ""), version=serverz["version"], unready=reason if verdict == "not ready" else ""
+    )
+    found, _ = find_problems(Facts(own=own, has_leader=verdict != "no leader", is_partial=True))
+    more = _NOT_REPORTED_BY_ROLE.get(serverz.get("role") or serverz["state"], "")
+    text = f"not checked, because the original server does not report them: {_NEVER_REPORTED}{more}"
+    advice = "See its log, and pass all nodes to `--monitor`" if more else "See its log"
+    return [replace(one, text=text, advice=advice) if one.kind == "unchecked" else one for one in found]
+
+
+def convert_channel(channel: Document) -> Document:
+    """Return a channel, read with its subscriptions, in the form in which this server reports it.
+
+    The original reports for each queue member the last message that this member was sent, which is 0 for one that has
+    just joined. The position of the queue group is the highest of them. The original also lists subscriptions in an
+    order that changes between requests, and has no `subs_count` before release 0.21.0.
+    """
+    subscriptions = channel.get("subscriptions") or []
+    positions: dict[str, int] = defaultdict(int)
+    for one in subscriptions:
+        if name := one.get("queue_name"):
+            positions[name] = max(positions[name], one["last_sent"])
+    converted = [
+        {"client_id": "", "is_offline": False}  # missing before releases 0.7.0 and 0.6.0
+        | one
+        | {"last_sent": positions.get(one.get("queue_name"), one["last_sent"])}
+        for one in subscriptions
+    ]
+    converted.sort(key=lambda one: [one.get(key, "") for key in ("queue_name", "durable_name", "client_id", "inbox")])
+    return channel | {"subs_count": len(converted), "subscriptions": converted}
