@@ -50,7 +50,7 @@ class Driver:
         """Create the scheduler for one Raft node's work.
 
         `timer_fired` is called just before the timer triggers a tick (one run of the Raft logic). `fail` is called with
-        any exception that a tick raises.
+        any exception that a step raises.
         """
         self._core = core
         self._consensus = core.consensus
@@ -105,7 +105,8 @@ class Driver:
             self._follow_ups.run(partial(self._receive, self._peers, frames))
 
     def _receive(self, peers: Peers, frames: Iterable[bytes | memoryview]) -> None:
-        # A scheduled step may be a time slice of a backlog to apply, and a loop iteration must not have two of those.
+        # If a step is already scheduled, leave the tick to it. It may be applying a backlog, and one loop iteration
+        # must not run two time slices of that.
         finish = self.write if self._step_is_due else self._step
         self._step_is_due = True
         try:
@@ -199,7 +200,7 @@ class Driver:
                 self._core.tick()
                 self.write()
                 has_backlog = self._consensus.has_committed_unapplied
-            if was_due or self._consensus.role is not self._timer_role:  # commits bring no deadline forward
+            if was_due or self._consensus.role is not self._timer_role:  # a commit makes no deadline earlier
                 self.set_timer()
         except Exception as error:  # noqa: BLE001  # any error stops the node, and `fail` reports it
             self._fail(error)

@@ -250,7 +250,7 @@ class CloseClient:
     is_recorded: bool = False
     """Whether to add the connection to the record of closed connections, which only cluster groups keep (O790)."""
     added_mark: bytes = b""
-    """A mark to add to that record (O786). The operation then has no client ID, and closes nobody.
+    """A mark to add to that record (O786). The operation then has no client ID, and closes no client.
 
     Earlier releases refuse such an operation without effect, so it needs no feature level.
     """
@@ -302,7 +302,7 @@ class Unsubscribe:
     subscription_id: int
 
 
-@dataclass(slots=True)  # not frozen, like Append
+@dataclass(slots=True)  # not frozen, for the same reason as Append
 class Progress:
     """Operation that replicates the delivery position and acks of a subscription that is not in a queue group.
 
@@ -330,7 +330,7 @@ class Progress:
     """
 
 
-@dataclass(slots=True)  # not frozen, like Append
+@dataclass(slots=True)  # not frozen, for the same reason as Append
 class GroupProgress:
     """Operation that replicates a queue group's deliveries and acks since its previous GroupProgress.
 

@@ -1,8 +1,8 @@
 """The record of the client connections that a cluster group has closed most recently (O790). Pure.
 
 The requests of a client reach the cluster groups with different delays. The record lets a leader recognise a connect
-request that arrives after it has learned from another cluster group that the connection is closed. The
-record also holds the leader's *marks* (O786), which have the size of a digest.
+request that arrives after it has learned from another cluster group that the connection is closed. The record also
+holds the leader's *marks* (O786), which have the size of a digest.
 
 Earlier releases do not keep the record, so it can differ between nodes after an upgrade. Only the leader reads it, and
 the result of an operation never depends on it.
@@ -16,7 +16,7 @@ from typing import Final
 DIGEST_BYTES: Final = 8
 
 MARK_PREFIX: Final = bytes(3)
-"""The beginning of a mark. Marks concern only the cluster group that has set them, so they are never merged."""
+"""The beginning of a mark. A mark concerns only the cluster group that has set it, so a merge must skip it."""
 
 PAGE_BYTES: Final = 128 * DIGEST_BYTES
 """The size of a full page. A page is one stored record, so closing a client rewrites at most this much."""

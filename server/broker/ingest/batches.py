@@ -103,7 +103,7 @@ class Batches:
     """Estimated time to apply the channel creations and operations collected for the next log entry, as a multiple of
     the time for one ordinary client request."""
     full: deque[EntryBatch] = field(default_factory=deque)
-    """The full batches that wait to be proposed, oldest first. Without any, the backlog is less than one batch."""
+    """The full batches that wait to be proposed, oldest first. If there are none, the backlog is the open batch."""
     _progress_wanted: bool = False
     _progress_timer: Cancellable | None = None
     _confirmed_acks: int = 0

@@ -22,7 +22,7 @@ def unproven(client_id: str) -> bytes:
 
 
 def suspect(conn_id: bytes) -> bytes:
-    """Return the mark of a connection that its first ping closes, unless its connect request arrives before."""
+    """Return the mark of a connection that is closed at its next ping, unless its connect request arrives first."""
     return _mark(b"suspect " + conn_id)
 
 

@@ -122,9 +122,8 @@ class Recipient(Side):
             return Event.REFUSED, f'{group} knows that "{name}" has been assigned since'
         if name in state.stale:
             return Event.REFUSED, f'{group} has a stale copy of "{name}": see `stan-admin channels discard`'
-        return Event.PROGRESS if self.transfer.is_frozen(
-            name
-        ) else Event.REFUSED, f'{group} has an old channel "{name}"'
+        is_leaving = self.transfer.is_frozen(name)
+        return Event.PROGRESS if is_leaving else Event.REFUSED, f'{group} has an old channel "{name}"'
 
     async def send_occupied(self, _offer: pb.Envelope) -> None:
         event, error = self._occupation()
