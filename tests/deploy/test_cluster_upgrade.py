@@ -118,6 +118,11 @@ def levels(node: ClusterNode) -> tuple[int | None, int | None]:
     return status["feature_level"], status["feature_level_used"]
 
 
+def await_problems(node: ClusterNode, *kinds: str) -> None:
+    url = f"{node.monitoring_url}/streaming/statusz"
+    wait_page(url, lambda status: tuple(one["kind"] for one in status["problems"]) == kinds, timeout_s=60)
+
+
 def known_to_both(store: Store) -> str:
     """The store digest without the state that nodes of the former release ignore."""
     for channel in store.state.channels_by_id.values():
@@ -174,7 +179,11 @@ def test_former_nodes_follow_what_operators_change(former: Release, tmp_path: Pa
         ours = nodes.followers()[0]
         ours.options += ("-allow_data_requests",)
         start(nodes, ours, OURS)
+        await_problems(ours, "unchecked")  # O352: the leader sends no reports
+        status = ("status", "--monitor", nodes.wait_leader().monitoring_url)
+        nodes.wait_until(lambda: "\nunknown: node " in in_process(*status).out, "status says what it cannot check")
         start(nodes, let_lead(nodes, ours, steady), former)
+        await_problems(ours, "version", "version")
         assert levels(ours) == (ANNOUNCED_LEVELS.get(former.commit, 1), 0)
         asyncio.run(bury(nodes, DeadLetter("orders", 1, "d"), DeadLetter("new", 2, "d")))
         for change in (

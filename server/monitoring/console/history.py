@@ -1,12 +1,13 @@
 """Keeps the last hour of the series that the console charts, for `/streaming/historyz` (O353). Pure."""
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from operator import attrgetter
 from typing import Final
 
 from server.config.units import SECOND_NS
-from server.monitoring.channel_totals import totals
-from server.monitoring.chunks import Fragments
+from server.monitoring.channel_totals import SLICE_SIZE
+from server.monitoring.chunks import CHUNK_US, Fragment, Fragments
 from server.monitoring.source import MonitoringSource
 from store.machine.state import State
 
@@ -36,7 +37,7 @@ class History:
         internals = self._source.internals()
         applied = None if internals.raft is None else internals.raft.last_applied
         if applied is None or applied != self._applied:
-            self._ever_stored = (yield from totals(self._source.state() or State())).ever_stored
+            self._ever_stored = yield from _ever_stored(self._source.state() or State())
             self._applied = applied
         now = read_counters(self._source, internals, self._ever_stored, self._monotonic_ns())
         before, self._last = self._last, now
@@ -53,3 +54,12 @@ class History:
             "at": [round((at_ns + offset_ns) / SECOND_NS, 3) for at_ns, _ in self._samples],
             **{name: [values[name] for _, values in self._samples] for name in SERIES},
         }
+
+
+def _ever_stored(state: State) -> Generator[Fragment, None, int]:
+    """Return `Totals.ever_stored`, at a fraction of the cost of all totals."""
+    channels, total = list(state.channels.values()), 0
+    for start in range(0, len(channels), SLICE_SIZE):
+        total += sum(map(attrgetter("last_seq"), channels[start : start + SLICE_SIZE]))
+        yield Fragment("", CHUNK_US)
+    return total

@@ -26,7 +26,7 @@ ROWS_MAX: Final = 50
 NAME_MAX: Final = 256
 """The maximum number of characters of a consumer's name that a problem repeats. Clients choose these names."""
 
-CONSUMER_US: Final = 1.0
+CONSUMER_US: Final = 1.5
 COPY_US: Final = 6.0
 """The approximate cost of examining one consumer, and one mirror or source, in microseconds."""
 

@@ -15,7 +15,7 @@ INTERVAL_S: Final = 2.0
 """The interval between two reports, and the minimum interval between two surveys, in seconds."""
 
 SURVEY_SHARE: Final = 0.005
-"""The share of the event loop's time that surveys may take. With 100,000 consumers, they are 20 seconds apart."""
+"""The share of the event loop's time that surveys may take. With 100,000 consumers, they are 30 seconds apart."""
 
 
 class StatusWatch:
