@@ -26,7 +26,7 @@ class ClientLoop:
         if self._failure is not None:
             raise self._failure
 
-    def call(self, work: Coroutine[object, object, T], *, timeout_s: float) -> T:
+    def call(self, work: Coroutine[object, object, T], *, timeout_s: float | None) -> T:
         """Run a coroutine on the client loop and return its result. On timeout, cancel it and raise TimeoutError.
 
         The coroutine's own exceptions propagate.

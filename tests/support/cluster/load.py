@@ -167,7 +167,7 @@ class Load:
         return read
 
     async def drain(self, last_sequences: Mapping[str, int], timeout_s: float = DRAIN_S) -> None:
-        """Wait until all messages have arrived, or none has for `timeout_s`. All subscriptions have then ended (R15).
+        """Wait until all messages have arrived, or none has for `timeout_s`.
 
         There is no overall timeout: a subscriber that takes one message at a time needs a round trip for each missing
         message, and the duration of that depends on the machine.
@@ -181,6 +181,9 @@ class Load:
             await asyncio.sleep(LOOK_PAUSE_S)
             if (still := lacking()) < missing:
                 missing, deadline = still, time.monotonic() + timeout_s
+
+    async def end_subscriptions(self) -> None:
+        """End all subscriptions, and wait for deliveries that should not arrive any more (R15)."""
         for number, member in enumerate(self._members):
             if member.inbox is not None:
                 await member.end(unsubscribe=number % 2 == 0)

@@ -23,7 +23,7 @@ from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.cluster import NODES, Cluster
 from tests.support.cluster.faults import FAULTS
 from tests.support.cluster.leadership import CLUSTER
-from tests.support.cluster.load import CHANNELS, DRAIN_S, Load, LoadSettings
+from tests.support.cluster.load import CHANNELS, Load, LoadSettings
 from tests.support.cluster.node import Node, NodeSettings
 from tests.support.cluster.publishers import UNKNOWN_CLIENT_TEXT
 from tests.support.cluster.scene import Scene
@@ -280,7 +280,8 @@ class _Round:
         read = self._loop.call(load.read_back(), timeout_s=CLIENTS_TIMEOUT_S * 2)
         last = {channel: max((sequence for sequence, _ in pairs), default=0) for channel, pairs in read.items()}
         self._note("draining")
-        self._loop.call(load.drain(last), timeout_s=DRAIN_S + CLIENTS_TIMEOUT_S)
+        self._loop.call(load.drain(last), timeout_s=None)  # it gives up by itself when deliveries stop
+        self._loop.call(load.end_subscriptions(), timeout_s=CLIENTS_TIMEOUT_S)
         self._look_at_resources()
         self._loop.call(load.close(), timeout_s=CLIENTS_TIMEOUT_S)
         self._note("drained")

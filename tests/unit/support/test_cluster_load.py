@@ -80,6 +80,7 @@ def test_whole_load_on_a_whole_server_breaks_nothing(server: ServerProcess, loop
     read = loop.call(load.read_back(), timeout_s=TIMEOUT_S)
     last = {channel: len(pairs) for channel, pairs in read.items()}
     loop.call(load.drain(last), timeout_s=TIMEOUT_S)
+    loop.call(load.end_subscriptions(), timeout_s=TIMEOUT_S)
     loop.call(load.close(), timeout_s=TIMEOUT_S)
     assert check(load.history, read) == []
     assert load.history.count(Outcome.OK) > 0
