@@ -21,5 +21,7 @@ async def main(channel, *texts):
 
 try:
     asyncio.run(main(*sys.argv[1:]))
-except (OSError, stan.StanError) as error:
+except KeyboardInterrupt:
+    sys.exit(130)
+except (OSError, asyncio.TimeoutError, stan.StanError) as error:
     sys.exit(f"{type(error).__name__}: {error}")

@@ -12,10 +12,10 @@ CLUSTER_ID = os.environ.get("STAN_CLUSTER", "test-cluster")
 
 
 async def main(channel):
+    for number in (signal.SIGINT, signal.SIGTERM):  # a signal cancels this task, and `async with` closes the client
+        asyncio.get_running_loop().add_signal_handler(number, asyncio.current_task().cancel)
     async with stan.connect(CLUSTER_ID, f"subscribe-{os.getpid()}", SERVERS) as client:
         subscription = await client.subscribe(channel)
-        for number in (signal.SIGINT, signal.SIGTERM):  # a signal ends the loop below
-            asyncio.get_running_loop().add_signal_handler(number, lambda: asyncio.ensure_future(subscription.close()))
         print(f"subscribed to {channel}", flush=True)
         async for message in subscription:
             print(f"#{message.sequence} {message.data.decode()}", flush=True)
@@ -23,5 +23,7 @@ async def main(channel):
 
 try:
     asyncio.run(main(*sys.argv[1:]))
-except (OSError, stan.StanError) as error:
+except asyncio.CancelledError:
+    pass
+except (OSError, asyncio.TimeoutError, stan.StanError) as error:
     sys.exit(f"{type(error).__name__}: {error}")

@@ -12,6 +12,8 @@ CLUSTER_ID = os.environ.get("STAN_CLUSTER", "test-cluster")
 
 
 async def main(channel):
+    for number in (signal.SIGINT, signal.SIGTERM):  # a signal cancels this task, and `async with` closes the client
+        asyncio.get_running_loop().add_signal_handler(number, asyncio.current_task().cancel)
     async with stan.connect(CLUSTER_ID, f"worker-{os.getpid()}", SERVERS) as client:
         subscription = await client.subscribe(
             channel,
@@ -20,8 +22,6 @@ async def main(channel):
             manual_acks=True,
             max_inflight=1,  # the next message goes to an idle worker
         )
-        for number in (signal.SIGINT, signal.SIGTERM):  # a signal ends the loop below
-            asyncio.get_running_loop().add_signal_handler(number, lambda: asyncio.ensure_future(subscription.close()))
         print(f"subscribed to {channel}", flush=True)
         async for message in subscription:
             print(f"#{message.sequence} {message.data.decode()}", flush=True)  # may run twice for a message
@@ -30,5 +30,7 @@ async def main(channel):
 
 try:
     asyncio.run(main(*sys.argv[1:]))
-except (OSError, stan.StanError) as error:
+except asyncio.CancelledError:
+    pass
+except (OSError, asyncio.TimeoutError, stan.StanError) as error:
     sys.exit(f"{type(error).__name__}: {error}")

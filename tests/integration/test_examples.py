@@ -46,8 +46,8 @@ class Examples:
         assert (done.stdout, done.stderr, done.returncode) == (printed, "", 0)
 
     @contextmanager
-    def running(self, task: str, *words: str) -> Iterator[LogReader]:
-        """Yield the program's output from the time it subscribes. It must exit cleanly on SIGTERM."""
+    def running(self, task: str, *words: str, stop: signal.Signals = signal.SIGTERM) -> Iterator[LogReader]:
+        """Yield the program's output from the time it subscribes. It must exit cleanly on the signal `stop`."""
         program = self.program(task)
         process = subprocess.Popen(
             [*program.command, *words],
@@ -61,13 +61,13 @@ class Examples:
         try:
             output.wait_for("subscribed to ", timeout_s=TIMEOUT_S)
             yield output
-            process.send_signal(signal.SIGTERM)
+            process.send_signal(stop)
             status = process.wait(TIMEOUT_S)
         finally:
             process.kill()
             process.wait()
             output.join(TIMEOUT_S)
-        assert status == 0, (task, output.text)
+        assert (status, "Traceback" in output.text) == (0, False), (task, output.text)
 
 
 def messages(output: LogReader) -> list[str]:
@@ -80,7 +80,7 @@ def test_every_task(language: str, server: ServerProcess, names: str) -> None:
     """Publish, subscribe, durable, worker and replay."""
     examples, channel = Examples(language, server.url), names
     with examples.running("worker", channel) as one, examples.running("worker", channel) as other:
-        with examples.running("subscribe", channel) as subscriber:
+        with examples.running("subscribe", channel, stop=signal.SIGINT) as subscriber:
             examples.publish(channel, "one", "two", "three")
             subscriber.wait_for("#3 three", timeout_s=TIMEOUT_S)
         with examples.running("durable", channel) as durable:
