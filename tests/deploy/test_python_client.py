@@ -144,3 +144,38 @@ def test_server_dies_and_nats_does_not() -> None:
         finally:
             process.kill()
             process.communicate()
+
+
+STALLED = """
+import asyncio, sys, stan
+
+async def main():
+    async with stan.connect("test-cluster", "app", sys.argv[1], connect_timeout=30, ping_interval=1) as client:
+        print("connected")
+        sys.stdin.readline()
+        await asyncio.gather(*(client.publish("orders", bytes(900_000), ack_wait=None) for _ in range(20)))
+
+try:
+    asyncio.run(main())
+except stan.StanError as error:
+    print(error)
+"""
+
+
+def test_nats_stops_reading() -> None:
+    """The program is notified and exits, although its connection cannot send the data that it has buffered."""
+    with NatsProcess() as nats, ServerProcess(nats_url=nats.url, store="MEMORY"):
+        command = [installed_stan_client(sys.executable), "-u", "-c", STALLED, nats.url]
+        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        try:
+            assert process.stdout is not None
+            assert process.stdout.readline() == "connected\n"
+            nats.pause()
+            try:
+                printed, _ = process.communicate("\n", timeout=TIMEOUT_S)
+            finally:
+                nats.resume()
+            assert (printed, process.returncode) == ("stan: connection lost due to PING failure\n", 0)
+        finally:
+            process.kill()
+            process.wait()

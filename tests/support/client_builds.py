@@ -21,6 +21,15 @@ EXAMPLES = CLIENTS.parents[2] / "examples"
 STAN_CLIENT = CLIENTS.parents[2] / "clients" / "python"
 PYTHON_LIBRARY = "asyncio-nats-streaming==0.4.0"
 NATS_LIBRARY = "nats-py==2.17.0"
+OLD_REQUIREMENTS = (PYTHON_LIBRARY, "asyncio-nats-client==0.11.5", "protobuf==3.20.3")
+NEW_REQUIREMENTS = (NATS_LIBRARY, "protobuf==5.29.5")
+FASTSTAN_REQUIREMENTS = (
+    "faststan==0.20.0",
+    "loguru==0.5.3",
+    "pydantic==1.9.2",
+    "returns==0.14.0",
+    "typing_extensions==3.10.0.2",
+)
 C_HEADERS = Path("/usr/include/nats")
 GO_LIBRARIES = Path("/usr/share/gocode")
 BUILD_TIMEOUT_S = 300
@@ -82,6 +91,22 @@ def installed_stan_client(python: str) -> str:
         _run([str(target / "venv/bin/python"), "-m", "pip", "install", "-q", str(STAN_CLIENT), "pytest"])
 
     return str(_cached("stan-client-installed", python.encode() + content, build) / "venv/bin/python")
+
+
+def python_39_client(*, is_old: bool) -> ClientProgram:
+    """Python 3.9 with faststan, and with either asyncio-nats-streaming or the client in clients/python."""
+    found = sorted(Path.home().glob(".pyenv/versions/3.9.*/bin/python"))
+    python = str(found[-1]) if found else _tool("python3.9")
+    requirements = (*(OLD_REQUIREMENTS if is_old else NEW_REQUIREMENTS), *FASTSTAN_REQUIREMENTS)
+
+    def build(target: Path) -> None:
+        _run(
+            [python, "-m", "pip", "install", "-q", "--no-deps", "--no-compile", "--target", str(target), *requirements]
+        )
+
+    library = _cached("python39-old" if is_old else "python39-new", " ".join(requirements).encode(), build)
+    paths = (library,) if is_old else (library, STAN_CLIENT)
+    return ClientProgram((python,), {"PYTHONPATH": os.pathsep.join(map(str, paths))})
 
 
 def jetstream_example(language: str) -> ClientProgram:

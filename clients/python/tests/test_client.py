@@ -6,8 +6,10 @@ tests/deploy/test_python_client.py runs this file on several Python versions.
 
 import asyncio
 import os
+import socket
 import sys
 import time
+import traceback
 import uuid
 
 import nats
@@ -423,8 +425,92 @@ def test_connect_makes_its_own_connection():
             connection = client.nats
             assert (await client.publish("any", b"x")).error == ""
         assert connection.is_closed
-        with pytest.raises(ConnectionError, match=r"^no NATS server at nats://127.0.0.1:1$"):
-            async with stan.connect(CLUSTER, "x", "nats://127.0.0.1:1"):
-                pass
 
     asyncio.run(main())
+
+
+def test_connect_error_has_no_credentials():
+    async def main(place):
+        for url in (f"nats://me:secret@{place}", f"secret@{place}", f"nats://me:secret/@x@{place}"):
+            with pytest.raises(ConnectionError, match=rf"^no NATS server at (nats://)?{place}$") as caught:
+                async with stan.connect(CLUSTER, "x", url):
+                    pass
+            assert "secret" not in "".join(traceback.format_exception(caught.type, caught.value, None))
+
+    with pytest.MonkeyPatch.context() as patch, socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        patch.setattr(stan, "CONNECT_S", 0.1)
+        asyncio.run(main(f"127.0.0.1:{unused.getsockname()[1]}"))
+
+
+def test_connect_without_a_nats_connection(monkeypatch):
+    """The client opens a connection to the default URL, and closes it with the session or after a refusal."""
+    monkeypatch.setattr("stan.aio.connection.DEFAULT_URL", URL)
+
+    async def main():
+        sc = STAN()
+        await sc.connect(CLUSTER, uuid.uuid4().hex, connect_timeout=TIMEOUT_S)
+        assert (await sc.publish("any", b"x")).error == ""
+        await sc.close()
+        assert sc.nats.is_closed
+        with pytest.raises(stan.StanError, match="invalid clientID"):
+            await sc.connect(CLUSTER, "a.b", connect_timeout=TIMEOUT_S)
+        assert sc.nats.is_closed
+
+    asyncio.run(main())
+
+
+def test_outage_is_still_a_no_responders_error():
+    async def main(sc, channel):
+        sc._close_subject = "nobody"
+        with pytest.raises(nats.errors.NoRespondersError) as caught:
+            await sc.close()
+        assert isinstance(caught.value, asyncio.TimeoutError)
+
+    run(main)
+
+
+def test_ack_handler_publishes_at_the_limit():
+    """It does not wait for the handlers that are queued after it, not even from a task of its own."""
+
+    async def main(sc, channel):
+        acks = []
+
+        async def last(ack):
+            acks.append(ack)
+
+        async def first(_ack):
+            await asyncio.gather(*(sc.publish(channel, b"x", ack_handler=last) for _ in range(3)))
+            await sc.publish(channel, b"x")
+
+        for _ in range(3):
+            await sc.publish(channel, b"x", ack_handler=first)
+        while len(acks) < 9:
+            await asyncio.sleep(0.01)
+        assert {ack.error for ack in acks} == {""}
+
+    run(main, max_pub_acks_inflight=1)
+
+
+def test_close_waits_for_a_subscription_that_is_closing():
+    """A signal handler may close the subscription in a task that nobody awaits."""
+
+    async def main(sc, channel):
+        ask, steps = sc.ask, []
+
+        async def noted(subject, request):
+            steps.append("request")
+            reply = await ask(subject, request)
+            steps.append("reply")
+            return reply
+
+        subscription = await sc.subscribe(channel)
+        sc.ask = noted
+        closing = asyncio.ensure_future(subscription.close())
+        async for _ in subscription:
+            pass
+        await sc.close()
+        await closing
+        assert steps == ["request", "reply"] * 2
+
+    run(main)

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import secrets
 import time as clock
 from collections.abc import Awaitable
-from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Callable, Protocol
 
+from nats.errors import ConnectionClosedError, NoRespondersError
 from nats.errors import Error as NatsError
-from nats.errors import NoRespondersError
 
+from stan.aio import connection
+from stan.aio.callbacks import logger
+from stan.aio.endings import RETRY_S, Endings
 from stan.aio.errors import ErrConnectReqTimeout, ErrTimeoutError, StanError
 from stan.aio.lane import Lane
 from stan.aio.publishes import AckHandler, Publishes
-from stan.aio.subscription import Msg, OnError, OnMessage, Subscription
+from stan.aio.subscription import Assignable, Msg, OnError, OnMessage, Subscription
 from stan.aio.wire import encoded_field, varint
 from stan.pb import protocol_pb2 as protocol
 
@@ -28,7 +31,7 @@ if TYPE_CHECKING:
     from nats.aio.subscription import Subscription as NatsSubscription
 
 __all__ = [
-    "Client", "ErrConnectReqTimeout", "ErrTimeoutError", "Msg", "StanError", "Subscription", "new_guid",
+    "Client", "ErrConnectReqTimeout", "ErrTimeoutError", "Msg", "StanError", "Subscription", "logger", "new_guid",
 ]  # fmt: skip
 __version__ = "1.0.0"
 
@@ -55,8 +58,7 @@ PROTOCOL_ONE = 1
 TEMPLATES_MAX = 1000
 """Maximum number of channels whose encoded names are cached."""
 
-DISCOVER_RETRY_S = 0.1
-"""Seconds between connect requests while NATS reports no responders."""
+CLOSED_UNACKNOWLEDGED = "stan: connection closed before the acknowledgement arrived: the message may have been stored"
 
 
 class _Request(Protocol):
@@ -81,7 +83,12 @@ class Client:
         self.close_subscription_subject = ""
         self.subscriptions: dict[str, Subscription] = {}
         """The open subscriptions, keyed by delivery inbox."""
-        self._nats: NatsClient | None = None
+        self._sub_map = self.subscriptions  # libraries such as faststan use this name, and `_nc`
+        self._nc: NatsClient | None = None
+        self._own_connection: connection.Connection | None = None
+        """The NATS connection, if `connect` has opened it."""
+        self._ended: asyncio.Future[None] | None = None
+        """A future that completes when the session has been closed or lost."""
         self._listening: list[NatsSubscription] = []
         self._pinging: asyncio.Task[None] | None = None
         self._unanswered = 0
@@ -97,18 +104,28 @@ class Client:
         return self._lane
 
     @property
+    def endings(self) -> Endings:
+        """The requests that end subscriptions, which continue in the background after a timeout."""
+        return self._endings
+
+    @property
+    def request_timeout_s(self) -> float:
+        """The `connect_timeout` of the session, which applies to every request."""
+        return math.inf if self._connect_timeout is None else self._connect_timeout
+
+    @Assignable
     def nats(self) -> NatsClient:
         """The underlying NATS connection. Raises StanError before `connect`."""
-        if self._nats is None:
+        if self._nc is None:
             raise StanError("stan: not connected")
-        return self._nats
+        return self._nc
 
     async def connect(
         self,
         cluster_id: str,
         client_id: str,
         nats: NatsClient | None = None,
-        connect_timeout: float = DEFAULT_CONNECT_TIMEOUT,
+        connect_timeout: float | None = DEFAULT_CONNECT_TIMEOUT,
         max_pub_acks_inflight: int = DEFAULT_MAX_PUB_ACKS_INFLIGHT,
         ping_interval: int = DEFAULT_PING_INTERVAL,
         ping_max_out: int = DEFAULT_PING_MAX_OUT,
@@ -117,18 +134,20 @@ class Client:
     ) -> None:
         """Open a session as `client_id`, which must be unique among the connected clients.
 
-        `nats` is a connected nats-py client, and stays open when the session closes. `conn_lost_cb` is called once if
-        the server stops answering pings or has dropped this client; create a new `Client` to continue. `loop` is
-        ignored.
+        `nats` is a connected nats-py client, and stays open when the session closes. Without it, the session uses the
+        connection of this object's previous session, or else has its own to nats://127.0.0.1:4222. `conn_lost_cb` is
+        called once if the server stops answering pings or has dropped this client; create a new `Client` to continue.
+        A `max_pub_acks_inflight` of 0 means no limit. `loop` is ignored.
 
         Raises:
             ErrConnectReqTimeout: no server with this cluster ID replied within `connect_timeout` seconds.
             StanError: the server refused the connection, for example because the client ID is in use.
+            ConnectionError: `nats` was omitted, and NATS is unreachable.
 
         """
         if nats is None:
-            raise StanError("stan: a connected NATS client is required: pass it as nats=…")
-        self._nats, self.client_id, self._timeout_s = nats, client_id, connect_timeout
+            nats = await self._default_connection()
+        self._nc, self.client_id, self._connect_timeout = nats, client_id, connect_timeout
         self._conn_lost_cb = conn_lost_cb
         self._conn_id = new_guid().encode()
         self._ack_inbox = DEFAULT_ACKS_SUBJECT % new_guid()
@@ -136,12 +155,8 @@ class Client:
         self._publishes = Publishes(max_pub_acks_inflight)
         self._unanswered = 0
         self._lane = Lane(nats)
+        self._endings = Endings(self)
         heartbeats = DEFAULT_INBOX_SUBJECT % new_guid()
-        self._listening = [
-            await nats.subscribe(heartbeats, cb=self._heartbeat),
-            await self._lane.subscribe(self._ack_inbox, self._publishes.settle),
-            await nats.subscribe(self._ping_inbox, cb=self._ping_answered),
-        ]
         request = protocol.ConnectRequest(
             clientID=client_id,
             heartbeatInbox=heartbeats,
@@ -151,14 +166,19 @@ class Client:
             pingMaxOut=ping_max_out,
         )
         try:
-            await nats.flush()
-            payload = await self._discover(DEFAULT_DISCOVER_SUBJECT % cluster_id, request)
+            lane, timeout_s = self._lane, self.request_timeout_s
+            self._listening.append(await lane.listen(heartbeats, self._heartbeat, timeout_s))
+            self._listening.append(await lane.subscribe(self._ack_inbox, self._publishes.settle, timeout_s))
+            self._listening.append(await lane.listen(self._ping_inbox, self._ping_answered, timeout_s))
+            payload = await self._until_served(lambda: self.ask(DEFAULT_DISCOVER_SUBJECT % cluster_id, request))
             answer = protocol.ConnectResponse.FromString(payload)
             if answer.error:
                 raise StanError(answer.error)  # noqa: TRY301
         except BaseException as error:  # includes cancellation, or heartbeats would keep the client ID in use
-            await self._shut_down(StanError("stan: not connected"))
-            if isinstance(error, (NatsError, asyncio.TimeoutError)):
+            is_unanswered = bool(self._listening) and isinstance(error, NatsError)
+            self._stop(StanError("stan: not connected"))
+            await self._release(StanError("stan: not connected"))
+            if is_unanswered or isinstance(error, asyncio.TimeoutError):
                 raise ErrConnectReqTimeout(f"stan: failed connecting to '{cluster_id}'") from error
             raise
         self._pub_prefix = answer.pubPrefix
@@ -167,6 +187,7 @@ class Client:
         self.close_subscription_subject = answer.subCloseRequests
         self._close_subject = answer.closeRequests
         self._is_open = True
+        self._ended = asyncio.get_running_loop().create_future()
         if answer.protocol >= PROTOCOL_ONE and answer.pingInterval:
             pings = self._ping(answer.pingRequests, answer.pingInterval, answer.pingMaxOut)
             self._pinging = asyncio.get_running_loop().create_task(pings)
@@ -178,21 +199,30 @@ class Client:
         self._guid_head = secrets.token_hex(6)
         self._guids = count(1)
 
-    async def _discover(self, subject: str, request: protocol.ConnectRequest) -> bytes:
-        """Send the connect request and return the reply, retrying while a starting server has not subscribed yet."""
-        end = clock.monotonic() + self._timeout_s
+    async def _default_connection(self) -> NatsClient:
+        if self._nc is not None and not self._nc.is_closed:
+            return self._nc
+        own = connection.Connection()
+        await own.open(connection.DEFAULT_URL, connection.CONNECT_S)
+        self._own_connection = own
+        return own
+
+    async def _until_served(self, attempt: Callable[[], Awaitable[bytes]]) -> bytes:
+        """Return the reply to a request. Repeat it until the timeout while no server listens, as during a failover."""
+        end = clock.monotonic() + self.request_timeout_s
         while True:
             try:
-                return await self.ask(subject, request)
+                return await attempt()
             except NoRespondersError:
-                if clock.monotonic() + DISCOVER_RETRY_S > end:
+                if clock.monotonic() + RETRY_S > end:
                     raise
-                await asyncio.sleep(DISCOVER_RETRY_S)
+                await asyncio.sleep(RETRY_S)
 
     async def ask(self, subject: str, request: _Request) -> bytes:
-        """Send a protobuf request to the server and return the reply's payload. Errors of nats-py propagate."""
-        answer = await self.nats.request(subject, request.SerializeToString(), timeout=self._timeout_s)
-        return bytes(answer.data)
+        """Send a protobuf request to the server and return the reply's payload, or raise RequestTimeoutError."""
+        if self._nc is None:
+            raise StanError("stan: not connected")
+        return await self._lane.request(subject, request.SerializeToString(), self.request_timeout_s)
 
     # ---- publish
 
@@ -201,16 +231,17 @@ class Client:
         subject: str,
         payload: bytes,
         ack_handler: AckHandler | None = None,
-        ack_wait: float = DEFAULT_ACK_WAIT,
+        ack_wait: float | None = DEFAULT_ACK_WAIT,
     ) -> protocol.PubAck | None:
         """Publish to the channel `subject`, and wait for the server's acknowledgement.
 
         The `error` field of the returned PubAck is empty if the message was stored, and otherwise holds the reason.
         With `ack_handler`, this method returns None without waiting, and the handler receives the PubAck. The
-        `max_pub_acks_inflight` argument of `connect` limits the number of unacknowledged publishes.
+        `max_pub_acks_inflight` argument of `connect` limits the number of unacknowledged publishes, and of calls that
+        are queued for slow handlers.
 
         Raises ErrTimeoutError if no acknowledgement arrives within `ack_wait` seconds, in which case the message may or
-        may not have been stored.
+        may not have been stored. With `ack_wait=None` there is no timeout.
         """
         if not self._is_open:
             raise StanError("stan: not connected")
@@ -218,16 +249,22 @@ class Client:
         nats_subject, middle = template
         guid = f"{self._guid_head}{next(self._guids):010x}"
         data = b"".join((b"*", varint(len(payload)), payload)) if payload else b""
-        await self._publishes.wait_capacity()
-        answer: asyncio.Future[protocol.PubAck] = asyncio.get_running_loop().create_future()
-        self._publishes.add(guid, ack_handler or answer, ack_wait)
+        encoded = b"".join((self._head, guid.encode(), middle, data, self._tail))
+        if ack_handler is None:
+            answer: asyncio.Future[protocol.PubAck] = asyncio.get_running_loop().create_future()
+            await self._publishes.add(guid, answer, ack_wait, has_handler=False)
+        else:
+            await self._publishes.add(guid, ack_handler, ack_wait, has_handler=True)
         try:
-            encoded = b"".join((self._head, guid.encode(), middle, data, self._tail))
-            await self._lane.publish(nats_subject, encoded, self._ack_inbox)
+            flushing = await self._lane.publish(nats_subject, encoded, self._ack_inbox)
         except BaseException:
             self._publishes.discard(guid)
             raise
-        return await answer if ack_handler is None else None
+        if ack_handler is None:
+            return await answer
+        if flushing is not None and self._ended is not None:
+            await asyncio.wait([flushing, self._ended], timeout=ack_wait, return_when=asyncio.FIRST_COMPLETED)
+        return None
 
     def _template(self, subject: str) -> tuple[str, bytes]:
         """Return and cache a channel's NATS publish subject and its encoded `subject` field."""
@@ -276,6 +313,7 @@ class Client:
 
         Raises:
             StanError: the server refused the subscription.
+            RequestTimeoutError: the server did not reply. If it has created the subscription, the client closes it.
 
         """
         request = protocol.SubscriptionRequest(
@@ -292,34 +330,37 @@ class Client:
             self, subject, queue, durable_name, cb, error_cb, manual_acks=manual_acks, inbox=request.inbox,
             pending_limit=max(pending_limits, 2 * max_inflight),
         )  # fmt: skip
-        if not self._is_open:
-            raise StanError("stan: not connected")
-        self.subscriptions[request.inbox] = subscription
-        requesting: asyncio.Task[bytes] | None = None
+        self._check_open()
+        # An earlier subscription that the server still has could hold the durable name.
+        if not await self._endings.wait(self.request_timeout_s, subject):
+            raise self._endings.timeout_error()
         try:
-            subscription.sid = await self._lane.subscribe(request.inbox, subscription.received)
-            requesting = asyncio.get_running_loop().create_task(self.ask(self._subscribe_subject, request))
-            answer = protocol.SubscriptionResponse.FromString(await asyncio.shield(requesting))
-            if answer.error:
-                raise StanError(answer.error)  # noqa: TRY301
-        except BaseException as error:
-            await subscription.stop()
-            if requesting is not None and isinstance(error, asyncio.CancelledError):
-                await self._close_cancelled(subscription, requesting)
+            subscription.sid = await self._lane.subscribe(request.inbox, subscription.received, self.request_timeout_s)
+            self.subscriptions[request.inbox] = subscription
+            reply = await self._until_served(lambda: self._request_subscription(request))
+        except BaseException:
+            subscription.halt()
             raise
-        subscription.start(answer.ackInbox)
+        subscription.start(protocol.SubscriptionResponse.FromString(reply).ackInbox)
         return subscription
 
-    async def _close_cancelled(self, subscription: Subscription, requesting: asyncio.Task[bytes]) -> None:
-        """Clean up after a cancelled `subscribe` call: close the subscription if the server still accepts it.
+    async def _request_subscription(self, request: protocol.SubscriptionRequest) -> bytes:
+        """Return the reply with which the server accepts `request`. In any other case, no subscription remains."""
+        self._check_open()
+        reply = asyncio.get_running_loop().create_task(self.ask(self._subscribe_subject, request))
+        try:
+            await asyncio.wait([reply])  # a cancellation leaves the request running, so that its outcome becomes known
+            error = protocol.SubscriptionResponse.FromString(reply.result()).error
+            if error:
+                raise StanError(error)  # noqa: TRY301
+        except BaseException:
+            self._endings.undo(request, reply)
+            raise
+        return reply.result()
 
-        Otherwise a durable would remain in use, and the application could not subscribe to it again.
-        """
-        with suppress(StanError, NatsError, asyncio.TimeoutError):
-            answer = protocol.SubscriptionResponse.FromString(await requesting)
-            if not answer.error:
-                subscription.ack_inbox = answer.ackInbox
-                await subscription.close()
+    def _check_open(self) -> None:
+        if not self._is_open:
+            raise StanError("stan: not connected")
 
     async def ack(self, msg: Msg) -> None:
         """Acknowledge a message of a subscription with `manual_acks`."""
@@ -328,7 +369,7 @@ class Client:
     # ---- heartbeats and pings
 
     async def _heartbeat(self, message: NatsMsg) -> None:
-        await self.nats.publish(message.reply, b"")
+        await self._lane.publish(message.reply, b"")
 
     async def _ping(self, subject: str, interval_s: float, out_max: int) -> None:
         ping = protocol.Ping(connID=self._conn_id).SerializeToString()
@@ -339,11 +380,12 @@ class Client:
                 await self._connection_lost(StanError("stan: connection lost due to PING failure"))
                 return
             try:
-                await self.nats.publish(subject, ping, reply=self._ping_inbox)
-            except NatsError as error:
-                if self.nats.is_closed:
-                    await self._connection_lost(StanError(f"stan: NATS connection closed: {error}"))
-                    return
+                await self._lane.publish(subject, ping, self._ping_inbox)
+            except ConnectionClosedError as error:
+                await self._connection_lost(StanError(f"stan: NATS connection closed: {error}"))
+                return
+            except NatsError:
+                continue  # the ping counts as unanswered
 
     async def _ping_answered(self, message: NatsMsg) -> None:
         if message.headers:
@@ -359,38 +401,64 @@ class Client:
     async def _connection_lost(self, error: StanError) -> None:
         if not self._is_open:
             return
-        await self._shut_down(error)
+        self._stop(error)
+        await self._release(error)
         if self._conn_lost_cb is not None:
             await self._conn_lost_cb(error)
 
     # ---- shutdown
 
-    async def _shut_down(self, error: Exception) -> None:
-        """Stop all local activity of the session, and fail pending publishes and message iterators with `error`."""
+    def _stop(self, error: Exception) -> None:
+        """Stop pinging and delivering, and fail unsent publishes and message iterators with `error`."""
         self._is_open = False
-        self._publishes.fail_all(error)
+        self._publishes.refuse(error)
         pinging, self._pinging = self._pinging, None
         if pinging is not None and pinging is not asyncio.current_task():
             pinging.cancel()
         for subscription in list(self.subscriptions.values()):
-            await subscription.stop(error)
-        listening, self._listening = self._listening, []
-        for one in listening:
-            await self._lane.unsubscribe(one)
+            subscription.halt(error)
+
+    async def _release(self, error: Exception) -> None:
+        """Stop waiting for replies, fail unacknowledged publishes with `error`, and release the NATS resources."""
+        self._endings.stop()
+        self._publishes.fail_all(error)
+        while self._listening:
+            self._lane.unsubscribe(self._listening.pop())
+        own, self._own_connection = self._own_connection, None
+        if self._ended is not None and not self._ended.done():
+            self._ended.set_result(None)
+        await asyncio.sleep(0)  # lets nats-py unsubscribe
+        if own is not None:
+            await own.close_or_abort()
 
     async def close(self) -> None:
-        """Close the session and its subscriptions. Durables keep their positions, and the NATS connection stays open.
+        """Close the session and its subscriptions, and cancel running message callbacks. Durables keep their positions.
 
-        Does nothing if the session is already closed or lost. Raises StanError if the server refuses the request.
+        Waits for outstanding acknowledgements and then for their handlers, each for at most `connect_timeout`. A NATS
+        connection that was passed to `connect` stays open. Does nothing if the session is already closed or lost.
+
+        Raises:
+            StanError: the server refused the request.
+            RequestTimeoutError: the server did not reply. It drops the client when its heartbeats go unanswered.
+
         """
         if not self._is_open:
+            if self._ended is not None:
+                await asyncio.wait([self._ended])  # another task may still be closing the session
             return
-        await self._shut_down(StanError("stan: connection closed"))
-        answer = protocol.CloseResponse.FromString(
-            await self.ask(self._close_subject, protocol.CloseRequest(clientID=self.client_id))
-        )
-        if answer.error:
-            raise StanError(answer.error)
+        publishes, timeout_s = self._publishes, self.request_timeout_s
+        self._stop(StanError("stan: connection closed"))
+        try:
+            await self._endings.wait(timeout_s)  # they would fail if the server handled this request first
+            # This request is never repeated: it names only the client ID, which a new session may have taken by then.
+            reply = await self.ask(self._close_subject, protocol.CloseRequest(clientID=self.client_id))
+            await publishes.wait_settled(timeout_s)
+        finally:
+            await self._release(StanError(CLOSED_UNACKNOWLEDGED))
+            await publishes.wait_handled(timeout_s)
+        error = protocol.CloseResponse.FromString(reply).error
+        if error:
+            raise StanError(error)
 
     async def __aenter__(self) -> Client:
         return self
@@ -416,7 +484,7 @@ def _start(
     """Return the fields of a subscription request that specify the start position."""
     if deliver_all_available or start_at == "first":
         return {"startPosition": protocol.First}
-    if start_at in (None, "new_only"):
+    if start_at in (None, "", "new", "new_only"):
         return {"startPosition": protocol.NewOnly}
     if start_at == "last_received":
         return {"startPosition": protocol.LastReceived}

@@ -1,6 +1,13 @@
-"""The client's exceptions. Errors of the underlying NATS connection are raised as nats-py's own exceptions."""
+"""The client's exceptions.
+
+Errors of the NATS connection are raised as the classes of `nats.aio.errors`, such as ErrConnectionClosed. They derive
+from those of `nats.errors`, so handlers written for asyncio-nats-client and for nats-py both catch them.
+"""
 
 import asyncio
+
+from nats.aio.errors import ErrTimeout
+from nats.errors import NoRespondersError
 
 
 class StanError(Exception):
@@ -13,3 +20,14 @@ class ErrTimeoutError(asyncio.TimeoutError):
 
 class ErrConnectReqTimeout(ErrTimeoutError):  # noqa: N818  the name in asyncio-nats-streaming
     """No streaming server with the given cluster ID replied to the connect request."""
+
+
+class RequestTimeoutError(ErrTimeoutError, ErrTimeout):  # type: ignore[misc]  # nats-py is not typed here
+    """The server did not reply to a subscribe, unsubscribe or close request in time."""
+
+
+class NoServerError(RequestTimeoutError, NoRespondersError):  # type: ignore[misc]
+    """NATS reported that no server listens for the request. It is also a timeout, as it was for asyncio-nats-client."""
+
+    def __str__(self) -> str:
+        return str(NoRespondersError())

@@ -4,12 +4,22 @@ nats-py passes each message through a regular-expression parser, a queue and a t
 processing together. This module extracts the frames of the client's subscriptions in batches before they reach that
 parser, and writes outgoing frames directly in nats-py's format. It relies on private attributes of nats-py, and falls
 back to the public API if any is missing.
+
+Once nats-py's write buffer is full, each of its calls waits without a timeout until NATS reads again. This module
+therefore runs those calls as tasks, and limits how long it waits for them. It never cancels them: nats-py swallows the
+cancellation, and some versions then stop flushing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Callable
+import asyncio
+from collections.abc import Awaitable, Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, Callable, TypeVar
+
+from nats import errors
+from nats.aio.errors import ErrConnectionClosed, ErrConnectionDraining, ErrMaxPayload
+
+from stan.aio.errors import NoServerError, RequestTimeoutError
 
 if TYPE_CHECKING:
     from nats.aio.client import Client as NatsClient
@@ -20,11 +30,22 @@ PayloadHandler = Callable[[Sequence[bytes]], None]
 """A callback that receives a batch of one subscription's payloads, in order."""
 
 CRLF = b"\r\n"
-NEEDED = ("_ps", "_pending", "_pending_data_size", "_flush_queue", "_flush_pending", "_send_command", "stats")
+NEEDED = ("_ps", "_pending", "_pending_data_size", "_max_pending_size", "_flush_queue", "_flush_pending", "stats")
 """The private attributes that a nats-py connection must have for this module to bypass its parser and writer."""
 
 LINES_MAX = 4096
 """Maximum number of parsed control lines to cache. Many frames have identical control lines."""
+
+ERRORS: dict[type, type[Exception]] = {
+    errors.TimeoutError: RequestTimeoutError,
+    errors.NoRespondersError: NoServerError,
+    errors.ConnectionClosedError: ErrConnectionClosed,
+    errors.ConnectionDrainingError: ErrConnectionDraining,
+    errors.MaxPayloadError: ErrMaxPayload,
+}
+"""For each error of nats-py, the subclass that handlers written for asyncio-nats-client also catch."""
+
+_Result = TypeVar("_Result")
 
 
 class Lane:
@@ -33,38 +54,95 @@ class Lane:
     def __init__(self, nats: NatsClient) -> None:
         self._nats: Any = nats
         self._frames = _frames_of(nats)
+        self._calls: set[asyncio.Task[Any]] = set()
+        """The running calls of nats-py. The event loop keeps only weak references to tasks."""
+        self._flushing: asyncio.Task[None] | None = None
 
-    async def subscribe(self, subject: str, handler: PayloadHandler) -> NatsSubscription:
+    async def listen(
+        self, subject: str, callback: Callable[[NatsMsg], Awaitable[None]], timeout_s: float
+    ) -> NatsSubscription:
+        """Subscribe to `subject` through nats-py's ordinary path, without a limit on pending messages."""
+        call = self._start(self._nats.subscribe(subject, cb=callback, pending_msgs_limit=0, pending_bytes_limit=0))
+
+        async def undo() -> None:
+            self.unsubscribe(await call)
+
+        try:
+            return await _result(call, timeout_s)
+        except BaseException:
+            self._start(undo())
+            raise
+
+    async def subscribe(self, subject: str, handler: PayloadHandler, timeout_s: float) -> NatsSubscription:
         """Subscribe to `subject`, and call `handler` with the payloads that arrive."""
 
         async def one(message: NatsMsg) -> None:
             handler((message.data,))
 
-        subscription: Any = await self._nats.subscribe(subject, cb=one, pending_msgs_limit=0, pending_bytes_limit=0)
+        subscription = await self.listen(subject, one, timeout_s)
         if self._frames is not None:
             self._frames.register(subscription, handler)
         return subscription
 
-    async def unsubscribe(self, subscription: NatsSubscription) -> None:
-        """Unregister the subscription's handler, and unsubscribe unless the connection is closed."""
+    def unsubscribe(self, subscription: NatsSubscription) -> None:
+        """Unregister the subscription's handler. nats-py unsubscribes in the next loop iteration."""
         if self._frames is not None:
             self._frames.unregister(subscription)
         if not self._nats.is_closed:
-            await subscription.unsubscribe()
+            self._start(subscription.unsubscribe())
 
-    async def publish(self, subject: str, payload: bytes, reply: str = "") -> None:
-        """Publish like nats-py's `publish`, but without validating `subject`, which the caller must have checked."""
+    async def request(self, subject: str, payload: bytes, timeout_s: float) -> bytes:
+        """Send a request and return the reply's payload. The timeout includes the wait for the write buffer."""
+        reply = await _result(self._start(self._nats.request(subject, payload, timeout=timeout_s)), timeout_s)
+        return bytes(reply.data)
+
+    async def publish(self, subject: str, payload: bytes, reply: str = "") -> asyncio.Task[None] | None:
+        """Add a message to the write buffer, without waiting for the socket. The caller must have checked `subject`.
+
+        If the buffer is now full, return a task that finishes when it has been flushed, for use as backpressure.
+        """
         nats = self._nats
         if self._frames is None or not nats.is_connected or nats.is_draining or len(payload) > nats.max_payload:
-            await nats.publish(subject, payload, reply=reply)
-            return
+            call: asyncio.Task[None] = self._start(nats.publish(subject, payload, reply=reply))
+            await asyncio.sleep(0)  # the call has now failed, or has buffered the message
+            return await _result(call, 0) if call.done() else call
         stats = nats.stats
         stats["out_msgs"] += 1
         stats["out_bytes"] += len(payload)
         head = f"PUB {subject} {reply} {len(payload)}\r\n" if reply else f"PUB {subject} {len(payload)}\r\n"
-        await nats._send_command(b"".join((head.encode(), payload, CRLF)))  # noqa: SLF001
+        frame = b"".join((head.encode(), payload, CRLF))
+        nats._pending.append(frame)  # noqa: SLF001
+        nats._pending_data_size += len(frame)  # noqa: SLF001
         if nats._flush_queue.empty():  # noqa: SLF001
-            await nats._flush_pending()  # noqa: SLF001
+            await nats._flush_pending()  # noqa: SLF001  only wakes the flusher
+        if not 0 < nats._max_pending_size < nats._pending_data_size:  # noqa: SLF001
+            return None
+        if self._flushing is None or self._flushing.done():
+            self._flushing = self._start(nats._flush_pending(force_flush=True))  # noqa: SLF001
+        return self._flushing
+
+    def _start(self, call: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
+        task = asyncio.get_running_loop().create_task(call)
+        self._calls.add(task)
+        task.add_done_callback(self._finished)
+        return task
+
+    def _finished(self, task: asyncio.Task[Any]) -> None:
+        self._calls.discard(task)
+        if not task.cancelled():
+            task.exception()  # the caller may have stopped waiting
+
+
+async def _result(call: asyncio.Task[_Result], timeout_s: float) -> _Result:
+    """Return the result of a call of nats-py, or raise its error as the class in ERRORS."""
+    if not call.done():
+        await asyncio.wait([call], timeout=timeout_s)
+    if not call.done():
+        raise RequestTimeoutError
+    translated = ERRORS.get(type(call.exception()))
+    if translated is not None:
+        raise translated
+    return call.result()
 
 
 class _Frames:

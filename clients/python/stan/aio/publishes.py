@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import logging
+import math
 from collections import deque
 from collections.abc import Awaitable, Sequence
 from typing import Callable, Union
 
+from stan.aio.callbacks import caller, is_cancelled, logger
 from stan.aio.errors import ErrTimeoutError
 from stan.pb.protocol_pb2 import PubAck
-
-logger = logging.getLogger(__name__)
 
 AckHandler = Callable[[PubAck], Awaitable[object]]
 """A callback for the outcome of a publish. If `error` is not empty, the message may not have been stored."""
@@ -23,10 +22,13 @@ TIMED_OUT = "stan: publish ack timeout"
 
 
 class Publishes:
-    """The unacknowledged publishes of a client, at most `limit` at a time. Incoming PubAcks go to `settle`."""
+    """The unacknowledged publishes of a client. Incoming PubAcks go to `settle`.
+
+    A positive `limit` bounds both the unacknowledged publishes and those whose ack handler has not been called yet.
+    """
 
     def __init__(self, limit: int) -> None:
-        self._limit = limit
+        self._limit = limit if limit > 0 else math.inf
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[str, Recipient] = {}
         self._deadlines: dict[float, deque[tuple[float, str]]] = {}
@@ -38,27 +40,36 @@ class Publishes:
         self._handler_calls: deque[tuple[AckHandler, PubAck]] = deque()
         """The ack handlers that are still to be called, in order, each with its PubAck."""
         self._handler_task: asyncio.Task[None] | None = None
+        self._unhandled = 0
+        """Number of publishes with an ack handler that has not been called yet."""
+        self._handler_waiters: deque[asyncio.Future[None]] = deque()
+        """One future for each caller that is waiting for `_unhandled` to drop below the limit."""
+        self._all_settled: asyncio.Future[None] | None = None
         self._lost: Exception | None = None
 
-    async def wait_capacity(self) -> None:
-        """Wait until the number of unacknowledged publishes is below the limit, so that another may be sent.
+    async def add(self, guid: str, waiting: Recipient, wait_s: float | None, *, has_handler: bool) -> None:
+        """Wait until the limit allows another publish, and register it.
 
-        If the connection is lost, raise the error that caused the loss.
+        `waiting` receives its PubAck, or a timeout error after `wait_s` seconds. If the session has ended, raise the
+        error that ended it.
         """
-        while len(self._waiting) >= self._limit and self._lost is None:
-            waiter = self._loop.create_future()
-            self._capacity_waiters.append(waiter)
-            try:
-                await waiter
-            except asyncio.CancelledError:
-                self._wake_next()  # pass on a wakeup that this waiter may have consumed
-                raise
+        if has_handler:
+            # A handler that publishes must not wait for the handlers that are queued after it.
+            while self._unhandled >= self._limit and self._lost is None and caller.get() is not self:
+                await self._wait(self._handler_waiters)
+            self._unhandled += 1
+        try:
+            while len(self._waiting) >= self._limit and self._lost is None:
+                await self._wait(self._capacity_waiters)
+        except asyncio.CancelledError:
+            if has_handler:
+                self._handled()
+            raise
         if self._lost is not None:
             raise self._lost
-
-    def add(self, guid: str, waiting: Recipient, wait_s: float) -> None:
-        """Register a publish. `waiting` receives its PubAck, or a timeout error after `wait_s` seconds."""
         self._waiting[guid] = waiting
+        if wait_s is None:
+            return
         due = self._deadlines.get(wait_s)
         if due is None:
             due = self._deadlines[wait_s] = deque()
@@ -69,8 +80,11 @@ class Publishes:
 
     def discard(self, guid: str) -> None:
         """Unregister a publish that could not be sent."""
-        if self._waiting.pop(guid, None) is not None:
-            self._wake_next()
+        one = self._waiting.pop(guid, None)
+        if one is not None:
+            self._freed()
+            if not isinstance(one, asyncio.Future):
+                self._handled()
 
     def settle(self, payloads: Sequence[bytes]) -> None:
         """Complete the publishes that these serialized PubAcks acknowledge."""
@@ -80,27 +94,56 @@ class Publishes:
             one = waiting.pop(ack.guid, None)
             if one is not None:  # otherwise it has already timed out
                 self._notify(one, ack)
-                self._wake_next()
+                self._freed()
         for due in self._deadlines.values():
             while due and due[0][1] not in waiting:
                 due.popleft()
 
-    def fail_all(self, error: Exception) -> None:
-        """Fail all pending and future publishes with `error`, because the session has ended."""
+    def refuse(self, error: Exception) -> None:
+        """Fail all publishes that have not been sent yet with `error`, because the session is ending."""
         self._lost = error
+        for waiters in (self._capacity_waiters, self._handler_waiters):
+            while waiters:
+                _wake_next(waiters)
+
+    async def wait_settled(self, timeout_s: float) -> None:
+        """Wait until every publish has been acknowledged or has timed out, but at most for `timeout_s`."""
+        if self._waiting:
+            self._all_settled = self._loop.create_future()
+            await asyncio.wait([self._all_settled], timeout=timeout_s)
+
+    def fail_all(self, error: Exception) -> None:
+        """Fail all unacknowledged publishes with `error`, because the session has ended."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         self._fail(list(self._waiting), error)
-        while self._capacity_waiters:
-            self._wake_next()
 
-    def _wake_next(self) -> None:
-        while self._capacity_waiters:
-            waiter = self._capacity_waiters.popleft()
-            if not waiter.done():
-                waiter.set_result(None)
-                return
+    async def wait_handled(self, timeout_s: float) -> None:
+        """Wait until the queued ack handlers have returned, but at most for `timeout_s`."""
+        if self._handler_task is not None and caller.get() is not self:
+            await asyncio.wait([self._handler_task], timeout=timeout_s)
+
+    async def _wait(self, waiters: deque[asyncio.Future[None]]) -> None:
+        waiter = self._loop.create_future()
+        waiters.append(waiter)
+        try:
+            await waiter
+        except asyncio.CancelledError:
+            _wake_next(waiters)  # pass on a wakeup that this waiter may have consumed
+            raise
+
+    def _freed(self) -> None:
+        if self._capacity_waiters:
+            _wake_next(self._capacity_waiters)
+        if self._all_settled is not None and not self._waiting:
+            self._all_settled.set_result(None)
+            self._all_settled = None
+
+    def _handled(self) -> None:
+        self._unhandled -= 1
+        if self._handler_waiters:
+            _wake_next(self._handler_waiters)
 
     def _set_timer(self, due_s: float) -> None:
         if self._timer is not None:
@@ -127,7 +170,7 @@ class Publishes:
                 self._notify(one, PubAck(guid=guid, error=str(error)))
             elif not one.done():
                 one.set_exception(error)
-            self._wake_next()
+            self._freed()
 
     def _notify(self, waiting: Recipient, ack: PubAck) -> None:
         if isinstance(waiting, asyncio.Future):
@@ -139,10 +182,25 @@ class Publishes:
             self._handler_task = self._loop.create_task(self._call_handlers())
 
     async def _call_handlers(self) -> None:
+        caller.set(self)
         while self._handler_calls:
             handler, ack = self._handler_calls.popleft()
+            self._handled()
             try:
                 await handler(ack)
-            except Exception:
+            except asyncio.CancelledError:
+                # Publishers wait for this task, so it must survive the cancellation of something that a handler awaits.
+                if is_cancelled(if_unknown=self._lost is not None):
+                    raise
+                logger.exception("an operation that ack_handler awaited was cancelled")
+            except Exception:  # noqa: BLE001  the handler may raise anything
                 logger.exception("ack_handler raised an exception")
         self._handler_task = None
+
+
+def _wake_next(waiters: deque[asyncio.Future[None]]) -> None:
+    while waiters:
+        waiter = waiters.popleft()
+        if not waiter.done():
+            waiter.set_result(None)
+            return

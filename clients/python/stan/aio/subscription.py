@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Sequence
-from typing import TYPE_CHECKING, Callable
+from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar
 
+from stan.aio.callbacks import caller, is_cancelled, logger
 from stan.aio.errors import StanError
 from stan.aio.wire import encoded_field, varint
-from stan.pb.protocol_pb2 import MsgProto, SubscriptionResponse, UnsubscribeRequest
+from stan.pb.protocol_pb2 import MsgProto, UnsubscribeRequest
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -20,25 +20,40 @@ if TYPE_CHECKING:
 
     from stan.aio.client import Client
 
-logger = logging.getLogger(__name__)
-
 TIME_SLICE_S = 0.01
 """Seconds of message handling after which a subscription yields to the event loop, so that acks are flushed."""
 
 OnMessage = Callable[["Msg"], Awaitable[object]]
 OnError = Callable[[Exception], Awaitable[object]]
 
+_Value = TypeVar("_Value")
+
+
+class Assignable(Generic[_Value]):
+    """A computed attribute that an assignment replaces.
+
+    It is used for names that asyncio-nats-streaming lacks, because programs may store their own values under them.
+    """
+
+    def __init__(self, compute: Callable[[Any], _Value]) -> None:
+        self._compute = compute
+        self.__doc__ = compute.__doc__
+
+    def __get__(self, instance: object, owner: type | None = None) -> _Value:
+        return self if instance is None else self._compute(instance)  # type: ignore[return-value]
+
 
 class Msg:
-    """A delivered message. `proto` is the underlying MsgProto with all its fields."""
+    """A delivered message. `proto` is the underlying MsgProto with all its fields.
 
-    __slots__ = ("proto", "sub")
+    Unit tests can create an empty `Msg()` and assign its `proto`.
+    """
 
-    def __init__(self, proto: MsgProto, sub: Subscription) -> None:
+    def __init__(self, proto: MsgProto = None, sub: Subscription = None) -> None:  # type: ignore[assignment]
         self.proto = proto
         self.sub = sub
 
-    @property
+    @Assignable
     def subject(self) -> str:
         """The name of the channel."""
         return self.proto.subject
@@ -63,7 +78,7 @@ class Msg:
         """The time at which the server stored the message, in nanoseconds since the Unix epoch."""
         return self.proto.timestamp
 
-    @property
+    @Assignable
     def redelivered(self) -> bool:
         """Whether the message may have been delivered before."""
         return self.proto.redelivered
@@ -117,6 +132,8 @@ class Subscription:
         self._is_stopped = False
         self._stop_error: Exception | None = None
         """The error that stopped the subscription, or None if the application stopped it."""
+        self._endings: dict[str, asyncio.Task[str]] = {}
+        """The unsubscribe or close request whose result the application has not received yet, by NATS subject."""
 
     @property
     def pending_queue_size(self) -> int:
@@ -127,7 +144,7 @@ class Subscription:
 
     def received(self, payloads: Sequence[bytes]) -> None:
         """Buffer incoming messages for the application, or drop them if the buffer is full."""
-        if len(self._messages) >= self._pending_limit:
+        if len(self._messages) >= self._pending_limit or self._is_stopped:
             return  # the server redelivers them
         self._messages.extend(payloads)
         self._wakeup.set()
@@ -137,7 +154,7 @@ class Subscription:
         self.ack_inbox = ack_inbox
         self._ack_head = encoded_field(b"\n", self.subject.encode()) + b"\x10"
         if self.cb is not None:
-            self._task = asyncio.get_running_loop().create_task(self._serve(self.cb))
+            self._task = asyncio.get_running_loop().create_task(self._serve())
 
     async def next(self) -> Msg:
         """Wait for the next message and return it. The caller must acknowledge it.
@@ -154,19 +171,20 @@ class Subscription:
             await self._wakeup.wait()
         return Msg(MsgProto.FromString(self._messages.popleft()), self)
 
-    async def _serve(self, handle: OnMessage) -> None:
-        """Pass each message to `handle`. If it raises, call `error_cb` and leave the message unacknowledged."""
+    async def _serve(self) -> None:
+        """Pass each message to `cb`. If it raises, call `error_cb` and leave the message unacknowledged."""
+        caller.set(self)
         while True:
             try:
                 message = await self.next()
             except (StanError, StopAsyncIteration):
                 return  # the client reports a lost connection through `conn_lost_cb`
             try:
-                await handle(message)
+                await self.cb(message)  # type: ignore[misc]  # the application may replace it
                 if not self.manual_acks:
                     await self.ack(message)
             except asyncio.CancelledError:
-                if _is_cancelled():
+                if is_cancelled(if_unknown=True):
                     raise
                 await self._failed(StanError("stan: an operation that the callback awaited was cancelled"))
             except Exception as error:  # noqa: BLE001  the callback may raise anything
@@ -178,7 +196,7 @@ class Subscription:
             return
         try:
             await self.error_cb(error)
-        except Exception:
+        except Exception:  # noqa: BLE001  the callback may raise anything
             logger.exception("Exception in error callback for subscription to '%s'", self.subject)
 
     async def ack(self, message: Msg) -> None:
@@ -206,27 +224,41 @@ class Subscription:
         await self._end_on_server(self._client.close_subscription_subject)
 
     async def _end_on_server(self, subject: str) -> None:
-        await self.stop()
-        request = UnsubscribeRequest(
-            clientID=self._client.client_id,
-            subject=self.subject,
-            inbox=self.ack_inbox,
-            durableName=self.durable_name or "",
-        )
-        answer = SubscriptionResponse.FromString(await self._client.ask(subject, request))
-        if answer.error:
-            raise StanError(answer.error)
+        """Request the end of the subscription. After a timeout the request continues, and another call waits for it."""
+        self.halt()
+        client = self._client
+        ending = self._endings.get(subject)
+        if ending is None or ending.cancelled():
+            request = UnsubscribeRequest(
+                clientID=client.client_id,
+                subject=self.subject,
+                inbox=self.ack_inbox,
+                durableName=self.durable_name or "",
+            )
+            ending = self._endings[subject] = client.endings.start(subject, request)
+        await asyncio.wait([ending], timeout=client.request_timeout_s)
+        if not ending.done() or ending.cancelled():
+            raise client.endings.timeout_error()
+        self._endings.pop(subject, None)
+        if ending.result():
+            raise StanError(ending.result())
 
     async def stop(self, error: Exception | None = None) -> None:
         """Stop receiving, without notifying the server. Iterators raise `error`, or end normally if it is None."""
+        self.halt(error)
+
+    def halt(self, error: Exception | None = None) -> None:
+        """The synchronous form of `stop`. It cancels a running callback, unless that callback is the caller."""
         self._client.subscriptions.pop(self.inbox, None)
         if self._is_stopped:
             return
         self._is_stopped, self._stop_error = True, error
         self._messages.clear()
         self._wakeup.set()
+        if self._task is not None and caller.get() is not self:
+            self._task.cancel()
         if self.sid is not None:
-            await self._client.lane.unsubscribe(self.sid)
+            self._client.lane.unsubscribe(self.sid)
 
     async def __aenter__(self) -> Subscription:
         return self
@@ -258,9 +290,3 @@ class _Messages:
             await last.ack()
         message = self._last = await self._subscription.next()
         return message
-
-
-def _is_cancelled() -> bool:
-    """Return whether the current task is being cancelled. Always True on Python 3.9 and 3.10, which lack the check."""
-    task = asyncio.current_task()
-    return task is None or not hasattr(task, "cancelling") or task.cancelling() > 0
