@@ -342,9 +342,10 @@ def test_end_within_the_callback():
 
 def test_refusals():
     async def main(sc, channel):
+        inboxes = set(sc.nats._subs)
         with pytest.raises(stan.StanError, match=r"^stan: invalid subject$"):
             await sc.subscribe("a b")
-        assert sc.subscriptions == {}
+        assert (sc.subscriptions, set(sc.nats._subs)) == ({}, inboxes)
         assert (await sc.publish("a.*", b"x")).error == "stan: invalid publish request"
         for subject in ("", "a..b", "a b", "a\r\nPING"):
             with pytest.raises(stan.StanError, match=r"^stan: invalid subject"):

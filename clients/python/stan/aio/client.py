@@ -339,7 +339,7 @@ class Client:
             self.subscriptions[request.inbox] = subscription
             reply = await self._until_served(lambda: self._request_subscription(request))
         except BaseException:
-            subscription.halt()
+            await subscription.stop()
             raise
         subscription.start(protocol.SubscriptionResponse.FromString(reply).ackInbox)
         return subscription

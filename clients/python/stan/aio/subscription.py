@@ -246,6 +246,7 @@ class Subscription:
     async def stop(self, error: Exception | None = None) -> None:
         """Stop receiving, without notifying the server. Iterators raise `error`, or end normally if it is None."""
         self.halt(error)
+        await asyncio.sleep(0)  # lets nats-py unsubscribe
 
     def halt(self, error: Exception | None = None) -> None:
         """The synchronous form of `stop`. It cancels a running callback, unless that callback is the caller."""
