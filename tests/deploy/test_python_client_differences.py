@@ -87,7 +87,8 @@ def test_only_the_intended_differences() -> None:
     failed = [(name, result) for name, result in (*old.items(), *new.items()) if str(result).startswith("FAILED")]
     assert failed == []
     intended = {name: results for programs in DIFFERENCES.values() for name, results in programs.items()}
-    assert {name: (old[name], new[name]) for name in old if old[name] != new[name]} == intended
+    found = {name: (old[name], new[name]) for name in old if old[name] != new[name]}
+    assert found == intended, json.dumps(found)
 
 
 def test_readme_lists_the_differences() -> None:

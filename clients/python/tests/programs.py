@@ -72,7 +72,8 @@ class Context:
             f"nats://{URL.hostname}:{listener.sockets[0].getsockname()[1]}", connect_timeout=TIMEOUT_S
         )
         sc = Client()
-        options = {"connect_timeout": TIMEOUT_S, "ping_max_out": 100, **options}
+        # A ping would end the session at an arbitrary point in the programs that break their connection.
+        options = {"connect_timeout": TIMEOUT_S, "ping_interval": 600, **options}
         await sc.connect(cluster, client_id or uuid.uuid4().hex, nats=self.nc, **options)
         return sc
 
@@ -326,6 +327,7 @@ async def unsubscribe_is_retried_after_an_outage(c):
     sub = await sc.subscribe(c.channel, cb=Received())
     c.proxy.hides_server = True
     first = await unanswered(sc, sub.unsubscribe())
+    await c.nc.flush(TIMEOUT_S)  # the request must pass the proxy while it hides the server
     c.proxy.hides_server = False
     await asyncio.sleep(SHORT_S)
     return first, await outcome(sub.unsubscribe())
