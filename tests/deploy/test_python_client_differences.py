@@ -79,7 +79,7 @@ def run(is_old: bool, url: str) -> Results:
 
 def test_only_the_intended_differences() -> None:
     """Every other program, including one that uses faststan, has the same results and exceptions under both."""
-    with ServerProcess(store="MEMORY") as server, ThreadPoolExecutor() as pool:
+    with ServerProcess(store="MEMORY", options=("-mc", "0")) as server, ThreadPoolExecutor() as pool:
         try:
             old, new = pool.map(run, (True, False), (server.url, server.url))
         except ToolMissingError as missing:
