@@ -1,7 +1,9 @@
 """The web console in a real browser."""
 
-from collections.abc import AsyncIterator
+import asyncio
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 import pytest
 import pytest_asyncio
@@ -12,11 +14,14 @@ from server.protocol import stan_pb2 as pb
 from store.entries.operations import CreateChannel
 from store.machine.state import State
 from tests.support import browser
+from tests.support.admin_process import in_process
 from tests.support.browser import Browser, Page
 from tests.support.monitoring_source import GROUPED, MonitoringSource
+from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
+from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
 from tests.unit.server.monitoring.http_harness import open_port
 from tests.unit.server.monitoring.page_harness import AUDIT, ORDERS, OVERHEAD, busy, odd
 from tests.unit.store.builders import messages, subscribe
@@ -34,6 +39,30 @@ ROWS = "[...document.querySelectorAll('#{} tbody tr')].map((row) => [...row.cell
 
 TOTALS = "Object.fromEntries([...totals.children].map((one) => one.innerText.split('\\n')))"
 """What stands above, by name."""
+
+BANNER = """[...document.querySelectorAll('#problems:not([hidden]) li')]
+  .map((row) => ['.place', '.text', '.advice'].map((part) => row.querySelector(part)))
+  .map((parts) => parts.map((part) => part.title || part.innerText))
+  .filter(([, text]) => !text.includes('event loop was busy'))"""
+"""The place, text and advice of each problem. High load is left out, because a busy test machine can cause it."""
+
+TRUNCATED = """[...document.querySelectorAll('.truncated > :first-child')]
+  .filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.closest('.name').title)"""
+"""The tooltips of the names that do not fit into their cells."""
+
+OVERFLOWING = """[document.documentElement, ...document.querySelectorAll('section')]
+  .filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.id)"""
+"""The parts of the page that need horizontal scrolling."""
+
+TROUBLED = """streaming {
+  cluster { raft_heartbeat_timeout: "3s", raft_election_timeout: "3s", raft_lease_timeout: "2800ms" }
+  jetstream { mirror: ["mirrored"] }
+  store_limits { channels {
+    "short": { max_msgs: 1 }
+    "dropping": { max_deliveries: 1 }
+    "failing": { max_deliveries: 1, dead_letters: "dead" }
+  } }
+}"""
 
 STATUS = "document.getElementById('status').innerText"
 RANGE = "document.querySelector('#channels nav span').innerText"
@@ -124,7 +153,7 @@ async def test_it_shows_what_a_server_does(chromium: Browser) -> None:
             ((name, messages, *_, lag),) = await rows(page, "channels", 1)
             assert (name, messages, lag) == ("orders", "3", "3")
             (consumer,) = await page.until(ROWS.format("consumers"), lambda found: "stalled" in found[0][-1])
-            assert consumer[:-1] == [HOSTILE, "orders", "durable", "shop", "3", "4", "2 of 2"]
+            assert consumer[:-1] == [HOSTILE, "orders", "durable", "shop", "3", "4", "0", "0", "2 of 2"]
             totals = await page.until(TOTALS, lambda found: found["Lag"] != "\u2013")
             assert (totals["Messages"], totals["Lag"], totals["Lost"]) == ("3", "3", "4")
             assert await rows(page, "clients", 1) == [["shop", "1"]]
@@ -133,6 +162,96 @@ async def test_it_shows_what_a_server_does(chromium: Browser) -> None:
             assert "secret" not in await page.run("document.documentElement.outerHTML")
             assert page.complaints == []
             assert {url[: len(server.monitoring_url)] for url in page.requests} == {server.monitoring_url}
+
+
+async def banner(page: Page, *expected: tuple[str, str]) -> list[list[str]]:
+    """Wait until the banner has exactly these problems, each given by a part of its place and of its text."""
+
+    def is_expected(found: list[list[str]]) -> bool:
+        return len(found) == len(expected) and all(
+            any(place in row[0] and text in row[1] for row in found) for place, text in expected
+        )
+
+    return await page.until(BANNER, is_expected)
+
+
+async def check_status(url: str, shown: list[list[str]]) -> None:
+    """Check that `stan-admin status` prints every part of these rows of the banner."""
+    done = await asyncio.to_thread(in_process, "status", "--monitor", url)
+    printed = "".join((done.out + done.err).replace("`", "").split())
+    assert [part for row in shown for part in row if "".join(part.split()) not in printed] == [], done
+
+
+@pytest.fixture
+def troubled(tmp_path: Path) -> Iterator[ThreeNodes]:
+    """A cluster with a mirror, and with channels whose limits make consumers lose messages."""
+    (tmp_path / "stan.conf").write_text(TROUBLED)
+    with NatsProcess(options=("-js", "-sd", str(tmp_path))) as nats:
+        nodes = ThreeNodes(nats=nats, options=("-sc", str(tmp_path / "stan.conf")))
+        for node in nodes.nodes.values():
+            node.monitoring_port = free_port()
+        with nodes:
+            yield nodes
+
+
+async def test_problems_of_a_cluster(chromium: Browser, troubled: ThreeNodes) -> None:
+    """O350: the banner and `stan-admin status` list the same problems, and none while all is well."""
+    leader, (first, second) = troubled.wait_leader(), troubled.followers()
+    page = await chromium.open(leader.monitoring_url + PATH)
+    await page.until(ROWS.format("nodes"), lambda found: len(found) == 3 and all("\u2013" not in row for row in found))
+    await page.until("problems.hidden || problems.innerText.includes('event loop was busy')")
+    await banner(page)
+
+    async with await RawClient.connect(troubled.url, "shop", cluster_id=CLUSTER_ID) as client:
+        slow = await client.subscribe("short", durable_name="slow")
+        await client.close_subscription(slow)
+        await client.subscribe("dropping", durable_name="graphs", auto_ack=False, ack_wait_s=1)
+        await client.subscribe("failing", durable_name="bill\u202egnp\n", auto_ack=False, ack_wait_s=1)
+        for channel in ("short", "short", "dropping", "failing", "mirrored"):
+            assert (await client.publish(channel, b"x")).error == ""
+        await page.until(ROWS.format("copies"), [["mirrored", "mirror", "mirrored", "0", "0", "running"]].__eq__)
+        await client.nats.request("mirrored", b"a write by another client stops the mirror")
+        assert (await client.publish("mirrored", b"x")).error == ""
+        await asyncio.to_thread(first.kill)
+        shown = await banner(
+            page,
+            ('"slow"', "lost"),
+            ('"graphs"', "dropped"),
+            ('"bill\\u202egnp\\n"', "dead-lettered"),
+            ('stream "mirrored"', "stopped"),
+            (f'node "{first.node_id}"', "cannot reach"),
+        )
+        await check_status(leader.monitoring_url, shown)
+        giving_up = {("graphs", "0", "1", "online, gave up 1"), ("bill\\u202egnp\\n", "1", "0", "online, gave up 1")}
+        await page.until(ROWS.format("consumers"), lambda found: giving_up <= {(r[0], *r[6:8], r[9]) for r in found})
+        assert await page.run(FAINT) == []
+        await page.resize(360)
+        assert await page.run(OVERFLOWING) == []
+        assert page.complaints == []
+
+    await asyncio.to_thread(leader.kill)
+    await page.until(BANNER, lambda found: "not connected" in found[0][1])
+    page = await chromium.open(second.monitoring_url + PATH, features={"prefers-color-scheme": "dark"})
+    shown = await page.until(BANNER, lambda found: any("no leader" in text for _, text, _ in found))
+    assert await page.run(FAINT) == []
+    await check_status(second.monitoring_url, [[place, advice] for place, text, advice in shown if "no leader" in text])
+
+
+@pytest.mark.parametrize("width", [1280, 360])
+async def test_only_long_names_are_truncated(chromium: Browser, width: int) -> None:
+    """A long name does not squeeze the others. Its tooltip has the full text, with escapes for invisible characters."""
+    machine = busy()
+    channel, durable = "long." + "x" * 200, "\u202e\x1b" + "y" * 200
+    machine.apply(CreateChannel(5, channel, OVERHEAD))
+    machine.apply(subscribe(8, channel_id=5, client_id="shop", durable=durable, inbox="in.8"))
+    async with serving(machine.state) as url:
+        page = await chromium.open(url, width=width)
+        await rows(page, "consumers", 7)
+        assert set(await page.run(TRUNCATED)) == {channel, "\\u202e\\x1b" + "y" * 200}
+        assert await page.run(OVERFLOWING) == []
+        assert "\u202e" not in await page.run("document.documentElement.outerHTML")
+        await search(page, "\\u202e")
+        await rows(page, "consumers", 1)
 
 
 async def test_group(chromium: Browser) -> None:
@@ -230,6 +349,8 @@ async def test_a_lost_connection_is_told_and_mended(chromium: Browser) -> None:
     assert len(await page.run(ROWS.format("channels"))) == 4
     assert len(await page.run(COLORS)) == 1
     assert await page.run(FAINT) == []
+    assert (await page.run(BANNER))[0][1].startswith("not connected to the node")
     async with serving(State(), port):
         await page.until(STATUS, lambda text: text == "Live")
         await rows(page, "channels", 0)
+        assert "not connected to the node" not in await page.run("problems.innerText")

@@ -92,10 +92,7 @@ class Browser:
         self._pages.append(page)
         for domain in ("Page", "Runtime", "Log", "Network"):
             await page.call(f"{domain}.enable")
-        is_phone = width < 600
-        await page.call(
-            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=is_phone
-        )
+        await page.resize(width, height)
         media = [{"name": name, "value": value} for name, value in (features or {}).items()]
         await page.call("Emulation.setEmulatedMedia", features=media)
         await page.call("Page.navigate", url=url)
@@ -161,6 +158,12 @@ class Page:
                 raise PageError(f"{script} is still {found!r}; complaints: {self.complaints}")
             await asyncio.sleep(POLL_S)
         return found
+
+    async def resize(self, width: int, height: int = 900) -> None:
+        """Set the size of the viewport. A narrow one behaves like a phone's."""
+        await self.call(
+            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 600
+        )
 
     async def press(self, key: str) -> None:
         """Press one key, such as Tab, Enter or space."""

@@ -13,7 +13,17 @@ from server.monitoring.response import EndpointResponse
 
 WEB_DIRECTORY: Final = Path(__file__).with_name("web")
 
-SCRIPTS: Final = ("text.js", "chart.js", "table.js", "scan.js", "channels.js", "overview.js", "main.js")
+SCRIPTS: Final = (
+    "text.js",
+    "chart.js",
+    "table.js",
+    "scan.js",
+    "channels.js",
+    "cluster.js",
+    "problems.js",
+    "overview.js",
+    "main.js",
+)
 """The script files, in the order in which they are concatenated into one JavaScript module."""
 
 CONTENT_TYPE: Final = "text/html; charset=utf-8"

@@ -55,6 +55,8 @@ function consumer(key, entry, one) {
     lastSent: one.last_sent,
     lag: Math.max(entry.last_seq - firstWaiting, 0),
     lost: one.lost_count,
+    deadLetters: one.dead_letter_count ?? 0,
+    dropped: one.dropped_count ?? 0,
     pending: one.pending_count,
     maxInflight: one.max_inflight,
     isOffline: one.is_offline,
@@ -72,10 +74,25 @@ function addQueueMember(group, member) {
   }
 }
 
+// A consumer that gives up messages has no lag, so only this distinguishes it from one that processes them.
+function givenUp(one) {
+  return one.deadLetters + one.dropped
+}
+
 function stateOf(one) {
-  if (!one.isStalled) return `${one.isOffline ? "offline" : "online"}${one.isBehind ? ", behind" : ""}`
   const seconds = Math.round(one.stalledMs / 1000)
-  return seconds ? `stalled ${integer(seconds)} s` : "stalled"
+  const states = one.isStalled
+    ? [seconds ? `stalled ${integer(seconds)} s` : "stalled"]
+    : [one.isOffline ? "offline" : "online", one.isBehind && "behind"]
+  return [...states, givenUp(one) && `gave up ${integer(givenUp(one))}`].filter(Boolean).join(", ")
+}
+
+// Only the node that delivers messages counts those that were given up. A 0 on any other node would be a guess.
+function givenUpColumn(title, field) {
+  return {
+    title, kind: "number", text: (one) => (overview.isServing ? integer(one[field]) : UNKNOWN),
+    sortKey: (one) => one[field], isWideOnly: true, isAlert: (one) => one[field] > 0,
+  }
 }
 
 const CHANNEL_COLUMNS = [
@@ -88,7 +105,7 @@ const CHANNEL_COLUMNS = [
 ]
 
 const CONSUMER_COLUMNS = [
-  { title: "Consumer", kind: "name", text: (one) => one.name, sortKey: (one) => one.name, below: channelAndLost },
+  { title: "Consumer", kind: "name", text: (one) => one.name, sortKey: (one) => one.name, below: lostAndChannel },
   {
     title: "Channel", kind: "name", text: (one) => one.channel, sortKey: (one) => one.channel,
     isSelectable: true, isWideOnly: true,
@@ -100,8 +117,13 @@ const CONSUMER_COLUMNS = [
     title: "Lost", kind: "number", text: (one) => integer(one.lost), sortKey: (one) => one.lost,
     isWideOnly: true, isAlert: (one) => one.lost > 0,
   },
+  givenUpColumn("Dead letters", "deadLetters"),
+  givenUpColumn("Dropped", "dropped"),
   { title: "Unacked", kind: "number", text: unacked, sortKey: (one) => one.pending, isWideOnly: true },
-  { title: "State", kind: "state", text: stateOf, sortKey: stateOf, isAlert: (one) => one.isStalled || one.isBehind },
+  {
+    title: "State", kind: "phrase", text: stateOf, sortKey: stateOf,
+    isAlert: (one) => one.isStalled || one.isBehind || givenUp(one) > 0,
+  },
 ]
 
 const CLIENT_COLUMNS = [
@@ -109,8 +131,9 @@ const CLIENT_COLUMNS = [
   { title: "Subscriptions", kind: "number", text: (one) => integer(one.subs), sortKey: (one) => one.subs },
 ]
 
-function channelAndLost(one) {
-  return one.lost ? `${one.channel}, ${integer(one.lost)} lost` : one.channel
+// The count comes first, because a long channel name is truncated.
+function lostAndChannel(one) {
+  return one.lost ? `${integer(one.lost)} lost in ${one.channel}` : one.channel
 }
 
 function clientsOf(one) {

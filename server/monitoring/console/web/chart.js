@@ -1,8 +1,8 @@
-// Draws a line chart of the last five minutes of one or two statistics.
+// Draws a line chart of the last hour of one or two statistics: the server's history, followed by the live values.
 
-const SPAN_MS = 5 * 60 * 1000
+const SPAN_MS = 60 * 60 * 1000
 const MIN_SPAN_MS = 60 * 1000
-const GAP_MS = 5000
+const GAP_MS = 15000 // a line is interrupted between points further apart than this; history points are 10 s apart
 const REDUCED_MOTION_MS = 10000 // redraw interval for users who prefer reduced motion
 const HEIGHT = 120
 const LEFT = 44
@@ -25,29 +25,43 @@ function ceiling(value) {
 }
 
 class Chart {
-  // Each of `lines` has a `name` and a `text` function that formats its value. The y-axis extends to at least `floor`.
+  // Each of `lines` has a `name`, the `field` that holds its value in events and in the history, and a `text` function
+  // that formats the value. The y-axis extends to at least `floor`.
   constructor(figure, lines, floor) {
     this.floor = floor
     this.points = []
     this.drawn = 0
     const keys = createElement("span", "keys")
     figure.querySelector("figcaption").append(keys)
-    this.lines = lines.map(({ name, text }, index) => {
+    this.lines = lines.map(({ name, field, text }, index) => {
       const style = index ? "line second" : "line"
       const sample = svgElement("svg", { viewBox: "0 0 22 8", "aria-hidden": "true" })
       sample.append(svgElement("path", { class: style, d: "M0 4H22" }))
       const value = createElement("b", "", UNKNOWN)
       keys.append(createElement("span", "key", sample, `${name} `, value))
-      return { style, text, value }
+      return { style, field, text, value }
     })
-    const label = `${figure.querySelector("h2").textContent} in the last five minutes`
+    const label = `${figure.querySelector("h2").textContent} in the last hour`
     this.svg = svgElement("svg", { class: "chart", role: "img", "aria-label": label })
     figure.append(this.svg)
     new ResizeObserver(() => this.draw()).observe(figure)
   }
 
-  add(values) {
+  // Replaces the points of the period that `history` covers. The server's clock may differ from the browser's.
+  setHistory(history) {
+    const offset = Date.now() - history.now * 1000
+    const past = history.at.map((at, index) => ({
+      at: at * 1000 + offset,
+      values: this.lines.map(({ field }) => history[field][index]),
+    }))
+    const end = past.at(-1)?.at ?? 0
+    this.points = [...past, ...this.points.filter((point) => point.at > end)]
+    this.draw()
+  }
+
+  add(event) {
     const now = Date.now()
+    const values = this.lines.map(({ field }) => event[field])
     this.points = this.points.filter((point) => point.at > now - SPAN_MS)
     this.points.push({ at: now, values })
     this.lines.forEach((line, index) => setText(line.value, line.text(values[index])))
@@ -76,7 +90,8 @@ class Chart {
       let before = -Infinity
       for (const { at, values } of this.points) {
         if (values[index] == null) continue
-        path += `${at - before > GAP_MS ? "M" : "L"}${x(at)} ${y(values[index])}`
+        const point = `${x(at)} ${y(values[index])}`
+        path += at - before > GAP_MS ? `M${point}h0` : `L${point}` // h0 draws an isolated point as a dot
         before = at
       }
       drawn.push(svgElement("path", { class: line.style, d: path }))

@@ -7,14 +7,18 @@ const ANNOUNCE_MS = 500
 const overview = new Overview()
 const search = byId("search")
 let isLive = false
+let lastEventAt = null
 let serverId = ""
 let announceTimer = 0
 
 const onSelect = (name) => {
-  search.value = `"${name}"`
+  search.value = `"${printable(name)}"`
   find()
   search.focus()
+  search.scrollIntoView() // the results are below the field
 }
+const banner = new Banner(onSelect)
+const clusterTables = new ClusterTables(onSelect)
 const tables = {
   channels: new Table(byId("channels"), CHANNEL_COLUMNS, { sort: 3, onSelect }),
   consumers: new Table(byId("consumers"), CONSUMER_COLUMNS, { sort: 4, onSelect }),
@@ -33,13 +37,13 @@ const clients = new Scan("clientsz?", "clients", {
   shown: () => tables.clients.shown.map((one) => one.id),
 })
 
-// Returns a predicate that tests whether any of its arguments matches the text in the search field.
+// Returns a predicate that tests whether any of its arguments, as it is displayed, matches the search field.
 function matcher() {
-  const query = search.value.trim()
+  const query = printable(search.value.trim())
   if (!query) return () => true
-  if (/^".+"$/.test(query)) return (...names) => names.includes(query.slice(1, -1))
+  if (/^".+"$/.test(query)) return (...names) => names.map(printable).includes(query.slice(1, -1))
   const part = query.toLowerCase()
-  return (...names) => names.some((name) => name.toLowerCase().includes(part))
+  return (...names) => names.some((name) => printable(name).toLowerCase().includes(part))
 }
 
 function showChannels() {
@@ -99,7 +103,11 @@ function setLive(now, reason = "") {
 function handleEvent(event) {
   if (serverId && serverId !== event.server_id) for (const scan of [channels, clients]) scan.clear()
   serverId = event.server_id
+  lastEventAt = new Date()
+  if (!isLive) overview.loadHistory()
   overview.show(event, sums())
+  banner.show(event)
+  clusterTables.show(event)
   setLive(true)
 }
 
@@ -144,11 +152,9 @@ async function stayConnected() {
     } catch (error) {
       console.info(`events: ${error.message}`)
       const known = /^\d{3} /.test(error.message) ? ` (${error.message})` : ""
-      if (!document.hidden && isLive) {
-        setLive(false, `Connection lost at ${new Date().toLocaleTimeString()}, retrying${known}`)
-      } else if (!document.hidden && known) {
-        setLive(false, `Not connected, retrying${known}`)
-      }
+      const state = lastEventAt ? `Connection lost at ${lastEventAt.toLocaleTimeString()}` : "Not connected"
+      setLive(false, document.hidden ? "Connecting…" : `${state}, retrying${known}`)
+      if (!document.hidden) banner.showDisconnected()
     }
     document.removeEventListener("visibilitychange", hide)
     if (!document.hidden) await wait(RETRY_MS)

@@ -1,4 +1,6 @@
-// Renders a server-sent event: the node's status, the totals, the charts and the cluster members.
+// Renders a server-sent event: the node's status, the totals and the charts.
+
+const HISTORY_MS = 60 * 1000 // the interval at which the server's averages replace the charts' live values
 
 const perSecond = (text) => (text === UNKNOWN ? text : `${text}/s`)
 
@@ -27,12 +29,28 @@ class Overview {
       return { box, value, text, isServing, isFault }
     })
     const milliseconds = (value) => (value == null ? UNKNOWN : value.toFixed(2))
-    this.throughput = new Chart(
-      byId("throughput"),
-      [{ name: "stored", text: rate }, { name: "delivered", text: rate }],
-      10,
-    )
-    this.writes = new Chart(byId("writes"), [{ name: "average", text: milliseconds }], 1)
+    const traffic = [
+      { name: "stored", field: "stored_per_s", text: rate },
+      { name: "delivered", field: "out_msgs_per_s", text: rate },
+    ]
+    this.charts = [
+      new Chart(byId("throughput"), traffic, 10),
+      new Chart(byId("writes"), [{ name: "average", field: "journal_write_ms", text: milliseconds }], 1),
+    ]
+    this.isServing = false
+    this.historyAt = -Infinity
+  }
+
+  // Requests the charts' history. After an error, the charts keep their live values until the next request.
+  async loadHistory() {
+    this.historyAt = performance.now()
+    try {
+      const response = await fetch("historyz", { signal: AbortSignal.timeout(TIMEOUT_MS), cache: "no-store" })
+      const history = await response.json()
+      for (const chart of this.charts) chart.setHistory(history)
+    } catch (error) {
+      console.info(`historyz: ${error.message}`)
+    }
   }
 
   // `consumers` holds the total `lag` and `lost` of all consumers. Both are null until all channels have been read.
@@ -42,36 +60,14 @@ class Overview {
     const node = event.node_id ? `${role}${event.node_id}` : event.state.toLowerCase()
     setText(byId("cluster"), `${event.cluster_id}${group}`)
     setText(byId("node"), `${node}, version ${event.version}, up ${event.uptime}`)
-    document.title = [event.cluster_id, event.cluster_group, event.node_id].filter(Boolean).join(" ")
-    setText(byId("problem"), event.problem)
-    byId("problem").hidden = !event.problem
+    setTitle(document, [event.cluster_id, event.cluster_group, event.node_id].filter(Boolean).join(" "))
+    this.isServing = event.pending != null
     for (const { box, value, text, isServing, isFault } of this.totals) {
       setText(value, text(event, consumers))
       value.classList.toggle("alert", isFault && /[1-9]/.test(value.textContent))
-      box.hidden = isServing && event.pending == null
+      box.hidden = isServing && !this.isServing
     }
-    this.throughput.add([event.stored_per_s, event.out_msgs_per_s])
-    this.writes.add([event.journal_write_ms])
-    this.showNodes(event)
-  }
-
-  showNodes({ nodes, node_id: own }) {
-    byId("nodes").hidden = !nodes.length
-    const body = byId("nodes").querySelector("tbody")
-    while (body.children.length > nodes.length) body.lastChild.remove()
-    nodes.forEach((node, index) => {
-      if (!body.children[index]) {
-        const head = createElement("th", "name")
-        head.scope = "row"
-        const cells = [createElement("td"), createElement("td"), createElement("td", "number")]
-        body.append(createElement("tr", "", head, ...cells))
-      }
-      const [name, role, state, lag] = body.children[index].children
-      setText(name, node.id)
-      setText(role, node.role || UNKNOWN)
-      setText(state, node.id === own ? "this node" : node.is_up == null ? "unknown" : node.is_up ? "up" : "unreachable")
-      state.classList.toggle("alert", node.is_up === false)
-      setText(lag, integer(node.lag))
-    })
+    for (const chart of this.charts) chart.add(event)
+    if (performance.now() - this.historyAt > HISTORY_MS) this.loadHistory()
   }
 }

@@ -3,7 +3,8 @@
 const ROWS = matchMedia("(max-width: 40rem)").matches ? 10 : 25
 
 class Table {
-  // Each column has a `title`, a `kind` (name, number or state), and the functions `text` and `sortKey` of an item.
+  // Each column has a `title`, a `kind`, and the functions `text` and `sortKey` of an item. The kind is `name`, which
+  // is truncated if it does not fit, `phrase`, which wraps between words, `number` or `state`.
   // Narrow screens hide the columns with `isWideOnly`, and show a column's `below` text as a second line instead.
   // Each item has a unique `key`. `onSelect` receives the name that the user clicks in a column with `isSelectable`.
   constructor(section, columns, { sort, onSelect }) {
@@ -18,8 +19,8 @@ class Table {
 
     const title = section.querySelector("h2")
     this.range = createElement("span")
-    this.previous = this.button("Previous", () => this.changePage(-1))
-    this.next = this.button("Next", () => this.changePage(1))
+    this.previous = createButton("Previous", () => this.changePage(-1))
+    this.next = createButton("Next", () => this.changePage(1))
     const pages = createElement("nav", "", this.range, this.previous, this.next)
     pages.setAttribute("aria-label", `Pages of ${title.textContent.toLowerCase()}`)
     const head = createElement("div", "list-head")
@@ -29,7 +30,7 @@ class Table {
     this.heads = columns.map((column) => {
       const mark = createElement("span")
       mark.setAttribute("aria-hidden", "true")
-      const cell = createElement("th", style(column), this.button(column.title, () => this.sort(column), mark))
+      const cell = createElement("th", style(column), createButton(column.title, () => this.sort(column), mark))
       cell.scope = "col"
       return { column, cell, mark }
     })
@@ -38,15 +39,8 @@ class Table {
     const table = createElement("table", "", createElement("thead", "", headerRow), this.body)
     table.setAttribute("aria-labelledby", title.id)
     this.empty = createElement("p", "empty", "None")
-    section.append(table, this.empty)
+    head.after(table, this.empty)
     this.draw()
-  }
-
-  button(text, onClick, ...more) {
-    const element = createElement("button", "", text, ...more)
-    element.type = "button"
-    element.addEventListener("click", onClick)
-    return element
   }
 
   show(items) {
@@ -110,20 +104,28 @@ class Table {
     row.cells = this.columns.map((column, index) => {
       const cell = createElement(index ? "td" : "th", style(column))
       if (!index) cell.scope = "row"
-      if (column.isSelectable) cell.append(this.button("", () => this.onSelect(column.text(row.item))))
-      if (column.below) cell.append(createElement("span"), createElement("small", "narrow"))
-      return cell
+      if (column.kind !== "name") return { cell, value: cell }
+      const select = () => this.onSelect(column.text(row.item))
+      const value = column.isSelectable ? createButton("", select) : createElement("span")
+      const below = column.below && createElement("small", "narrow")
+      cell.append(createElement("div", "truncated", value, below ?? ""))
+      return { cell, value, below }
     })
-    row.element = createElement("tr", "", ...row.cells)
+    row.element = createElement("tr", "", ...row.cells.map(({ cell }) => cell))
     return row
   }
 
   fill(row, item) {
     row.item = item
     this.columns.forEach((column, index) => {
-      const cell = row.cells[index]
-      setText(cell.firstElementChild ?? cell, column.text(item))
-      if (column.below) setText(cell.lastChild, column.below(item))
+      const { cell, value, below } = row.cells[index]
+      const text = column.text(item) ?? ""
+      setText(value, text)
+      if (column.kind === "name") setTitle(cell, text)
+      if (below) {
+        setText(below, column.below(item))
+        setTitle(below, column.below(item))
+      }
       if (column.isAlert) cell.classList.toggle("alert", column.isAlert(item))
     })
   }

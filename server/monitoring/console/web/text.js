@@ -4,6 +4,17 @@ const grouped = new Intl.NumberFormat("en")
 const precise = new Intl.NumberFormat("en", { maximumFractionDigits: 1 })
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"]
 const UNKNOWN = "–"
+const UNPRINTABLE = /(?! )[\p{C}\p{Z}]/gu
+const SHORT_ESCAPES = { "\t": "\\t", "\n": "\\n", "\r": "\\r" }
+
+// Escapes control characters, bidirectional overrides and other invisible characters, as `stan-admin` does.
+function printable(text) {
+  return text.replace(UNPRINTABLE, (character) => {
+    const code = character.codePointAt(0)
+    const [letter, digits] = code < 0x100 ? ["x", 2] : code < 0x10000 ? ["u", 4] : ["U", 8]
+    return SHORT_ESCAPES[character] ?? `\\${letter}${code.toString(16).padStart(digits, "0")}`
+  })
+}
 
 function integer(number) {
   return number == null ? UNKNOWN : grouped.format(number)
@@ -12,6 +23,10 @@ function integer(number) {
 function rate(number) {
   if (number == null) return UNKNOWN
   return number < 100 ? precise.format(number) : grouped.format(Math.round(number))
+}
+
+function percent(ratio) {
+  return ratio == null ? UNKNOWN : `${Math.round(ratio * 100)} %`
 }
 
 function bytes(number) {
@@ -33,11 +48,30 @@ const byId = (id) => document.getElementById(id)
 function createElement(tag, className = "", ...content) {
   const element = document.createElement(tag)
   if (className) element.className = className
-  element.append(...content)
+  element.append(...content.map((one) => (typeof one === "string" ? printable(one) : one)))
+  return element
+}
+
+function createButton(text, onClick, ...more) {
+  const element = createElement("button", "", text, ...more)
+  element.type = "button"
+  element.addEventListener("click", onClick)
   return element
 }
 
 // Sets the text only if it has changed, so as not to disturb screen readers or the user's selection.
 function setText(element, text) {
-  if (element.textContent !== text) element.textContent = text
+  const shown = printable(text)
+  if (element.textContent !== shown) element.textContent = shown
+}
+
+// Sets the tooltip of an element, or the title of the document.
+function setTitle(element, text) {
+  const shown = printable(text)
+  if (element.title !== shown) element.title = shown
+}
+
+// Shows how many entries the server has left out of the list in `section`.
+function showOmitted(section, count) {
+  setText(section.querySelector(".omitted"), count ? `${integer(count)} more not shown` : "")
 }

@@ -1,0 +1,90 @@
+// The tables of the cluster's nodes, of JetStream mirrors and sources, and of channel moves.
+
+const NODE_COLUMNS = [
+  {
+    title: "Node", kind: "name", text: (one) => one.id, sortKey: (one) => one.id,
+    below: (one) => [one.role, one.version].filter(Boolean).join(", "),
+  },
+  { title: "Role", kind: "state", text: (one) => one.role || UNKNOWN, sortKey: (one) => one.role, isWideOnly: true },
+  { title: "State", kind: "state", text: nodeState, sortKey: nodeState, isAlert: (one) => one.is_up === false },
+  { title: "Lag", kind: "number", text: (one) => integer(one.lag), sortKey: (one) => one.lag, isWideOnly: true },
+  {
+    title: "Load", kind: "number", text: (one) => percent(one.load), sortKey: (one) => one.load,
+    isAlert: (one) => one.problems.includes("load"),
+  },
+  {
+    title: "Free disk", kind: "number", text: (one) => bytes(one.disk_free_bytes),
+    sortKey: (one) => one.disk_free_bytes, isAlert: (one) => one.problems.includes("disk_low"),
+  },
+  {
+    title: "Version", kind: "state", text: (one) => one.version ?? UNKNOWN, sortKey: (one) => one.version ?? "",
+    isWideOnly: true, isAlert: (one) => one.problems.includes("version"),
+  },
+]
+
+const COPY_COLUMNS = [
+  {
+    title: "Channel", kind: "name", text: (one) => one.channel, sortKey: (one) => one.channel, isSelectable: true,
+    below: (one) => `${one.direction} ${one.stream}`,
+  },
+  { title: "Type", kind: "state", text: copyType, sortKey: copyType, isWideOnly: true },
+  { title: "Stream", kind: "name", text: (one) => one.stream, sortKey: (one) => one.stream, isWideOnly: true },
+  { title: "Lag", kind: "number", text: (one) => integer(one.lag), sortKey: (one) => one.lag },
+  {
+    title: "Lost", kind: "number", text: (one) => integer(one.lost), sortKey: (one) => one.lost,
+    isAlert: (one) => one.lost > 0,
+  },
+  { title: "State", kind: "state", text: copyState, sortKey: (one) => one.rank, isAlert: (one) => Boolean(one.error) },
+]
+
+const MOVE_COLUMNS = [
+  { title: "Channel", kind: "name", text: (one) => one.channel, sortKey: (one) => one.channel, isSelectable: true },
+  { title: "From", kind: "name", text: (one) => one.from, sortKey: (one) => one.from },
+  { title: "To", kind: "name", text: (one) => one.to, sortKey: (one) => one.to },
+  { title: "Phase", kind: "phrase", text: (one) => one.phase, sortKey: (one) => one.phase },
+]
+
+function nodeState(one) {
+  if (one.isOwn) return "this node"
+  return one.is_up == null ? "unknown" : one.is_up ? "up" : "unreachable"
+}
+
+function copyType(one) {
+  return one.direction === "to" ? "mirror" : "source"
+}
+
+function copyState(one) {
+  return one.error ? "stopped" : one.lag == null ? "unknown" : "running"
+}
+
+// Returns the rows of the node table. A server outside a cluster has no members, and is listed alone.
+function readNodes(event) {
+  const { node_id: own, version, load, disk_free_bytes } = event
+  const nodes = event.nodes.length ? event.nodes : [{ id: own, role: event.role, version, load, disk_free_bytes }]
+  return nodes.map((one) => ({
+    ...one,
+    key: one.id,
+    id: one.id || event.state.toLowerCase(),
+    isOwn: one.id === own,
+    problems: event.problems.filter(({ node }) => node === one.id).map(({ kind }) => kind),
+  }))
+}
+
+class ClusterTables {
+  constructor(onSelect) {
+    this.nodes = new Table(byId("nodes"), NODE_COLUMNS, { sort: 0, onSelect })
+    this.copies = new Table(byId("copies"), COPY_COLUMNS, { sort: 5, onSelect })
+    this.moves = new Table(byId("moves"), MOVE_COLUMNS, { sort: 0, onSelect })
+  }
+
+  show(event) {
+    this.nodes.show(readNodes(event))
+    for (const list of ["copies", "moves"]) {
+      const rows = event[list] ?? [] // the banner reports that they are unknown
+      // `rank` keeps the server's order, which has the stopped and lagging copies first.
+      this[list].show(rows.map((one, rank) => ({ ...one, rank, key: `${one.channel} ${one.direction}` })))
+      byId(list).hidden = !rows.length
+      showOmitted(byId(list), event[`${list}_omitted`])
+    }
+  }
+}

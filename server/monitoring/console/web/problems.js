@@ -1,0 +1,73 @@
+// The banner that lists the current problems, each with its place and the next step. It is hidden if there are none.
+
+const SEVERITIES = { error: "Error", warning: "Warning", unknown: "Unknown" }
+const LONG_WORD = /(\S{40})\S{12,}(\S{8})/gu
+
+const DISCONNECTED = {
+  severity: "unknown",
+  place: "this page",
+  text: "not connected to the node, so everything below may be out of date",
+  advice: "Check that the node is running, or open the console of another node",
+}
+
+class Banner {
+  // `onSelect` receives the name of the channel whose consumers the user wants to see.
+  constructor(onSelect) {
+    this.onSelect = onSelect
+    this.problems = []
+    this.omitted = 0
+    this.rows = []
+  }
+
+  show({ problems, problems_omitted: omitted }) {
+    this.problems = problems
+    this.omitted = omitted
+    this.draw(problems)
+  }
+
+  // A hidden banner means that all is well, which the page cannot know without a connection.
+  showDisconnected() {
+    this.draw([DISCONNECTED, ...this.problems])
+  }
+
+  // Rows are updated in place, so that the user can select a command while a count beside it changes.
+  draw(problems) {
+    byId("problems").hidden = !problems.length
+    setText(byId("problems-count"), problems.length ? plural(problems.length + this.omitted, "problem") : "")
+    showOmitted(byId("problems"), this.omitted)
+    while (this.rows.length > problems.length) this.rows.pop().element.remove()
+    while (this.rows.length < problems.length) this.rows.push(this.addRow())
+    problems.forEach((problem, index) => this.fill(this.rows[index], problem))
+  }
+
+  addRow() {
+    const row = {
+      severity: createElement("b", "severity"),
+      place: createElement("b", "place"),
+      text: createElement("span", "text"),
+      advice: createElement("span", "advice"),
+      link: createButton("Show channel", () => this.onSelect(row.problem.channel)),
+    }
+    const finding = createElement("p", "", row.place, ": ", row.text)
+    row.element = createElement("li", "", row.severity, finding, createElement("p", "", row.advice, " ", row.link))
+    byId("problems").querySelector("ul").append(row.element)
+    return row
+  }
+
+  fill(row, problem) {
+    row.element.className = problem.severity
+    setText(row.severity, SEVERITIES[problem.severity] ?? problem.severity)
+    for (const part of ["place", "text"]) {
+      const full = printable(problem[part])
+      const short = full.replace(LONG_WORD, "$1…$2")
+      setText(row[part], short)
+      setTitle(row[part], short === full ? "" : full)
+    }
+    if (problem.advice !== row.problem?.advice) {
+      const parts = problem.advice.split("`") // commands are between backticks
+      row.advice.replaceChildren(...parts.map((part, index) => createElement(index % 2 ? "code" : "span", "", part)))
+    }
+    row.link.hidden = !problem.channel
+    row.problem = problem
+  }
+}
