@@ -176,10 +176,11 @@ async def banner(page: Page, *expected: tuple[str, str]) -> list[list[str]]:
 
 
 async def check_status(url: str, shown: list[list[str]]) -> None:
-    """Check that `stan-admin status` prints every part of these rows of the banner."""
+    """Check that `stan-admin status` prints the place and advice of these problems. Their texts change over time."""
     done = await asyncio.to_thread(in_process, "status", "--monitor", url)
-    printed = "".join((done.out + done.err).replace("`", "").split())
-    assert [part for row in shown for part in row if "".join(part.split()) not in printed] == [], done
+    lines = done.out.replace("`", "").splitlines()
+    for place, _, advice in shown:
+        assert any(f": {place}: " in line and line.endswith(advice) for line in lines), (place, done)
 
 
 @pytest.fixture
@@ -234,7 +235,7 @@ async def test_problems_of_a_cluster(chromium: Browser, troubled: ThreeNodes) ->
     page = await chromium.open(second.monitoring_url + PATH, features={"prefers-color-scheme": "dark"})
     shown = await page.until(BANNER, lambda found: any("no leader" in text for _, text, _ in found))
     assert await page.run(FAINT) == []
-    await check_status(second.monitoring_url, [[place, advice] for place, text, advice in shown if "no leader" in text])
+    await check_status(second.monitoring_url, [row for row in shown if "no leader" in row[1]])
 
 
 @pytest.mark.parametrize("width", [1280, 360])
