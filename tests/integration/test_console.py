@@ -9,6 +9,7 @@ import pytest
 import pytest_asyncio
 
 from server.config.model import Options
+from server.monitoring.console.history import SERIES, History
 from server.monitoring.service import Monitoring
 from server.protocol import stan_pb2 as pb
 from store.entries.operations import CreateChannel
@@ -223,8 +224,12 @@ async def test_problems_of_a_cluster(chromium: Browser, troubled: ThreeNodes) ->
             (f'node "{first.node_id}"', "cannot reach"),
         )
         await check_status(leader.monitoring_url, shown)
-        giving_up = {("graphs", "0", "1", "online, gave up 1"), ("bill\\u202egnp\\n", "1", "0", "online, gave up 1")}
-        await page.until(ROWS.format("consumers"), lambda found: giving_up <= {(r[0], *r[6:8], r[9]) for r in found})
+        consumers = {
+            ("slow", "1", "0", "0", "offline, behind, see problems"),
+            ("graphs", "0", "0", "1", "online, gave up 1"),
+            ("bill\\u202egnp\\n", "0", "1", "0", "online, gave up 1"),
+        }
+        await page.until(ROWS.format("consumers"), lambda found: consumers == {(r[0], *r[5:8], r[9]) for r in found})
         assert await page.run(FAINT) == []
         await page.resize(360)
         assert await page.run(OVERFLOWING) == []
@@ -236,6 +241,17 @@ async def test_problems_of_a_cluster(chromium: Browser, troubled: ThreeNodes) ->
     shown = await page.until(BANNER, lambda found: any("no leader" in text for _, text, _ in found))
     assert await page.run(FAINT) == []
     await check_status(second.monitoring_url, [row for row in shown if "no leader" in row[1]])
+    await page.until(ROWS.format("nodes"), lambda found: [row[2] for row in found].count("unreachable") == 2)
+
+
+async def test_charts_begin_with_the_last_hour(chromium: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
+    """O353: the history is drawn up to now, even if the server's clock is wrong."""
+    history = {"now": 3600, "at": list(range(10, 3601, 10)), **{name: [2500] * 360 for name in SERIES}}
+    monkeypatch.setattr(History, "document", lambda _: history)
+    async with serving(State()) as url:
+        page = await chromium.open(url)
+        labels = "[...throughput.querySelectorAll('text')].map((one) => one.textContent)"
+        await page.until(labels, lambda found: found == ["0", "1.5k", "3k", "60 min ago", "now"])
 
 
 @pytest.mark.parametrize("width", [1280, 360])

@@ -140,6 +140,8 @@ def _nodes(facts: Facts, raft: NodeStatistics | None) -> list[dict[str, object]]
     seen = {one.id: one for one in (facts.leader or LeaderFacts()).members if one.id != facts.own.id}
     known = {**facts.peers, facts.own.id: facts.own}
     entries = []
+    if not facts.has_leader:
+        seen |= {name: Member(name, is_up=False) for name in facts.unreachable}
     for member in (seen.get(one.id, one) for one in members(raft, facts.own.id)):
         node = None if member.is_up is False else known.get(member.id)
         entries.append(

@@ -84,7 +84,8 @@ function stateOf(one) {
   const states = one.isStalled
     ? [seconds ? `stalled ${integer(seconds)} s` : "stalled"]
     : [one.isOffline ? "offline" : "online", one.isBehind && "behind"]
-  return [...states, givenUp(one) && `gave up ${integer(givenUp(one))}`].filter(Boolean).join(", ")
+  const losses = givenUp(one) ? `gave up ${integer(givenUp(one))}` : banner.mentions(one) && "see problems"
+  return [...states, losses].filter(Boolean).join(", ")
 }
 
 // Only the node that delivers messages counts those that were given up. A 0 on any other node would be a guess.
@@ -122,7 +123,7 @@ const CONSUMER_COLUMNS = [
   { title: "Unacked", kind: "number", text: unacked, sortKey: (one) => one.pending, isWideOnly: true },
   {
     title: "State", kind: "phrase", text: stateOf, sortKey: stateOf,
-    isAlert: (one) => one.isStalled || one.isBehind || givenUp(one) > 0,
+    isAlert: (one) => one.isStalled || one.isBehind || givenUp(one) > 0 || banner.mentions(one),
   },
 ]
 

@@ -6,7 +6,10 @@ const NODE_COLUMNS = [
     below: (one) => [one.role, one.version].filter(Boolean).join(", "),
   },
   { title: "Role", kind: "state", text: (one) => one.role || UNKNOWN, sortKey: (one) => one.role, isWideOnly: true },
-  { title: "State", kind: "state", text: nodeState, sortKey: nodeState, isAlert: (one) => one.is_up === false },
+  {
+    title: "State", kind: "phrase", text: nodeState, sortKey: nodeState,
+    isAlert: (one) => one.is_up === false || one.problems.includes("publishes_refused"),
+  },
   { title: "Lag", kind: "number", text: (one) => integer(one.lag), sortKey: (one) => one.lag, isWideOnly: true },
   {
     title: "Load", kind: "number", text: (one) => percent(one.load), sortKey: (one) => one.load,
@@ -45,6 +48,7 @@ const MOVE_COLUMNS = [
 ]
 
 function nodeState(one) {
+  if (one.problems.includes("publishes_refused")) return "refuses publishes"
   if (one.isOwn) return "this node"
   return one.is_up == null ? "unknown" : one.is_up ? "up" : "unreachable"
 }

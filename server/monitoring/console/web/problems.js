@@ -1,10 +1,11 @@
 // The banner that lists the current problems, each with its place and the next step. It is hidden if there are none.
 
 const SEVERITIES = { error: "Error", warning: "Warning", unknown: "Unknown" }
+const CONSUMER_KINDS = ["lost", "dead_letters", "dropped"]
 const LONG_WORD = /(\S{40})\S{12,}(\S{8})/gu
 
 const DISCONNECTED = {
-  severity: "unknown",
+  severity: "error",
   place: "this page",
   text: "not connected to the node, so everything below may be out of date",
   advice: "Check that the node is running, or open the console of another node",
@@ -23,6 +24,14 @@ class Banner {
     this.problems = problems
     this.omitted = omitted
     this.draw(problems)
+  }
+
+  // Returns whether a problem concerns this consumer. A follower has no other sign that it gives up messages.
+  mentions({ channel, name }) {
+    return this.problems.some((one) => {
+      const part = one.place.slice(`channel "${channel}"`.length)
+      return one.channel === channel && CONSUMER_KINDS.includes(one.kind) && part.includes(`"${name}"`)
+    })
   }
 
   // A hidden banner means that all is well, which the page cannot know without a connection.
