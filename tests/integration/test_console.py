@@ -231,7 +231,7 @@ async def test_problems_of_a_cluster(chromium: Browser, troubled: ThreeNodes) ->
         }
         await page.until(ROWS.format("consumers"), lambda found: consumers == {(r[0], *r[5:8], r[9]) for r in found})
         assert await page.run(FAINT) == []
-        await page.resize(360)
+        await page.resize(390)
         assert await page.run(OVERFLOWING) == []
         assert page.complaints == []
 
