@@ -144,9 +144,9 @@ def state(subscription: Entry) -> str:
 
 
 def _listable_server(monitor: Monitor) -> Entry:
-    """Return the node's `serverz` document. Raises MonitorError for an original whose lists would be falsely empty."""
+    """Return the node's `serverz` document. Raises MonitorError if its lists would be falsely empty."""
     serverz = monitor.get_json(SERVER_PATH)
-    if original.is_original(serverz) and not original.has_state(serverz):
+    if serverz.get("cluster_id") == "":  # a standby, or an original that has not read its store yet
         raise MonitorError(f"{monitor.url} is an FT standby or is still starting: pass an active server to --monitor")
     return serverz
 

@@ -16,6 +16,7 @@ import pytest
 from server.cluster.ft.election import CERTAIN_NS
 from server.protocol import stan_pb2 as pb
 from tests.integration.test_client_failover import history_of, unflagged_twice
+from tests.support.admin_process import in_process
 from tests.support.client_builds import ToolMissingError, python_client
 from tests.support.client_worker import ClientWorker, data_of
 from tests.support.databases import DRIVERS, created
@@ -96,6 +97,8 @@ def test_what_operators_see(pair: FtPair) -> None:
     active, standby = (page(f"{one.monitoring_url}/streaming/serverz") for one in (pair.active, pair.standby))
     assert (active["state"], active["cluster_id"]) == ("FT_ACTIVE", "pair")
     assert (standby["state"], standby["cluster_id"], standby["channels"]) == ("FT_STANDBY", "", 0)
+    listed = in_process("channels", "ls", "--monitor", pair.standby.monitoring_url)
+    assert (listed.status, listed.out, "is an FT standby" in listed.err) == (1, "", True)
     for server, status, figure in ((pair.active, 200, 1), (pair.standby, 204, 0)):
         assert fetch(f"{server.monitoring_url}/streaming/isFTActive").status == status
         wait_page(
