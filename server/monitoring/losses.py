@@ -31,7 +31,4 @@ def lost_count(record: Subscription | Group, channel: Channel | None, dispatcher
     if not is_online:
         return record.lost + (0 if channel is None else max(channel.first_seq - 1 - last_sent, 0))
     dispatcher = dispatchers.get(key)
-    if dispatcher is None:
-        return record.lost
-    # `dispatcher.lost` already includes `record.lost`.
-    return dispatcher.lost + max(dispatcher.channel.first_seq - dispatcher.next_seq, 0)
+    return record.lost if dispatcher is None else dispatcher.lost_total()  # which includes `record.lost`

@@ -557,6 +557,10 @@ class Dispatcher(ABC):
 
     # ---- failures
 
+    def lost_total(self) -> int:
+        """Return the number of messages lost to limits, including those that delivery has not skipped yet."""
+        return self.lost + max(self.channel.first_seq - self.next_seq, 0)
+
     def note_lost(self, count: int) -> None:
         """Count messages that channel limits removed before they were acknowledged (B235, B267)."""
         self.lost += count

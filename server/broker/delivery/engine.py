@@ -427,6 +427,8 @@ class Engine:
 
     def _drop(self, dispatcher: Dispatcher, *, keep_counts: bool) -> None:
         """Remove a dispatcher that has no subscriptions left. With `keep_counts`, save its redelivery counts."""
+        if lost := dispatcher.lost_total():  # monitoring may not have seen these losses yet
+            self.context.given_up.of(dispatcher.key, dispatcher.channel.name, dispatcher.record).lost = lost
         dispatcher.close()
         self.context.scheduler.forget(dispatcher)
         del self.dispatchers[dispatcher.key]

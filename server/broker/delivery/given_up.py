@@ -1,6 +1,7 @@
 """Counts the dead-lettered and dropped messages of each subscription and queue group, for monitoring (O351). Pure.
 
 The counts are not replicated. They outlive their subscription, because a subscriber that fails often disconnects too.
+For the same reason, a consumer that has lost messages to limits leaves its total here when it disconnects.
 """
 
 from collections import OrderedDict
@@ -54,13 +55,15 @@ class GivenUp:
     consumer: Consumer
     dead_letters: RecentCount = field(default_factory=RecentCount)
     dropped: RecentCount = field(default_factory=RecentCount)
+    lost: int = 0
+    """The total of messages that limits had removed when the consumer last disconnected."""
 
 
 class GivenUpCounts(OrderedDict[int, GivenUp]):
     """The counts by subscription ID or queue group ID, the most recently used last."""
 
     def of(self, key: int, channel: str, record: Subscription | Group) -> GivenUp:
-        """Return the counts of a consumer that is giving up a message."""
+        """Return the counts of a consumer that is giving up a message, or is leaving with losses."""
         if key not in self:
             self[key] = GivenUp(Consumer.of(channel, record))
             if len(self) > CONSUMERS_MAX:

@@ -135,9 +135,9 @@ def _unchecked(facts: Facts) -> Problem:
     if facts.is_partial:
         text = f"version {facts.own.version} does not report lost messages, dead letters or stopped mirrors here"
         return _at_node(facts.own.id, "unchecked", UNKNOWN, text, "See `stan-admin pending`, the metrics and the log")
-    if facts.leader_id in ("", facts.own.id):
+    if facts.leader_id in ("", facts.own.id, *facts.peers):
         text = "consumers and mirrors have not been checked yet"
-        return _at_node(facts.own.id, "unchecked", UNKNOWN, text, "Wait a few seconds")
+        return _at_node(facts.leader_id or facts.own.id, "unchecked", UNKNOWN, text, "If this persists, see its log")
     text = f'the leader "{facts.leader_id}" has sent no report, so consumers, mirrors and other nodes are not checked'
     advice = "Releases before 0.5.0 send none. Query the leader's monitoring port, or run `stan-admin status` on it"
     return Problem("unchecked", UNKNOWN, CLUSTER, text, advice, node=facts.leader_id)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
-from server.broker.delivery.given_up import Consumer, GivenUp, RecentCount
+from server.broker.delivery.given_up import Consumer, RecentCount
 from server.extensions.jetstream.status import MirrorOrSource
 from server.monitoring.chunks import CHUNK_US, Fragment, Fragments
 from server.monitoring.losses import lost_count
@@ -60,12 +60,22 @@ class Survey:
         """The totals that are not 0, by the ID of a consumer, or by the channel name of a mirror or source."""
         self._applied: int | None = None
         """The log index at which the consumers were last examined. Only a log entry can remove messages."""
+        self._has_totals = False
         self.latest: LeaderFacts | None = None
-        """The result of the last run, without the facts about cluster members."""
+        """The result of the last run, without the facts about cluster members. None if that run has failed."""
 
     def run(self) -> Generator[Fragment, None, LeaderFacts]:
         """Examine everything, and return the findings. The fragments have only a cost, and no text."""
-        state, internals, is_first = self._source.state() or State(), self._source.internals(), self.latest is None
+        try:
+            self.latest = yield from self._findings(is_first=not self._has_totals)
+        except Exception:
+            self.latest = None  # or the earlier findings would pass for current ones
+            raise
+        self._has_totals = True
+        return self.latest
+
+    def _findings(self, *, is_first: bool) -> Generator[Fragment, None, LeaderFacts]:
+        state, internals = self._source.state() or State(), self._source.internals()
         applied = None if internals.raft is None else internals.raft.last_applied
         if applied is None or applied != self._applied:
             for records in (state.subscriptions, state.groups):
@@ -82,11 +92,11 @@ class Survey:
             stopped += bool(copy.error)
 
         yield from _visit(internals.jetstream(), add_copy, COPY_US)
-        losses = yield from self._recent_losses(state)
+        losses = yield from self._recent_losses(state, is_first=is_first)
         moves = sorted((Move(*one) for one in internals.moves()), key=lambda one: not one.error)
         unowned, stale = state.unowned(), sorted(state.stale)
         stalled = sum(bool(one.error) for one in moves)
-        self.latest = LeaderFacts(
+        return LeaderFacts(
             unowned=unowned[:SAME_KIND_MAX],
             stale=stale[:SAME_KIND_MAX],
             losses=[loss for kind in losses for loss in kind.items()],
@@ -96,7 +106,6 @@ class Survey:
             move_count=len(moves),
             problem_count=len(unowned) + len(stale) + sum(kind.count for kind in losses) + stopped + stalled,
         )
-        return self.latest
 
     def _examine(self, state: State, record: Subscription | Group, *, is_first: bool) -> None:
         if isinstance(record, Subscription) and record.group_id:  # its queue group has the count
@@ -104,10 +113,13 @@ class Survey:
         channel = state.channels_by_id.get(record.channel_id)
         if channel is not None and (total := lost_count(record, channel, self._source.dispatchers())):
             key = record.group_id if isinstance(record, Group) else record.subscription_id
-            if key not in self._lost:
-                loss = Loss("lost", channel.name, _describe(Consumer.of(channel.name, record)), 0)
-                self._lost[key] = loss, RecentCount(total if is_first else 0)
-            self._raise_total(key, total)
+            self._note_consumer(key, Consumer.of(channel.name, record), total, is_first=is_first)
+
+    def _note_consumer(self, key: int, consumer: Consumer, total: int, *, is_first: bool) -> None:
+        if key not in self._lost:
+            loss = Loss("lost", consumer.channel, _describe(consumer), 0)
+            self._lost[key] = loss, RecentCount(total if is_first else 0)
+        self._raise_total(key, total)
 
     def _examine_copy(self, link: MirrorOrSource, *, is_first: bool) -> Copy:
         status = link.copy_status()
@@ -123,9 +135,10 @@ class Survey:
         if total > counter.total:
             counter.add(total - counter.total, self._monotonic_ns())
 
-    def _recent_losses(self, state: State) -> Generator[Fragment, None, list[_Worst[Loss]]]:
+    def _recent_losses(self, state: State, *, is_first: bool) -> Generator[Fragment, None, list[_Worst[Loss]]]:
         """Return the largest recent losses of each kind, and forget the old losses of what no longer exists."""
-        now_ns = self._monotonic_ns()
+        now_ns, given_up = self._monotonic_ns(), self._source.given_up()
+        existing = (state.subscriptions, state.groups, state.channels, self._source.dispatchers(), given_up)
         kinds = ("lost", "copy_lost", "dropped", "dead_letters")
         found = {kind: _Worst[Loss](SAME_KIND_MAX, lambda one: (one.count,)) for kind in kinds}
 
@@ -135,16 +148,20 @@ class Survey:
             loss, counter = self._lost[key]
             if count := counter.recent(now_ns):
                 found[loss.kind].add(Loss(loss.kind, loss.channel, loss.consumer, count))
-            elif not (key in state.subscriptions or key in state.groups or key in state.channels):
+            elif not any(key in keys for keys in existing):
                 del self._lost[key]
 
-        def add_given_up(one: GivenUp) -> None:
+        def add_given_up(key: int) -> None:
+            if (one := given_up.get(key)) is None:
+                return
+            if one.lost:
+                self._note_consumer(key, one.consumer, one.lost, is_first=is_first)
             for kind, counter in (("dropped", one.dropped), ("dead_letters", one.dead_letters)):
                 if count := counter.recent(now_ns):
                     found[kind].add(Loss(kind, one.consumer.channel, _describe(one.consumer), count))
 
+        yield from _visit(list(given_up), add_given_up, 2 * CONSUMER_US)
         yield from _visit(list(self._lost), add_lost, 2 * CONSUMER_US)
-        yield from _visit(list(self._source.given_up().values()), add_given_up, 2 * CONSUMER_US)
         return list(found.values())
 
 

@@ -3,6 +3,8 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
+import pytest
+
 from server.broker.delivery import given_up
 from server.broker.delivery.given_up import RECENT_NS, GivenUpCounts
 from server.config.channel_limits import ChannelLimits
@@ -71,6 +73,37 @@ def test_only_recent_losses_are_reported():
             ]
         now_ns[0] = RECENT_NS
         assert losses(survey) == []
+
+
+@pytest.mark.parametrize("group", ["", "g"])
+def test_losses_of_a_consumer_that_is_gone(group):
+    """O350: they are listed once, even if it has come and gone between two surveys."""
+    with leading(limits=StoreLimits(max_msgs=2)) as leader:
+        me, now_ns = leader.client(), [0]
+        survey = Survey(source_of(leader), lambda: now_ns[0])
+        assert losses(survey) == []
+        me.subscribe("foo", "stalled", group=group, max_in_flight=1)
+        for _ in range(5):
+            me.publish("foo")
+        me.end("subclose", "foo", "stalled")
+        expected = [Loss("lost", "foo", 'queue group "g"' if group else 'subscription of client "me"', 2)]
+        assert [losses(survey), losses(survey)] == [expected] * 2
+        now_ns[0] = RECENT_NS
+        assert [losses(survey), losses(survey)] == [[]] * 2
+
+
+def test_a_failed_survey_leaves_no_findings():
+    """O350: the earlier ones would say that all is well. The next survey reports what was lost meanwhile."""
+    statuses = [CopyStatus("foo", "S", "to", 0, 0, "")]
+    source = MonitoringSource(State())
+    source.rest = replace(source.rest, jetstream=lambda: [SimpleNamespace(copy_status=statuses.pop)])
+    survey, status = Survey(source, int), statuses[0]
+    assert losses(survey) == []
+    with pytest.raises(IndexError):
+        losses(survey)
+    assert survey.latest is None
+    statuses.append(replace(status, lost=4))
+    assert [one.count for one in losses(survey)] == [4]
 
 
 def test_an_idle_leader_does_not_examine_its_consumers_again():
