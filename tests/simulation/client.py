@@ -255,6 +255,8 @@ class Subscription:
         self._ack_inbox = ""
         self._early: list[int] = []
         """The sequences that were handled while there was no ack inbox."""
+        self._payloads: dict[int, bytes] = {}
+        """The received payloads by identity. Each message that a server sends is a separate object."""
 
     async def open(self) -> bool:
         """Subscribe from the first message, and return whether that succeeded."""
@@ -296,9 +298,12 @@ class Subscription:
         seq, count = message.sequence, message.redeliveryCount
         self._client.world.note(f"{self._recording.name} gets {message.subject} {seq} count={count} on {self._inbox}")
         self._client.world.counts["deliveries"] += 1
-        self._recording.add(
-            Received(self._time.now_ns, self._inbox, seq, message.redelivered, count, unique_id(message.data))
-        )
+        # NATS routes a message to the client's old and new server. A client that returns to the former gets it twice.
+        if id(payload) not in self._payloads:
+            self._payloads[id(payload)] = payload
+            self._recording.add(
+                Received(self._time.now_ns, self._inbox, seq, message.redelivered, count, unique_id(message.data))
+            )
         if not message.data.startswith(b"poison"):
             self._time.later(self._ack_delay(), self.ack, seq)
 
