@@ -34,6 +34,9 @@ from tests.support.store_digest import digest
 HEAL_BOUND_S: Final = 20.0
 """R19: publishing works again this long after healing."""
 
+LOG_EXCERPT_LINES: Final = 60
+"""The length of the log excerpt in a violation. Only the first failed round of a campaign keeps its logs."""
+
 CLIENTS_TIMEOUT_S: Final = 90.0
 """The timeout of requests that clients retry. It far exceeds R19's bound, so that R19 is reported first."""
 
@@ -372,13 +375,15 @@ class _Round:
             if used > bound:
                 found.append(Violation("R20", CLUSTER, f"{key}: {used}; allowed: {bound}"))
         for node in self._nodes():
+            lines = node.server.log.splitlines()
             bad = [
-                text
-                for text in node.server.log.splitlines()
+                number
+                for number, text in enumerate(lines)
                 if STUCK_TEXT in text or BLOCKED_TEXT in text or text.startswith("Traceback")
             ]
             if bad:
-                found.append(Violation("log", CLUSTER, f"{node.server.name} logged {len(bad)} times: {bad[0]}"))
+                excerpt = "\n".join(lines[max(bad[0] - 1, 0) : bad[0] + LOG_EXCERPT_LINES])
+                found.append(Violation("log", CLUSTER, f"{node.server.name} logged {len(bad)} times:\n{excerpt}"))
         for text, times in self._load.errors().items():
             if UNKNOWN_CLIENT_TEXT in text:
                 found.append(Violation("B390", CLUSTER, f"{times} publishes refused: {text}"))
