@@ -13,7 +13,8 @@ from typing import Final, Protocol
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
 from server.broker.delivery.engine import DeliveryStatistics
-from server.broker.delivery.given_up import GivenUp
+from server.broker.delivery.given_up import GivenUp, RecentCount
+from server.broker.recent_refusals import RefusedWrite
 from server.cluster.feature_level import FeatureLevel
 from server.config.model import Options
 from server.extensions.jetstream.status import MirrorOrSource
@@ -127,6 +128,8 @@ class Internals:
     """Lists the JetStream mirrors and sources, of which there are none unless this node is the leader."""
     moves: Callable[[], Iterable[RunningMove]] = tuple
     """Lists the unfinished channel moves, of which there are none unless this node is the leader."""
+    refusals: Callable[[], Sequence[tuple[RefusedWrite, RecentCount]]] = tuple
+    """Lists the causes for which this leader has refused to store messages, with their counts."""
     reachable: Collection[str] = ()
     """The IDs of the other cluster nodes that this node can reach."""
 

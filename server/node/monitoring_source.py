@@ -12,7 +12,8 @@ from typing import Final
 from raft.engine import Role
 from raft.node import RaftNode
 from server.broker.delivery.engine import DeliveryStatistics
-from server.broker.delivery.given_up import GivenUp
+from server.broker.delivery.given_up import GivenUp, RecentCount
+from server.broker.recent_refusals import RefusedWrite
 from server.clock import now_ns
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.ft.group import FtGroup
@@ -126,6 +127,7 @@ class NodeMonitoringSource:
             is_caught_up=self._has_caught_up(),
             jetstream=self._jetstream,
             moves=self._moves,
+            refusals=self._refusals,
             reachable=() if self.raft is None else {member.node_id for member in self.raft.peer_infos()},
         )
 
@@ -160,6 +162,12 @@ class NodeMonitoringSource:
     def _moves(self) -> Iterator[RunningMove]:
         extensions = () if self._leadership is None else self._leadership.components.extensions
         return (move for one in extensions if isinstance(one, Moves) for move in one.running())
+
+    def _refusals(self) -> list[tuple[RefusedWrite, RecentCount]]:
+        if self._leadership is None:
+            return []
+        components = self._leadership.components
+        return [*components.delivery.dead_letter_channels.refusals.items()]
 
     def _is_standby(self) -> bool:
         return self.ft_group is not None and self.data is None

@@ -8,6 +8,7 @@ from typing import Final
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.live_channel import LiveChannel
+from server.broker.recent_refusals import RecentRefusals, RefusedWrite
 from server.config.units import quote
 from server.errors import RequestError
 from server.protocol import names
@@ -31,6 +32,7 @@ class DeadLetterChannels:
     resolve: Callable[[str, str, bytes], str | None]
     """`Destinations.resolve`, which knows how to reach the channels of other cluster groups (O796)."""
     monotonic_ns: Callable[[], int]
+    refusals: RecentRefusals = field(default_factory=RecentRefusals)
     _limit: RateLimit = field(default_factory=lambda: RateLimit(LOG_INTERVAL_NS))
 
     @property
@@ -75,5 +77,7 @@ class DeadLetterChannels:
             )  # fmt: skip
 
     def _refused(self, name: str, letter: DeadLetter, reason: str) -> None:
+        refusal = RefusedWrite("dead_letters_refused", letter.channel, f'{reason} (dead-letter channel "{name}")')
+        self.refusals.count(refusal, self.monotonic_ns())
         if self._limit.admit(f"{letter.channel} {reason}", self.monotonic_ns()) is not None:
             logger.error('Dead letters of channel "%s" cannot be moved to "%s": %s', letter.channel, name, reason)

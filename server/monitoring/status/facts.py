@@ -39,14 +39,16 @@ class Member:
 
 @dataclass(frozen=True)
 class Loss:
-    """Messages that a consumer, a mirror or a source has recently failed to process."""
+    """Messages that a consumer, a mirror or a source has recently failed to process, or that could not be stored."""
 
     kind: str
-    """`lost`, `dead_letters` or `dropped` for a consumer, and `copy_lost` for a mirror or source."""
+    """`lost`, `dead_letters` or `dropped` for a consumer, `copy_lost` for a mirror or source, or `RefusedWrite.kind`."""
     channel: str
     consumer: str
-    """The description of the consumer, such as `queue group "workers"`."""
+    """The description of the consumer, such as `queue group "workers"`. Empty for a refusal."""
     count: int
+    reason: str = ""
+    """The reason for a refusal."""
 
 
 @dataclass(frozen=True)

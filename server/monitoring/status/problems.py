@@ -52,6 +52,14 @@ _LOSSES: Final = {
 }
 """The severity, the fate of the messages and the advice, by `Loss.kind`."""
 
+_REFUSALS: Final = {
+    "dead_letters_refused": (
+        "to store a dead letter",
+        "Such messages are redelivered until the cause is removed: docs/operate/dead-letters.md",
+    ),
+}
+"""What was attempted, and the advice, by `Loss.kind`."""
+
 
 @dataclass(frozen=True)
 class Problem:
@@ -187,7 +195,11 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
         advice = "See `stan-admin channels discard` and docs/operate/backup.md"
         yield _at_channel(name, "", "stale", WARNING, "this cluster group keeps a stale copy of it", advice)
     for loss in leader.losses:
-        if loss.kind in _LOSSES:  # a later release may report more kinds, which count as omitted
+        if loss.kind in _REFUSALS:
+            action, advice = _REFUSALS[loss.kind]
+            text = f"{loss.count} recent {'attempt' if loss.count == 1 else 'attempts'} {action} failed: {loss.reason}"
+            yield _at_channel(loss.channel, "", loss.kind, ERROR, text, advice)
+        elif loss.kind in _LOSSES:  # a later release may report more kinds, which count as omitted
             severity, fate, advice = _LOSSES[loss.kind]
             text = f"{loss.count} {'message was' if loss.count == 1 else 'messages were'} recently {fate}"
             yield _at_channel(loss.channel, loss.consumer, loss.kind, severity, text, advice)

@@ -7,8 +7,13 @@ import pytest
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
-from server.config.model import Options
+from server.broker.delivery.given_up import RECENT_NS
+from server.config.channel_limits import ChannelLimits
+from server.config.model import Options, StoreLimits
 from server.monitoring.source import MonitoringSource, ServerState
+from server.monitoring.status.facts import Facts, NodeFacts
+from server.monitoring.status.problems import find_problems
+from server.monitoring.status.survey import Survey
 from server.node.monitoring_source import LAG_SAMPLE_INTERVAL_S, NodeMonitoringSource
 from server.node.shutdown import Shutdown
 from server.runtime.loop_timing import TimedSelector
@@ -254,3 +259,31 @@ def test_stop_before_start():
     figures = alone()
     figures.stop()
     assert figures.loop.timers() == []
+
+
+def problems(leader, later_ns=0):
+    """Return the kind, channel and text of each problem that a survey of `leader` finds `later_ns` from now."""
+    source = alone()
+    source.router = router(leader.leadership)
+    survey = Survey(source, lambda: leader.monotonic_ns() + later_ns)
+    list(survey.run())
+    found, omitted = find_problems(Facts(own=NodeFacts(id="", version="1"), leader=survey.latest))
+    return [(one.kind, one.channel, one.text) for one in found], omitted
+
+
+@pytest.mark.parametrize(
+    ("prefix", "reason"),
+    [("dead", "too many channels"), ("x" * 252, "the channel name is invalid")],
+    ids=["limit", "name"],
+)
+def test_a_dead_letter_that_cannot_be_stored_is_a_problem(prefix, reason):
+    channels = {"foo": ChannelLimits(max_deliveries=1, dead_letters=prefix + ".{channel}")}
+    with leading(limits=StoreLimits(max_channels=1, channels=channels), hb_interval_ns=10**18) as leader:
+        me = leader.client()
+        me.subscribe("foo", "in", ack_wait_s=1)
+        me.publish("foo")
+        assert problems(leader) == ([], 0)
+        leader.loop.move(2.5)
+        text = f'2 recent attempts to store a dead letter failed: {reason} (dead-letter channel "{prefix}.foo")'
+        assert problems(leader) == ([("dead_letters_refused", "foo", text)], 0)
+        assert problems(leader, RECENT_NS) == ([], 0)
