@@ -217,7 +217,8 @@ def _other_version(node: NodeStatus, leader: NodeStatus | None) -> list[Problem]
 
 def _warning(node: NodeStatus) -> str:
     def is_in_error(problem: Problem) -> bool:
-        is_own = problem.place == node.url or (problem.kind in HEALTH_KINDS and problem.node == (node.node_id or ""))
+        is_health = problem.kind in HEALTH_KINDS and not problem.channel
+        is_own = problem.place == node.url or (is_health and problem.node == (node.node_id or ""))
         return bool(node.error) and (is_own or problem.kind in ("no_quorum", "unowned"))
 
     return "; ".join(sentence(one) for one in node.problems if one.severity != UNKNOWN and not is_in_error(one))

@@ -167,7 +167,7 @@ class NodeMonitoringSource:
         if self._leadership is None:
             return []
         components = self._leadership.components
-        return [*components.delivery.dead_letter_channels.refusals.items()]
+        return [*components.delivery.dead_letter_channels.refusals.items(), *components.refused.publishes.items()]
 
     def _is_standby(self) -> bool:
         return self.ft_group is not None and self.data is None

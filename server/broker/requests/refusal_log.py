@@ -1,7 +1,7 @@
 """Logs refused requests, using the same log lines as the original Go server (O214, O220, O221).
 
 Each kind of refusal is logged at most once per second, with a count of the suppressed lines, so that a client in a
-retry loop cannot flood the log. A suppressed refusal costs only a lookup.
+retry loop cannot flood the log. A suppressed line is not formatted.
 """
 
 import logging
@@ -11,6 +11,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from server.broker.ingest.callbacks import Observer
+from server.broker.recent_refusals import RecentRefusals, RefusedWrite
 from server.config.units import quote
 from server.nats.message import Message
 from server.protocol import responses
@@ -38,6 +39,8 @@ class RefusedRequests(Observer):
         self._monotonic_ns = monotonic_ns
         self._limit = RateLimit(INTERVAL_NS)
         self._feed_limit = RateLimit(FEED_INTERVAL_NS)
+        self.publishes = RecentRefusals()
+        """The publishes that were refused because of `max_channels`."""
 
     def connect(self, request: ConnectRequest, text: str) -> None:
         """Log a connect that was refused with the error `text`. `request` is empty if it could not be decoded."""
@@ -109,6 +112,8 @@ class RefusedRequests(Observer):
 
     def store(self, message: PubMsg, subject: bytes, text: str) -> None:
         """Log a publish that arrived on the NATS subject `subject` and could not be stored, with the error `text`."""
+        if text == responses.TOO_MANY_CHANNELS:
+            self.publishes.count(RefusedWrite("publishes_refused", message.subject, text), self._monotonic_ns())
         suppressed = self._admit("store", text)
         if suppressed is not None:
             description = f'Error processing message for subject "{subject.decode(errors="replace")}"'

@@ -57,6 +57,7 @@ _REFUSALS: Final = {
         "to store a dead letter",
         "Such messages are redelivered until the cause is removed: docs/operate/dead-letters.md",
     ),
+    "publishes_refused": ("to publish", "Raise `max_channels`, or delete channels that are no longer needed"),
 }
 """What was attempted, and the advice, by `Loss.kind`."""
 

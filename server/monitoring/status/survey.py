@@ -139,7 +139,7 @@ class Survey:
         """Return the largest recent losses of each kind, and forget the old losses of what no longer exists."""
         now_ns, given_up = self._monotonic_ns(), self._source.given_up()
         existing = (state.subscriptions, state.groups, state.channels, self._source.dispatchers(), given_up)
-        kinds = ("lost", "copy_lost", "dropped", "dead_letters", "dead_letters_refused")
+        kinds = ("lost", "copy_lost", "dropped", "dead_letters", "dead_letters_refused", "publishes_refused")
         found = {kind: _Worst[Loss](SAME_KIND_MAX, lambda one: (one.count,)) for kind in kinds}
 
         def add_lost(key: int | str) -> None:

@@ -8,6 +8,7 @@ import pytest
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
 from server.broker.delivery.given_up import RECENT_NS
+from server.broker.recent_refusals import REFUSALS_MAX
 from server.config.channel_limits import ChannelLimits
 from server.config.model import Options, StoreLimits
 from server.monitoring.source import MonitoringSource, ServerState
@@ -287,3 +288,17 @@ def test_a_dead_letter_that_cannot_be_stored_is_a_problem(prefix, reason):
         text = f'2 recent attempts to store a dead letter failed: {reason} (dead-letter channel "{prefix}.foo")'
         assert problems(leader) == ([("dead_letters_refused", "foo", text)], 0)
         assert problems(leader, RECENT_NS) == ([], 0)
+
+
+def test_publishes_beyond_max_channels_are_a_problem():
+    """Only the most recently refused channels are remembered."""
+    with leading(limits=StoreLimits(max_channels=1)) as leader:
+        me = leader.client()
+        me.publish("foo")
+        leader.feed(me.publish_bytes("bar"))
+        text = "1 recent attempt to publish failed: too many channels"
+        assert problems(leader) == ([("publishes_refused", "bar", text)], 0)
+        assert problems(leader, RECENT_NS) == ([], 0)
+        leader.feed(b"".join(me.publish_bytes(f"c{number}") for number in range(REFUSALS_MAX)))
+        listed, omitted = problems(leader)
+        assert (listed[0][1], len(listed) + omitted) == ("c0", REFUSALS_MAX)
