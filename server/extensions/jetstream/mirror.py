@@ -26,7 +26,7 @@ from server.extensions.jetstream.frames import Framer
 from server.extensions.jetstream.mirror_log import log_deletion, log_position
 from server.extensions.jetstream.resume import ChannelView, StreamView, displaced, resume
 from server.extensions.jetstream.shared import Shared
-from server.extensions.jetstream.status import SHOWN_RANGES_MAX, CopyStatus
+from server.extensions.jetstream.status import NOT_CHECKED, SHOWN_RANGES_MAX, CopyStatus
 from server.extensions.jetstream.stream_view import hole_count, holes_of, stored_message, view_of
 from server.extensions.jetstream.streams import Destination, Info
 from server.extensions.jetstream.window import IN_FLIGHT_MAX, Window
@@ -61,7 +61,6 @@ MESSAGES_PER_SLOT_MAX: Final = 65536
 RECORD_OVERHEAD_BYTES: Final = 34
 """What JetStream counts for a stored message in addition to its subject, headers and payload, in bytes."""
 
-NOT_CHECKED: Final = "the stream has not been checked yet"
 _REMOVED: Final = "the channel no longer has them, because of its limits, a deletion or corruption"
 
 

@@ -43,7 +43,7 @@ from server.extensions.jetstream.position import (
     take,
 )
 from server.extensions.jetstream.reading import Consumer, ConsumerLostError, StreamMessage, open_consumer
-from server.extensions.jetstream.status import CopyStatus
+from server.extensions.jetstream.status import NOT_ATTACHED, CopyStatus
 from server.extensions.jetstream.streams import Info, owner_of
 from server.extensions.port import BrokerPort
 from store.entries.operations import Operation, SetExtensionState
@@ -59,8 +59,6 @@ SERVED_POLL_S: Final = 0.25
 """Interval at which a source checks whether its channel has moved to this cluster group, in seconds."""
 
 DURABLE_POLL_S: Final = 0.01
-
-NOT_ATTACHED: Final = "the source has not attached to the stream yet"
 
 
 def _former_key(stream: str) -> str:

@@ -6,6 +6,11 @@ from typing import Final, Protocol
 SHOWN_RANGES_MAX: Final = 16
 """Number of ranges of lost sequences that a status lists. The log has all of them."""
 
+NOT_CHECKED: Final = "the stream has not been checked yet"
+NOT_ATTACHED: Final = "the source has not attached to the stream yet"
+STARTING: Final = (NOT_CHECKED, NOT_ATTACHED)
+"""The values of `CopyStatus.trouble` for a mirror and a source that are not known to work, but have not failed."""
+
 
 @dataclass(frozen=True, slots=True)
 class Losses:

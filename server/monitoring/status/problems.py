@@ -9,6 +9,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from server.extensions.jetstream.status import STARTING
+
 from .facts import Facts, LeaderFacts, NodeFacts
 
 ERROR: Final = "error"
@@ -205,8 +207,12 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
             text = f"{loss.count} {'message was' if loss.count == 1 else 'messages were'} recently {fate}"
             yield _at_channel(loss.channel, loss.consumer, loss.kind, severity, text, advice)
     for copy in leader.copies:
-        if copy.error:
-            name, advice = copy_name(copy.direction, copy.stream), "See `stan-admin jetstream status` and the log"
+        name = copy_name(copy.direction, copy.stream)
+        if copy.error in STARTING:
+            advice = "If this persists, see `stan-admin jetstream status` and the log"
+            yield _at_channel(copy.channel, name, "unchecked", UNKNOWN, copy.error, advice)
+        elif copy.error:
+            advice = "See `stan-admin jetstream status` and the log"
             yield _at_channel(copy.channel, name, "copy_stopped", ERROR, f"copying has stopped: {copy.error}", advice)
     for move in leader.moves:
         if move.error:

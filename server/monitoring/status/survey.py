@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
 from server.broker.delivery.given_up import Consumer, RecentCount
-from server.extensions.jetstream.status import MirrorOrSource
+from server.extensions.jetstream.status import STARTING, MirrorOrSource
 from server.monitoring.chunks import CHUNK_US, Fragment, Fragments
 from server.monitoring.losses import lost_count
 from server.monitoring.source import MonitoringSource
@@ -82,7 +82,7 @@ class Survey:
                 consumers: list[Subscription | Group] = list(records.values())
                 yield from _visit(consumers, lambda one: self._examine(state, one, is_first=is_first), CONSUMER_US)
             self._applied = applied
-        copies = _Worst[Copy](ROWS_MAX, lambda one: (bool(one.error), one.lag or 0))
+        copies = _Worst[Copy](ROWS_MAX, lambda one: (bool(one.error), one.error not in STARTING, one.lag or 0))
         stopped = 0
 
         def add_copy(link: MirrorOrSource) -> None:

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from server.extensions.jetstream.status import STARTING
 from server.monitoring.status.facts import Copy, Facts, LeaderFacts, Loss, Member, Move, NodeFacts
 from server.monitoring.status.problems import PROBLEMS_MAX, SAME_KIND_MAX, find_problems
 
@@ -79,3 +80,9 @@ def test_one_kind_does_not_hide_the_others():
     problems, omitted = find_problems(Facts(own=A, leader=LeaderFacts(losses=losses, problem_count=100)))
     assert [one.kind for one in problems] == ["lost"] * SAME_KIND_MAX + ["dead_letters"] * SAME_KIND_MAX
     assert (len(problems) <= PROBLEMS_MAX, omitted) == (True, 100 - len(problems))
+
+
+@pytest.mark.parametrize("text", STARTING)
+def test_a_copy_that_is_starting_has_not_stopped(text):
+    (problem,), _ = find_problems(Facts(own=A, leader=LeaderFacts(copies=[Copy("x", "X", "to", None, 0, text)])))
+    assert (problem.kind, problem.severity, problem.text) == ("unchecked", "unknown", text)
