@@ -152,6 +152,8 @@ class Health:
     is_nats_connected: bool
     nats_refusal: str = ""
     """The error with which the NATS server denies traffic to or from clients or other nodes; empty if none."""
+    is_nats_unresponsive: bool = False
+    """True if the NATS server is late in answering a ping, although the connection is still open."""
     is_standby: bool = False
     """True if this server is a standby in an FT group, and so is not expected to serve clients."""
     is_member: bool = True

@@ -46,6 +46,9 @@ UNJOINED_MIN_BYTES: Final = 256 * 1024
 PING_INTERVAL_S: Final = 20.0
 """Interval between pings to the NATS server, in seconds."""
 
+UNRESPONSIVE_S: Final = 5.0
+"""Time without any received byte after a periodic ping from which monitoring reports the NATS server, in seconds."""
+
 MISSED_PINGS_MAX: Final = 2
 """Number of consecutive ping intervals without any received byte after which the connection is dropped as stale."""
 
@@ -144,12 +147,21 @@ class NatsConnection:
         self._timer: asyncio.TimerHandle | None = None
         self._ping_interval_s = PING_INTERVAL_S
         self._missed_pings = 0
+        self._pinged_s: float | None = None
+        """The event loop's time at the first periodic ping since data was last seen on this connection."""
         self._writing_paused = False
         self._reading_paused = False
         self._max_payload = DEFAULT_MAX_PAYLOAD
         self._reconnect_task: asyncio.Task[None] | None = None
         self._closing = False
         self._log_limit = RateLimit(REPEAT_INTERVAL_NS)
+
+    @property
+    def is_unresponsive(self) -> bool:
+        """Return whether the NATS server has sent nothing for `UNRESPONSIVE_S` after a periodic ping."""
+        if self._wire is None or self._wire.has_received or self._reading_paused or self._pinged_s is None:
+            return False
+        return asyncio.get_running_loop().time() - self._pinged_s >= UNRESPONSIVE_S
 
     @property
     def is_connected(self) -> bool:
@@ -413,7 +425,7 @@ class NatsConnection:
         self._apply_info(result.info)
         self._send_subscriptions(self._subscriptions.items())
         self._ping(None)
-        self._missed_pings = MISSED_PINGS_MAX - 1
+        self._missed_pings, self._pinged_s = MISSED_PINGS_MAX - 1, None
         self._timer = loop.call_later(FIRST_PONG_S, self._tick)
         self._permissions_changed.set()
         self._on_connected()
@@ -458,6 +470,8 @@ class NatsConnection:
         if self._missed_pings >= MISSED_PINGS_MAX:
             self._wire.abort("nats: stale connection")
             return
+        if not self._missed_pings:
+            self._pinged_s = asyncio.get_running_loop().time()
         self._wire.has_received = False
         # Ping even while reading is paused: a write is then the only way to detect a closed connection.
         self._ping(self._retry_refused())

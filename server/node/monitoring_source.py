@@ -144,6 +144,7 @@ class NodeMonitoringSource:
             lag_entries=0 if raft is None else max(raft.commit_index - raft.last_applied, 0),
             is_nats_connected=self._is_connected(),
             nats_refusal="" if self.nats is None else self.nats.refusal,
+            is_nats_unresponsive=self.router is not None and self.router.connection.is_unresponsive,
             is_standby=self._is_standby(),
             is_member=raft is None or raft.is_member,
             store_error="" if self.data is None else self.data.store.write_error,

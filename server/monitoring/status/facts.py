@@ -23,6 +23,7 @@ class NodeFacts:
     """The description of a lack of storage space, and of its effect."""
     is_backlog_full: bool = False
     """Whether publishes are refused because the Raft log does not keep up with them."""
+    is_nats_unresponsive: bool = False
     load: float | None = None
     disk_free_bytes: int | None = None
 

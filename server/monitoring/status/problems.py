@@ -157,6 +157,9 @@ def _unchecked(facts: Facts) -> Problem:
 def _of_node(node: NodeFacts) -> Iterator[Problem]:
     if node.unready:
         yield _at_node(node.id, "not_ready", ERROR, node.unready, "If this persists, see its log")
+    if node.is_nats_unresponsive:
+        text = "its NATS server does not answer pings"
+        yield _at_node(node.id, "nats_unresponsive", ERROR, text, "Check the NATS server and the network")
     if node.shortage:
         kind, severity = ("publishes_refused", ERROR) if node.is_serving else ("disk_low", WARNING)
         advice = "Free or add space, or purge channels: docs/operate/run.md#disk-space"

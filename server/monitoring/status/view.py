@@ -85,6 +85,7 @@ class StatusView:
             unready=ready(health, needs_leader=False),
             shortage=health.space_shortage,
             is_backlog_full=health.is_backlog_full,
+            is_nats_unresponsive=health.is_nats_unresponsive,
             load=round(internals.loop_load, 3),
             disk_free_bytes=None if free_bytes < 0 else free_bytes,
         )

@@ -9,7 +9,14 @@ import pytest_asyncio
 
 from server.errors import NatsUnavailableError, ProtocolError
 from server.nats.address import Login
-from server.nats.connection import CLOSE_TIMEOUT_S, FIRST_PONG_S, MISSED_PINGS_MAX, PING_INTERVAL_S, RECONNECT_WAIT_S
+from server.nats.connection import (
+    CLOSE_TIMEOUT_S,
+    FIRST_PONG_S,
+    MISSED_PINGS_MAX,
+    PING_INTERVAL_S,
+    RECONNECT_WAIT_S,
+    UNRESPONSIVE_S,
+)
 from server.nats.dial import NO_SERVERS, Security
 from tests.support.ports import HOST, free_port
 from tests.support.steady_loop import steady_loop
@@ -467,13 +474,17 @@ async def test_silent_server_is_given_up_after_missed_pings(server: FakeNats) ->
         await server.changes.until(lambda: session.received.count(b"PING") == 3)
         await connection.barrier()
         session.answers_pings = False
+        steady_loop().now_s += UNRESPONSIVE_S
+        assert not connection.is_unresponsive
         for pings in range(5, 5 + MISSED_PINGS_MAX):
             assert connection.is_connected
             steady_loop().now_s += PING_INTERVAL_S
             await server.changes.until(lambda pings=pings: session.received.count(b"PING") == pings)
+            assert connection.is_unresponsive == (pings > 5)  # the first unanswered ping has only just been sent
         steady_loop().now_s += PING_INTERVAL_S
         await recorder.until(lambda: "disconnected: nats: stale connection" in recorder.events)
         await recorder.reconnected()
+        assert not connection.is_unresponsive
 
 
 @pytest.mark.asyncio

@@ -77,7 +77,7 @@ def router(
     leadership: object = None, *, is_connected: bool = False, connects: int = 0, refusal: str = ""
 ) -> SimpleNamespace:
     """The connection of clients, as far as figures are read."""
-    connection = SimpleNamespace(is_connected=is_connected)
+    connection = SimpleNamespace(is_connected=is_connected, is_unresponsive=False)
     return SimpleNamespace(
         leadership=leadership,
         connection=connection,
