@@ -43,7 +43,7 @@ class Loss:
     """Messages that a consumer, a mirror or a source has recently failed to process, or that could not be stored."""
 
     kind: str
-    """`lost`, `dead_letters` or `dropped` for a consumer, `copy_lost` for a mirror or source, or `RefusedWrite.kind`."""
+    """`lost`, `dead_letters` or `dropped` for a consumer, `copy_lost` for a `Copy`, or `RefusedWrite.kind`."""
     channel: str
     consumer: str
     """The description of the consumer, such as `queue group "workers"`. Empty for a refusal."""

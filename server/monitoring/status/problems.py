@@ -11,7 +11,7 @@ from typing import Final
 
 from server.extensions.jetstream.status import STARTING
 
-from .facts import Facts, LeaderFacts, NodeFacts
+from .facts import Facts, LeaderFacts, Loss, NodeFacts
 
 ERROR: Final = "error"
 WARNING: Final = "warning"
@@ -200,15 +200,7 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
     for name in leader.stale:
         advice = "See `stan-admin channels discard` and docs/operate/backup.md"
         yield _at_channel(name, "", "stale", WARNING, "this cluster group keeps a stale copy of it", advice)
-    for loss in leader.losses:
-        if loss.kind in _REFUSALS:
-            action, advice = _REFUSALS[loss.kind]
-            text = f"{loss.count} recent {'attempt' if loss.count == 1 else 'attempts'} {action} failed: {loss.reason}"
-            yield _at_channel(loss.channel, "", loss.kind, ERROR, text, advice)
-        elif loss.kind in _LOSSES:  # a later release may report more kinds, which count as omitted
-            severity, fate, advice = _LOSSES[loss.kind]
-            text = f"{loss.count} {'message was' if loss.count == 1 else 'messages were'} recently {fate}"
-            yield _at_channel(loss.channel, loss.consumer, loss.kind, severity, text, advice)
+    yield from _of_losses(leader.losses)
     for copy in leader.copies:
         name = copy_name(copy.direction, copy.stream)
         if copy.error in STARTING:
@@ -221,6 +213,18 @@ def _of_channels(leader: LeaderFacts) -> Iterator[Problem]:
         if move.error:
             text = f'its move from "{move.donor}" to "{move.recipient}" has stalled: {move.error}'
             yield stalled_move(move.channel, text)
+
+
+def _of_losses(losses: Iterable[Loss]) -> Iterator[Problem]:
+    for loss in losses:
+        if loss.kind in _REFUSALS:
+            action, advice = _REFUSALS[loss.kind]
+            text = f"{loss.count} recent {'attempt' if loss.count == 1 else 'attempts'} {action} failed: {loss.reason}"
+            yield _at_channel(loss.channel, "", loss.kind, ERROR, text, advice)
+        elif loss.kind in _LOSSES:  # a later release may report more kinds, which count as omitted
+            severity, fate, advice = _LOSSES[loss.kind]
+            text = f"{loss.count} {'message was' if loss.count == 1 else 'messages were'} recently {fate}"
+            yield _at_channel(loss.channel, loss.consumer, loss.kind, severity, text, advice)
 
 
 def _at_node(node_id: str, kind: str, severity: str, text: str, advice: str) -> Problem:

@@ -162,10 +162,13 @@ class Survey:
 
         yield from _visit(list(given_up), add_given_up, 2 * CONSUMER_US)
         yield from _visit(list(self._lost), add_lost, 2 * CONSUMER_US)
-        for refusal, refused in self._source.internals().refusals():
-            if recent := refused.recent(now_ns):
-                found[refusal.kind].add(Loss(refusal.kind, refusal.channel, "", recent, refusal.reason))
+        self._add_refusals(found, now_ns)
         return list(found.values())
+
+    def _add_refusals(self, found: dict[str, _Worst[Loss]], now_ns: int) -> None:
+        for refusal, counter in self._source.internals().refusals():
+            if count := counter.recent(now_ns):
+                found[refusal.kind].add(Loss(refusal.kind, refusal.channel, "", count, refusal.reason))
 
 
 def _visit(items: Sequence[Item], visit: Callable[[Item], None], cost_us: float) -> Fragments:
