@@ -72,4 +72,5 @@ def severity_rank(problem: Problem) -> int:
 
 
 def sentence(problem: Problem) -> str:
-    return f"{problem.place}: {problem.text}. {problem.advice}"
+    stop = "" if problem.text.endswith((".", "?", "!")) else "."
+    return f"{problem.place}: {problem.text}{stop} {problem.advice}"

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from server.admin.findings import sentence
 from server.extensions.jetstream.status import STARTING
 from server.monitoring.status.facts import Copy, Facts, LeaderFacts, Loss, Member, Move, NodeFacts
 from server.monitoring.status.problems import PROBLEMS_MAX, SAME_KIND_MAX, find_problems
@@ -87,3 +88,9 @@ def test_one_kind_does_not_hide_the_others():
 def test_a_copy_that_is_starting_has_not_stopped(text):
     (problem,), _ = find_problems(Facts(own=A, leader=LeaderFacts(copies=[Copy("x", "X", "to", None, 0, text)])))
     assert (problem.kind, problem.severity, problem.text) == ("unchecked", "unknown", text)
+
+
+@pytest.mark.parametrize(("text", "shown"), [("no database", "no database."), ("is it running?", "is it running?")])
+def test_one_punctuation_mark_precedes_the_advice(text, shown):
+    (problem,), _ = find_problems(Facts(own=replace(A, unready=text), leader=LeaderFacts()))
+    assert sentence(problem) == f'node "a": {shown} {problem.advice}'
