@@ -211,7 +211,7 @@ def _subscriptions() -> Iterator[Document]:
 _STATUS: Final = {
     "nodes": "the cluster members, described below; empty unless clustered",
     "now": "the server's time, in seconds since the Unix epoch",
-    "problems": f"at most {PROBLEMS_MAX} current problems, worst first; empty only if all was checked and is well",
+    "problems": f"at most {PROBLEMS_MAX} current problems, worst first; a check that could not be made is listed too",
     "problems_omitted": "number of further problems",
     "load": "share of the last minute in which the node's event loop was busy, from 0 to 1",
     "disk_free_bytes": "free space on the volume of the node's data directory; null if it has none",
