@@ -13,8 +13,8 @@ from typing import Final, Protocol
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
 from server.broker.delivery.engine import DeliveryStatistics
-from server.broker.delivery.given_up import GivenUp, RecentCount
-from server.broker.recent_refusals import RefusedWrite
+from server.broker.delivery.given_up import GivenUp
+from server.broker.recent_counts import RecentCount, RefusedWrite
 from server.cluster.feature_level import FeatureLevel
 from server.config.model import Options
 from server.extensions.jetstream.status import MirrorOrSource

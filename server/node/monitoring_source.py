@@ -12,8 +12,8 @@ from typing import Final
 from raft.engine import Role
 from raft.node import RaftNode
 from server.broker.delivery.engine import DeliveryStatistics
-from server.broker.delivery.given_up import GivenUp, RecentCount
-from server.broker.recent_refusals import RefusedWrite
+from server.broker.delivery.given_up import GivenUp
+from server.broker.recent_counts import RecentCount, RefusedWrite
 from server.clock import now_ns
 from server.cluster.feature_level import FeatureLevel
 from server.cluster.ft.group import FtGroup

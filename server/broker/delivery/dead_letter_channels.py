@@ -8,7 +8,7 @@ from typing import Final
 from server.broker.ingest.backpressure import WAITING_MAX_BYTES
 from server.broker.ingest.batches import Batches
 from server.broker.ingest.live_channel import LiveChannel
-from server.broker.recent_refusals import RecentRefusals, RefusedWrite
+from server.broker.recent_counts import RecentRefusals, RefusedWrite
 from server.config.units import quote
 from server.errors import RequestError
 from server.protocol import names

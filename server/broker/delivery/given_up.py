@@ -8,10 +8,8 @@ from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from server.broker.recent_counts import RecentCount
 from store.machine.state import Group, Subscription
-
-RECENT_NS: Final = 300_000_000_000
-"""The time for which a loss of messages is reported as a current problem, in nanoseconds."""
 
 CONSUMERS_MAX: Final = 10_000
 """The number of consumers whose counts are kept. The one that has not given up a message for longest is forgotten."""
@@ -30,22 +28,6 @@ class Consumer(NamedTuple):
         if isinstance(record, Group):
             return cls(channel, "", record.durable_name, record.name)
         return cls(channel, record.client_id, record.durable_name)
-
-
-@dataclass(slots=True)
-class RecentCount:
-    """A counter that also knows how much it has grown since it last stayed unchanged for `RECENT_NS`."""
-
-    total: int = 0
-    _recent: int = 0
-    _last_ns: int = 0
-
-    def add(self, count: int, now_ns: int) -> None:
-        self.total += count
-        self._recent, self._last_ns = self.recent(now_ns) + count, now_ns
-
-    def recent(self, now_ns: int) -> int:
-        return self._recent if now_ns - self._last_ns < RECENT_NS else 0
 
 
 @dataclass(slots=True)

@@ -8,7 +8,8 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
-from server.broker.delivery.given_up import Consumer, RecentCount
+from server.broker.delivery.given_up import Consumer
+from server.broker.recent_counts import RecentCount
 from server.extensions.jetstream.status import STARTING, MirrorOrSource
 from server.monitoring.chunks import CHUNK_US, Fragment, Fragments
 from server.monitoring.losses import lost_count

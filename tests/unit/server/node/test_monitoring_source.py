@@ -7,8 +7,7 @@ import pytest
 
 from raft.engine import Role
 from raft.node.statistics import NodeStatistics
-from server.broker.delivery.given_up import RECENT_NS
-from server.broker.recent_refusals import REFUSALS_MAX
+from server.broker.recent_counts import RECENT_NS, REFUSALS_MAX
 from server.config.channel_limits import ChannelLimits
 from server.config.model import Options, StoreLimits
 from server.monitoring.source import MonitoringSource, ServerState

@@ -6,7 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from server.broker.delivery import given_up
-from server.broker.delivery.given_up import RECENT_NS, GivenUpCounts
+from server.broker.delivery.given_up import GivenUpCounts
+from server.broker.recent_counts import RECENT_NS
 from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.extensions.jetstream.status import CopyStatus
