@@ -104,11 +104,11 @@ def redelivery_counts_of(content: bytes, first_id: int) -> dict[int, dict[int, i
     return {number: dict(record.redelivery_counts) for number, record in records if record.redelivery_counts}
 
 
-def ack_inboxes_of(content: bytes) -> list[str]:
-    """Return the ack inboxes of the online subscriptions in `content`, a moved channel's serialized subscriptions."""
+def online_subscriptions_of(content: bytes) -> list[Subscription]:
+    """Return the online subscriptions in `content`, a moved channel's serialized subscriptions."""
     records = pb.Handover.FromString(content).subscriptions
     subscriptions = [subscribers.decode_subscription(0, one.content, one.progress or None) for one in records]
-    return [one.ack_inbox for one in subscriptions if one.is_online]
+    return [one for one in subscriptions if one.is_online]
 
 
 @applies(AdoptChannel)

@@ -95,8 +95,18 @@ def move_with_extension_state(world: Scenario) -> None:
 @scenario(node_counts=(1, 1))
 def ack_ahead_of_a_close(world: Scenario) -> None:
     """An ack counts although the donor has buffered it, and both cluster groups have seen the close since (B126)."""
+    _ack_and_close_during_a_move(world, Kind.DURABLE)
+
+
+@scenario(node_counts=(1, 1))
+def queue_ack_ahead_of_a_close(world: Scenario) -> None:
+    """The ack of a durable queue group's last member counts although the member's close has overtaken it (R12)."""
+    _ack_and_close_during_a_move(world, Kind.GROUP)
+
+
+def _ack_and_close_during_a_move(world: Scenario, kind: Kind) -> None:
     (client,) = _two_groups(world, "me")
-    recording = world.record("a", Kind.DURABLE, ack_wait_s=30)
+    recording = world.record("a", kind, ack_wait_s=30)
     first = Subscription(client, recording, lambda: 1000.0)
     world.do(first.open())
     world.do(_publish(client, 2, 0.1))

@@ -171,7 +171,8 @@ class ChannelTransfer:
     def listen_for_acks(self, name: str, subscriptions: bytes) -> None:
         """Receive the acks of serialized subscriptions. Inboxes that this broker created are already covered."""
         known, own = self._ack_sids.setdefault(name, {}), f"{self._subscriptions.ack_inbox_prefix}."
-        for inbox in channel_moves.ack_inboxes_of(subscriptions):
+        for one in channel_moves.online_subscriptions_of(subscriptions):
+            inbox = one.ack_inbox
             if inbox not in known and not inbox.startswith(own):
                 known[inbox] = sid = self._listener.listen(inbox, self._partition.acked)
                 self._core.add_ack_sids([sid])

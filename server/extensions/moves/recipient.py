@@ -3,7 +3,6 @@
 import logging
 import secrets
 from collections.abc import Container
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -23,10 +22,10 @@ from server.extensions.moves.protocol import Event, Stage
 from server.extensions.moves.side import RETRY_S, Side
 from server.protocol.stan_pb2 import Ack
 from store.entries.message import lost, timestamp_ns
-from store.entries.operations import Expire, Progress, SetExtensionState
+from store.entries.operations import Expire, GroupProgress, Progress, SetExtensionState
 from store.machine import channel_moves
 from store.machine.channel_moves import MOVE_KEY
-from store.machine.state import Subscription
+from store.machine.state import Channel, Group, Subscription
 
 logger = logging.getLogger(__name__)
 
@@ -57,6 +56,8 @@ class Recipient(Side):
     """The registration numbers of the clients that may still be fenced."""
     _durables: dict[bytes, Subscription] = field(default_factory=dict)
     """The durables outside queue groups, by the ack inbox that they had on arrival."""
+    _queue_groups: dict[bytes, Group] = field(default_factory=dict)
+    """The queue groups, by the ack inboxes that their members had in the donor."""
 
     def is_over(self) -> bool:
         is_diverting = self.diverts_to(self.incoming)
@@ -210,13 +211,22 @@ class Recipient(Side):
         await self.until_done(transfer.merge_clients, content.clients)
         await self.until_done(transfer.adopt, channel, self.move.epoch, content.subscription_ids, content.subscriptions)
         await self.port.shell.run_in_slices(transfer.unfreeze(channel))
-        known = filter(None, map(self.port.store.state.subscriptions.get, channel.subscription_ids))
-        self._durables = {one.ack_inbox.encode(): one for one in known if one.durable_name and not one.queue_group}
+        self._index_ack_inboxes(channel, content.subscriptions)
         logger.info('Channel "%s" has arrived from group "%s" and is now served here', name, self.peer)
         # `incoming` has treated every client as fenced so far, including those that registered after the adoption.
         incoming.open(content.session, fence=self.port.store.state.next_client_number)
         self.set_timer(RETRY_S)
         await self.cut_clients(message)
+
+    def _index_ack_inboxes(self, channel: Channel, subscriptions: bytes) -> None:
+        """Remember whose ack inboxes have arrived. The adoption has already removed the members of closed clients."""
+        state = self.port.store.state
+        known = filter(None, map(state.subscriptions.get, channel.subscription_ids))
+        self._durables = {one.ack_inbox.encode(): one for one in known if one.durable_name and not one.queue_group}
+        for one in channel_moves.online_subscriptions_of(subscriptions):
+            group = state.groups_by_key.get((channel.channel_id, one.durable_name, one.queue_group))
+            if group is not None:
+                self._queue_groups[one.ack_inbox.encode()] = group
 
     async def send_adopted(self, _offer: pb.Envelope | None = None) -> None:
         rounds = self.incoming.rounds if self.incoming is not None and self.diverts_to(self.incoming) else None
@@ -249,13 +259,20 @@ class Recipient(Side):
         self.port.send(sender.heartbeat_inbox, b"", f"{marker_subject(self.port.options.cluster_id)}.{tags}".encode())
 
     def _serve(self, request: ChannelRequest, was_registered: bool) -> None:
-        """Serve a request. A durable's ack is recorded even if its client's close has overtaken it (B126)."""
+        """Serve a request. A durable's or queue group's ack counts even if a close has overtaken it (B126)."""
         name = self.move.channel
         if self.transfer.serve(name, request, was_registered=was_registered):
             return
-        if (durable := self._durables.get(request.reply)) is not None:
-            with suppress(DecodeError):
-                ack = Ack.FromString(request.payload)
-                if ack.subject == name and durable.floor < ack.sequence <= durable.last_sent:
-                    acked = ((ack.sequence, ack.sequence),)
-                    self.port.propose(Progress(durable.subscription_id, last_sent=0, floor=0, acked=acked))
+        try:
+            ack = Ack.FromString(request.payload)
+        except DecodeError:
+            return
+        if ack.subject != name:
+            return
+        seq, durable = ack.sequence, self._durables.get(request.reply)
+        if durable is not None and durable.floor < seq <= durable.last_sent:
+            self.port.propose(Progress(durable.subscription_id, last_sent=0, floor=0, acked=((seq, seq),)))
+        group = self._queue_groups.get(request.reply)
+        # If other members remain, one of them has already received the message again, and will ack it.
+        if group is not None and not group.members and group.holders.at(seq):
+            self.port.propose(GroupProgress(group.group_id, 0, 0, acked=(seq,), moved=(), first=0, sent=b""))
