@@ -1,6 +1,6 @@
 """Turns facts into the list of current problems, for the console and `stan-admin status` (O350). Pure.
 
-The list is empty only if everything was checked and is well: whatever could not be checked is an entry too. Names are
+A check that could not be made is an entry too, so an empty list means that every check has found nothing. Names are
 not escaped here, because each display does that in its own way.
 """
 
