@@ -1,4 +1,4 @@
-"""Only tools/check_containers, which builds the image, runs these tests."""
+"""Only `tools/check --all containers`, which builds the image, runs these tests."""
 
 import os
 

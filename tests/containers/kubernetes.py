@@ -20,7 +20,7 @@ from tests.support.cluster.namespaces import CLIENTS, Network, entering
 from tests.support.processes import LoggedProcess
 
 PROGRAMS: Final = os.environ.get("KUBERNETES_PROGRAMS", "")
-"""The directory with kubectl, helm, kubelet, etcd and the other programs. tools/check_containers sets it."""
+"""The directory with kubectl, helm, kubelet, etcd and the other programs. `tools/check --all containers` sets it."""
 
 TIMEOUT_S: Final = 120.0
 """The timeout of one command, which may wait for machines or pods."""
@@ -41,7 +41,7 @@ SERVER_IMAGE: Final = "docker.io/library/nats-streaming-server:latest"
 """The image that the manifests call `nats-streaming-server:latest`."""
 
 CONTROL_GROUP: Final = "/kubernetes_check"
-"""The control group of all pods. tools/check_containers removes it."""
+"""The control group of all pods. `tools/check --all containers` removes it."""
 
 CONTAINERD: Final = """
 version = 2

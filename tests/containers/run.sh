@@ -1,5 +1,5 @@
 #!/bin/sh
-# The part of tools/check_containers that runs in namespaces of its own: builds the image, then tests it.
+# The part of tools/checks/containers that runs in namespaces of its own: builds the image, then tests it.
 set -eu
 
 step() { printf '\n== %s (%s)\n' "$1" "$(date +%T)"; }

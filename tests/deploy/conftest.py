@@ -1,4 +1,4 @@
-"""Leaves these tests to tools/check_deploy, whose environment has dependencies that tools/check lacks."""
+"""Leaves these tests to `tools/check --all deploy`, whose environment has dependencies that tools/check lacks."""
 
 from importlib.util import find_spec
 

@@ -1,4 +1,4 @@
-"""Checks that the Dockerfile is consistent with the code. tools/check_containers builds and runs the image."""
+"""Checks that the Dockerfile is consistent with the code. `tools/check --all containers` builds and runs the image."""
 
 import re
 from pathlib import Path
