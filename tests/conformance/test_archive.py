@@ -85,6 +85,7 @@ async def test_archive_script(tmp_path: Path, script: Path) -> None:
         assert "slice" not in "".join(line for line in server.log.splitlines() if "[WRN]" in line)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_kills_leave_no_message_out(tmp_path: Path, script: Path) -> None:
     """O552, O553: whenever the process dies, an acked message is archived or still there."""
@@ -128,6 +129,7 @@ async def test_script_that_did_not_run_is_called_by_the_next_start(tmp_path: Pat
     assert archived(target / "foo") == numbered(10)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_each_node_archives(tmp_path: Path, script: Path) -> None:
     """O552: every node of a cluster calls its own script, as it stores its own messages."""

@@ -18,6 +18,8 @@ from tests.support.cluster.capabilities import Capability
 from tests.support.ports import HOST, free_port
 from tests.support.server_process import REPOSITORY, ServerProcess
 
+pytestmark = pytest.mark.slow
+
 UNKNOWN_HOST = "no-such-host.invalid"
 """RFC 2606 keeps the domain free of hosts."""
 

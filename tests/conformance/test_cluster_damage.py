@@ -11,6 +11,8 @@ from tests.conformance.steps import Clients, publish_numbered
 from tests.support.server_process import SIGTERM_STATUS
 from tests.support.three_nodes import ThreeNodes
 
+pytestmark = pytest.mark.slow
+
 PAYLOAD = b"this one is damaged on one disk"
 
 

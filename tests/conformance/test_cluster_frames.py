@@ -21,6 +21,8 @@ from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NatsMessage
 from tests.support.three_nodes import ThreeNodes, bad_lines
 
+pytestmark = pytest.mark.slow
+
 PLAIN, SEALED = "plain", "sealed"
 SECRET, OTHER_SECRET = b"a secret of this cluster only", b"another secret"
 MAX_PAYLOAD = 4 * 1024 * 1024

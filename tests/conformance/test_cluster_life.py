@@ -20,6 +20,8 @@ from tests.support.raw_nats import NoRespondersError
 from tests.support.server_process import READY_TEXT, SIGTERM_STATUS
 from tests.support.three_nodes import CLUSTER_ID, NO_QUORUM, NODE_IDS, ClusterNode, ThreeNodes, bad_lines
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def nats() -> Iterator[NatsProcess]:

@@ -21,6 +21,8 @@ from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NatsMessage
 from tests.support.three_nodes import NO_QUORUM, ClusterNode, ThreeNodes, bad_lines
 
+pytestmark = pytest.mark.slow
+
 CLUSTER_ID = "grown"
 ADD, REMOVE, JOIN = (f"_STAN.raft.{CLUSTER_ID}.{name}" for name in ("node.add", "node.remove", "join"))
 OK = b"+OK"

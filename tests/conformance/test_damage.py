@@ -233,6 +233,7 @@ async def publish_until_refused(client: RawClient) -> list[int]:
     return acked
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace is not installed")
 @pytest.mark.parametrize(

@@ -48,6 +48,8 @@ from tests.support.raw_client import ClientIdentity, RawClient
 from tests.support.raw_nats import NatsMessage, NoRespondersError
 from tests.support.three_nodes import CLUSTER_ID, NO_QUORUM, STEPPED_DOWN_TEXT, ThreeNodes, bad_lines
 
+pytestmark = pytest.mark.slow
+
 EVERY_WAY = pytest.mark.parametrize("way", WAYS)
 
 MONITORING_PORT = free_port()

@@ -321,6 +321,7 @@ def check_flow(members: list[RawSubscription]) -> None:
     assert all(one.redelivered == (one.redeliveryCount > 0) for member in members for one in member.received)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_killed_in_the_middle_of_a_flow(clients: Clients, server: ServerProcess, channel: str) -> None:
     """B394, B415, B420: across repeated kills, every message with a PubAck is delivered and every duplicate is flagged.
@@ -352,6 +353,7 @@ async def test_killed_in_the_middle_of_a_flow(clients: Clients, server: ServerPr
     check_flow(members)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_killed_while_members_come_and_go(clients: Clients, server: ServerProcess, channel: str) -> None:
     """B313, B394: no message is lost when queue members leave during a kill, whether or not they got a response."""

@@ -24,7 +24,7 @@ from tests.support.raw_client import RawClient
 from tests.support.server_process import INTERPRETER, ServerProcess
 from tests.support.three_nodes import CLUSTER_ID, ThreeNodes
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 
 BODY = os.urandom(500_000)
 CHANNEL = "logs"

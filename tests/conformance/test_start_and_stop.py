@@ -111,6 +111,7 @@ async def test_second_signal_does_no_harm() -> None:
             assert await asyncio.to_thread(server.wait_end) == 143
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_second_server_with_the_cluster_id_refuses_to_start(nats_process: NatsProcess, channel: str) -> None:
     """B146, O256: the first server keeps running, and the second server's check leaves no client on it."""
@@ -202,12 +203,14 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", str(directory)], check=True)
 
 
+@pytest.mark.slow
 def test_unwritable_directory(small_disk: Path) -> None:
     """O255: a read-only file system; the text names the directory."""
     remount(small_disk, "ro")
     assert str(small_disk / "data") in fatal_line(refused_start(ServerProcess(directory=small_disk / "data")))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_low_disk_space(small_disk: Path, channel: str) -> None:
     """O532, B124: below the disk reserve, publishes get an error and other requests are served.
@@ -248,6 +251,7 @@ async def test_low_disk_space(small_disk: Path, channel: str) -> None:
             assert reader.sequences == list(range(1, len(reader.received) + 1))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("end", ["kill", "stop"])
 async def test_nats_server_restarts(end: str, channel: str) -> None:
@@ -288,6 +292,7 @@ async def test_nats_server_restarts(end: str, channel: str) -> None:
             assert server.is_running
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_messages_published_elsewhere_wait_for_nats(channel: str) -> None:
     """B215, B236: a backlog larger than the window is delivered completely, although NATS goes down partway."""
