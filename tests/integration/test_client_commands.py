@@ -8,7 +8,6 @@ import pty
 import re
 import signal
 import subprocess
-import sys
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -23,8 +22,8 @@ from tests.support.log_reader import LogReader
 from tests.support.nats_process import NatsProcess
 from tests.support.ports import HOST, free_port
 from tests.support.server_process import ServerProcess
+from tests.support.warm_python import WarmProcess
 
-ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 30.0
 
 INTERRUPTED = "\nReceived an interrupt, unsubscribing and closing connection...\n\n"
@@ -34,13 +33,7 @@ class StanSub:
     """`stan-sub` as a process; `lines` reads what it prints on stderr."""
 
     def __init__(self, server: ServerProcess, *words: str) -> None:
-        self._process = subprocess.Popen(
-            [sys.executable, "-m", "server.commands.sub", "-s", server.url, *words],
-            cwd=ROOT,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-        )
+        self._process = WarmProcess("server.commands.sub", ("-s", server.url, *words), stderr=subprocess.PIPE)
         assert self._process.stderr is not None
         self.lines = LogReader(self._process.stderr)
 
@@ -282,13 +275,11 @@ def test_bench_shares_messages_in_a_group(server: ServerProcess, names: str, cap
 def test_bench_shows_a_bar_on_a_terminal(server: ServerProcess, names: str) -> None:
     """The bar appears only on a terminal and is erased at the end. Ctrl-C stops a benchmark that gets no messages."""
     main, terminal = pty.openpty()
-    command = [sys.executable, "-m", "server.commands.bench", "-s", server.url, "-id", names, "-np", "0", "-ns", "1"]
-    process = subprocess.Popen(
-        [*command, names], cwd=ROOT, stdout=subprocess.PIPE, stderr=terminal, env={**os.environ, "TERM": "xterm"}
-    )
+    words = ("-s", server.url, "-id", names, "-np", "0", "-ns", "1", names)
+    process = WarmProcess("server.commands.bench", words, stderr=terminal, environment={**os.environ, "TERM": "xterm"})
     os.close(terminal)
     shown = b""
-    with process:
+    with process.stdout:
         while b"0/100000" not in shown:
             shown += os.read(main, 4096)
         process.send_signal(signal.SIGINT)

@@ -2,15 +2,15 @@
 
 import asyncio
 import json
-import subprocess
 
 import pytest
 import pytest_asyncio
 
 from server.extensions.data_api.messages import REPLY_MAX_BYTES
-from tests.support.admin_process import COMMAND, Terminal, environment, in_process, stan_admin
+from tests.support.admin_process import Terminal, environment, in_process, stan_admin
 from tests.support.raw_client import RawClient
-from tests.support.server_process import REPOSITORY, ServerProcess
+from tests.support.server_process import ServerProcess
+from tests.support.warm_python import WarmProcess
 
 BINARY = bytes(range(256)) * 2500
 """Larger than one answer."""
@@ -44,14 +44,11 @@ async def run(server, *arguments, how=in_process):
 async def test_one_message_as_it_is(server, client):
     """Byte for byte, however large, so that it can be piped into a file."""
     assert len(BINARY) > 2 * REPLY_MAX_BYTES
-    done = await asyncio.to_thread(
-        subprocess.run,
-        [*COMMAND, "messages", "get", "orders", "4", "--raw"],
-        env={**environment(STAN_SERVER=server.url), "PYTHONPATH": str(REPOSITORY)},
-        capture_output=True,
-        check=True,
-    )
-    assert done.stdout == BINARY
+    words = ("messages", "get", "orders", "4", "--raw")
+    process = WarmProcess("server.admin", words, environment=environment(STAN_SERVER=server.url))
+    with process.stdout:
+        assert await asyncio.to_thread(process.stdout.buffer.read) == BINARY
+    assert process.wait() == 0
 
 
 async def test_text_and_bytes(server, client):

@@ -1,27 +1,27 @@
 """Runs `stan-admin` as operators do: as a process, with or without a terminal."""
 
 import fcntl
+import functools
 import json
 import os
 import re
 import select
 import struct
-import subprocess
-import sys
 import termios
 import time
 from collections.abc import Mapping
 from types import TracebackType
 from typing import Any, NamedTuple, Self
 
-from typer.testing import CliRunner
+from typer import testing
 
 from server.admin.main import app
-from tests.support.server_process import REPOSITORY
-from tests.support.warm_python import run
+from tests.support.warm_python import WarmProcess, run
 
 TIMEOUT_S = 60.0
-COMMAND = (sys.executable, "-P", "-m", "server.admin")
+
+# Building the commands takes longer than running one.
+testing._get_command = functools.cache(testing._get_command)
 
 
 class Done(NamedTuple):
@@ -52,7 +52,7 @@ def stan_admin(*arguments: str, **variables: str) -> Done:
 
 def in_process(*arguments: str, **variables: str) -> Done:
     """Run a command in this process, which is ten times faster, for tests that do not need a separate process."""
-    done = CliRunner().invoke(app, arguments, env={"STAN_MONITOR": None, "STAN_SERVER": None, **variables})
+    done = testing.CliRunner().invoke(app, arguments, env={"STAN_MONITOR": None, "STAN_SERVER": None, **variables})
     assert done.exception is None or isinstance(done.exception, SystemExit), done.exception
     return Done(done.exit_code, done.stdout, done.stderr)
 
@@ -65,14 +65,8 @@ class Terminal:
         fcntl.ioctl(self._its, termios.TIOCSWINSZ, struct.pack("HHHH", lines, columns, 0, 0))
         self.modes = termios.tcgetattr(self._its)
         self.text = ""
-        # Ctrl-C is ignored, as in what a script starts in the background: a command that wants it must say so.
-        self._process = subprocess.Popen(
-            ["sh", "-c", "trap '' INT; exec \"$@\"", "sh", "setsid", "--ctty", *COMMAND, *arguments],
-            env={**environment(), "PYTHONPATH": str(REPOSITORY)},
-            stdin=self._its,
-            stdout=self._its,
-            stderr=self._its,
-        )
+        streams = dict.fromkeys(("stdin", "stdout", "stderr"), self._its)
+        self._process = WarmProcess("server.admin", arguments, environment=environment(), **streams)
 
     def __enter__(self) -> Self:
         return self

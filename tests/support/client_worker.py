@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+import sys
 import threading
 import time
 from collections import defaultdict
@@ -11,10 +12,12 @@ from contextlib import suppress
 from types import TracebackType
 from typing import IO, Self
 
-from tests.support.client_builds import ClientProgram
+from tests.support.client_builds import CLIENTS, ClientProgram
+from tests.support.warm_python import WarmProcess, host_for
 
 EVENT_TIMEOUT_S = 30.0
 END_TIMEOUT_S = 10.0
+PYTHON_CLIENT = "tests.integration.clients.python_client"
 
 Event = dict[str, object]
 
@@ -39,14 +42,7 @@ class ClientWorker:
         self._errors: list[str] = []
         self._end = ""
         """The reason why the program will produce no more events."""
-        self._process = subprocess.Popen(
-            program.command,
-            env={**os.environ, **program.environment},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-        )
+        self._process = _start(program)
         assert self._process.stdout is not None
         assert self._process.stderr is not None
         self._readers = [
@@ -205,6 +201,14 @@ class ClientWorker:
             for line in stream:
                 with self._changed:
                     self._errors.append(line.rstrip("\n"))
+
+
+def _start(program: ClientProgram) -> subprocess.Popen[str] | WarmProcess:
+    """Start the program. The Python one is forked from a process that has imported its library."""
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    if program.command == (sys.executable, str(CLIENTS / "python_client.py")):
+        return WarmProcess(PYTHON_CLIENT, (), host=host_for(PYTHON_CLIENT, **program.environment), **pipes)
+    return subprocess.Popen(program.command, env={**os.environ, **program.environment}, text=True, **pipes)
 
 
 def data_of(events: list[Event]) -> list[object]:

@@ -1,8 +1,9 @@
-"""The fork server of `warm_python`. It imports the server, forks per request, and reports PIDs and exit statuses."""
+"""The fork server of `warm_python`. It runs a preload module, forks per request, and reports PIDs and statuses."""
 
 import atexit
 import contextlib
 import ctypes
+import fcntl
 import gc
 import io
 import json
@@ -12,27 +13,12 @@ import select
 import signal
 import socket
 import sys
+import termios
 import threading
 import time
 from collections.abc import Sequence
 from typing import Final, NoReturn
 
-import server.admin.listings
-import server.monitoring.http.handler
-import server.node.launch
-import server.storage.backup.create
-import server.storage.backup.reencryption
-import server.storage.backup.restore
-import server.storage.backup.salvage
-import server.storage.backup.verify
-import server.storage.database_lock
-import server.storage.migrate.nodes
-import server.storage.migrate.source  # noqa: F401
-
-# Not used here, but by the processes.
-import store.sql.mysql
-import store.sql.postgres  # noqa: F401
-from raft.journal import writer
 from tests.support.cluster.namespaces import enter_namespace
 
 REQUEST_MAX_BYTES: Final = 1 << 20
@@ -60,7 +46,7 @@ def serve(number: int) -> tuple[str, list[str]]:
                 tell(answers, os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
                 os.close(answers)
                 continue
-            request, descriptors, _, _ = socket.recv_fds(requests, REQUEST_MAX_BYTES, 3)
+            request, descriptors, _, _ = socket.recv_fds(requests, REQUEST_MAX_BYTES, 4)
             if not request:
                 for pid, _ in living.values():
                     os.kill(pid, signal.SIGKILL)
@@ -69,9 +55,9 @@ def serve(number: int) -> tuple[str, list[str]]:
             if pid == 0:
                 requests.detach()
                 return become(json.loads(request), descriptors)
-            output, errors, answers = descriptors
-            os.close(output)
-            os.close(errors)
+            *streams, answers = descriptors
+            for descriptor in streams:
+                os.close(descriptor)
             process = pidfd_open(pid)
             living[process] = (pid, answers)
             poller.register(process, select.POLLIN)
@@ -94,10 +80,15 @@ def tell(answers: int, value: int) -> None:
 
 def become(request: dict, descriptors: Sequence[int]) -> tuple[str, list[str]]:
     """Set up a child's standard streams and environment, and close all other descriptors."""
-    os.dup2(descriptors[0], 1)
-    os.dup2(descriptors[1], 2)
+    for number in range(3):
+        os.dup2(descriptors[number], number)
     os.closerange(3, DESCRIPTORS_END)
-    sys.stdout, sys.stderr = stream(1, sys.stdout), stream(2, sys.stderr)
+    sys.stdin, sys.stdout, sys.stderr = open(0, closefd=False), stream(1, sys.stdout), stream(2, sys.stderr)  # noqa: SIM115
+    if os.isatty(0):
+        os.setsid()
+        fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+        # Ctrl-C is ignored, as in what a script starts in the background: a command that wants it must say so.
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
     if request["namespace"]:
         enter_namespace(request["namespace"])
     os.environ.clear()
@@ -113,7 +104,7 @@ def stream(number: int, before: io.TextIOWrapper) -> io.TextIOWrapper:
         open(number, "wb", buffering=0 if is_raw else -1, closefd=False),
         encoding=before.encoding,
         errors=before.errors,
-        line_buffering=before.line_buffering,
+        line_buffering=before.line_buffering or os.isatty(number),
         write_through=before.write_through,
     )
 
@@ -128,9 +119,10 @@ def leave(status: int) -> NoReturn:
 
 
 if __name__ == "__main__":
-    gc.collect()
+    gc.disable()
+    runpy.run_module(sys.argv[2])
     gc.freeze()  # the forks share it
-    writer.PREPARE_IDLE_S *= 1000  # most live for a few seconds: 128 MB of zeros for each would keep the disk busy
+    gc.enable()
     module, sys.argv[1:] = serve(int(sys.argv[1]))
     try:
         runpy.run_module(module, run_name="__main__", alter_sys=True)
@@ -138,3 +130,4 @@ if __name__ == "__main__":
         if isinstance(end.code, int):
             leave(end.code)
         raise
+    leave(0)

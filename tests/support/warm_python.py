@@ -27,13 +27,15 @@ from typing import IO, Final
 ROOT: Final = Path(__file__).resolve().parents[2]
 READ_AT_START: Final = ("PYTHON", "LD_", "MALLOC_", "LC_", "LANG")
 """Prefixes of environment variables that are read at startup, and would have no effect in a forked child."""
+SERVER: Final = "tests.support.warm_server"
 
 
 class WarmProcess:
     """A forked process with the subset of the `subprocess.Popen` interface that tests use.
 
-    `stdout` is a text stream, which includes stderr unless that is redirected. `namespace` names a network namespace;
-    if it is empty, the process runs in that of the tests.
+    The standard streams are given as for `Popen`, and pipes are text streams. A terminal as `stdin` becomes the
+    controlling terminal. `namespace` names a network namespace; if it is empty, the process runs in that of the tests.
+    `host` is the fork server, by default the one that has imported the server.
     """
 
     def __init__(
@@ -43,24 +45,30 @@ class WarmProcess:
         *,
         environment: Mapping[str, str] | None = None,
         namespace: str = "",
-        stderr: int | None = None,
+        stdin: int = subprocess.DEVNULL,
+        stdout: int = subprocess.PIPE,
+        stderr: int = subprocess.STDOUT,
+        host: "Host | None" = None,
     ) -> None:
-        variables = dict(os.environ if environment is None else environment)
-        early = {name for name in {*variables, *os.environ} if name.startswith(READ_AT_START)}
-        assert all(variables.get(name) == os.environ.get(name) for name in early), early
+        host = host or host_for(SERVER)
+        variables = {**(os.environ if environment is None else environment), **host.variables}
+        started_with = {**os.environ, **host.variables}
+        early = {name for name in {*variables, *started_with} if name.startswith(READ_AT_START)}
+        assert all(variables.get(name) == started_with.get(name) for name in early), early
         self.returncode: int | None = None
-        output, its_output = os.pipe()
         self._answers, its_answers = os.pipe()
         weakref.finalize(self, os.close, self._answers)
         self._reading = threading.Lock()
-        # `output` is a file descriptor, and the reader of `stdout` closes it.
-        self.stdout: IO[str] = open(output, errors="replace")  # noqa: PTH123, SIM115
+        self.stdin, its_input = _connect(stdin, "w")
+        self.stdout, its_output = _connect(stdout, "r")
+        self.stderr, its_errors = _connect(its_output if stderr == subprocess.STDOUT else stderr, "r")
+        descriptors = [its_input, its_output, its_errors, its_answers]
         try:
             request = {"module": module, "words": list(words), "environment": variables, "namespace": namespace}
-            _host().send(request, [its_output, its_output if stderr is None else stderr, its_answers])
+            host.send(request, descriptors)
         finally:
-            os.close(its_output)
-            os.close(its_answers)
+            for descriptor in descriptors:
+                os.close(descriptor)
         self.pid = self._answer()
 
     def poll(self) -> int | None:
@@ -105,6 +113,14 @@ class WarmProcess:
         self.send_signal(signal.SIGKILL)
 
 
+def _connect(wanted: int, mode: str) -> tuple[IO[str] | None, int]:
+    """Return our end of a standard stream if it is a pipe, and a new descriptor for the child's end."""
+    if wanted != subprocess.PIPE:
+        return None, os.open(os.devnull, os.O_RDWR) if wanted == subprocess.DEVNULL else os.dup(wanted)
+    ours, its = os.pipe() if mode == "r" else reversed(os.pipe())
+    return open(ours, mode, errors="replace"), its  # noqa: PTH123  a descriptor
+
+
 def run(
     module: str, words: Sequence[str], *, environment: Mapping[str, str] | None = None, timeout_s: float = 60.0
 ) -> subprocess.CompletedProcess[str]:
@@ -121,15 +137,17 @@ def run(
         return subprocess.CompletedProcess([module, *words], status, output, errors.read())
 
 
-class _Host:
-    """The fork server. It exits with the process that owns this object."""
+class Host:
+    """A fork server that has run the module `preload`. It exits with the process that owns this object."""
 
-    def __init__(self) -> None:
+    def __init__(self, preload: str, **variables: str) -> None:
+        self.variables = variables
         self._requests, its_requests = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with its_requests:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "tests.support.warm_host", str(its_requests.fileno())],
+                [sys.executable, "-m", "tests.support.warm_host", str(its_requests.fileno()), preload],
                 cwd=ROOT,
+                env={**os.environ, **variables},
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 pass_fds=[its_requests.fileno()],
@@ -146,13 +164,10 @@ class _Host:
 
 
 _first: Final = threading.Lock()
+_only_host: Final = functools.cache(Host)
 
 
-def _host() -> _Host:
+def host_for(preload: str, **variables: str) -> Host:
+    """Return the one fork server that runs `preload` with these additional environment variables."""
     with _first:
-        return _only_host()
-
-
-@functools.cache
-def _only_host() -> _Host:
-    return _Host()
+        return _only_host(preload, **variables)

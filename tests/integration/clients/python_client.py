@@ -203,4 +203,5 @@ async def main() -> None:
             say("error", command=command, text=f"{type(error).__name__}: {error}")
 
 
-asyncio.run(main())
+if __name__ == "__main__":
+    asyncio.run(main())
