@@ -24,26 +24,26 @@ from tests.support.pages import page, wait_page
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.raw_nats import RawNats
 from tests.support.server_process import ServerProcess
-from tests.support.three_nodes import BAD_LINE, ThreeNodes, bad_lines
+from tests.support.three_nodes import BAD_LINE, PATIENT, ThreeNodes, bad_lines
 
 HERE = Path(__file__).parent
 EXPECTED = json.loads((HERE / "expected.json").read_text())
-KEYS = {"5f9db2a": "released", "1a748bf": "released-key", "e85ccaf": "released-key", "9ceb8ae": "released-key"}
-"""The encryption key of each release's data."""
+*OLDER, NEWEST = ("5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f")
+RELEASES = [*(pytest.param(one, marks=pytest.mark.slow) for one in OLDER), NEWEST]
 
-each_release = pytest.mark.parametrize("release", KEYS)
-since_second_release = pytest.mark.parametrize("release", list(KEYS)[1:])
+each_release = pytest.mark.parametrize("release", RELEASES)
+since_second_release = pytest.mark.parametrize("release", RELEASES[1:])
 
 DEADLINE_S = 60.0
 
 ODD = (b"", b"x" * 100_000, "grün €".encode(), b"\0\1\2" * 50)
-LIMITS = "streaming { store_limits { channels { limited { max_msgs: 200 } } } }"
+LIMITS = "store_limits { channels { limited { max_msgs: 200 } } }"
 
 
 @pytest.fixture
 def options(tmp_path: Path) -> Sequence[str]:
     """Return the options that the released servers ran with."""
-    (tmp_path / "stan.conf").write_text(LIMITS)
+    (tmp_path / "stan.conf").write_text(f"streaming {{ {LIMITS} }}")
     return ("-sc", str(tmp_path / "stan.conf"))
 
 
@@ -106,7 +106,7 @@ async def check_served(url: str) -> None:
 async def test_folder(release: str, name: str, options: Sequence[str], tmp_path: Path) -> None:
     """The data directory of a single node opens."""
     place = extracted(release, name, tmp_path) / "store"
-    key = {**os.environ, "NATS_STREAMING_ENCRYPTION_KEY": KEYS[release]}
+    key = {**os.environ, "NATS_STREAMING_ENCRYPTION_KEY": "released" if release == "5f9db2a" else "released-key"}
     with ServerProcess(directory=place, options=options, environment=key if name == "encrypted" else None) as server:
         await check_served(server.url)
 
@@ -124,10 +124,11 @@ async def test_backup(release: str, options: Sequence[str], tmp_path: Path) -> N
 
 @pytest.mark.asyncio
 @each_release
-async def test_cluster(release: str, options: Sequence[str], tmp_path: Path) -> None:
+async def test_cluster(release: str, tmp_path: Path) -> None:
     """All three nodes resume together and end up with the same state."""
     folder = extracted(release, "cluster", tmp_path)
-    nodes = ThreeNodes(cluster_id="test-cluster", options=options)
+    (folder / "stan.conf").write_text(f"streaming {{ {LIMITS}, {PATIENT} }}")
+    nodes = ThreeNodes(cluster_id="test-cluster", options=("-sc", str(folder / "stan.conf")))
     for name, node in nodes.nodes.items():
         node.home.mkdir()
         (folder / f"{name}-store").rename(node.directory)

@@ -24,11 +24,12 @@ from tests.support.pages import fetch
 from tests.support.raw_client import RawClient
 from tests.support.server_process import REPOSITORY, ServerProcess
 
+RELEASED = [json.loads(path.read_text()) for path in Path(__file__).parent.glob("*/surface.json")]
 
-@pytest.fixture(params=["5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae"])
-def released(request: pytest.FixtureRequest) -> dict:
-    """The recorded interface of a release."""
-    return json.loads((Path(__file__).parent / request.param / "surface.json").read_text())
+
+def released(kind: str) -> set[str]:
+    """Return the names of this kind that any release offered."""
+    return {name for surface in RELEASED for name in surface[kind]}
 
 
 def keys() -> set[str]:
@@ -71,14 +72,14 @@ OFFERED: dict[str, Callable[[], set[str]]] = {
 
 
 @pytest.mark.parametrize("kind", OFFERED)
-def test_names(kind: str, released: dict) -> None:
+def test_names(kind: str) -> None:
     """None is gone, short and other spellings among them."""
-    assert set(released[kind]) - OFFERED[kind]() == set()
+    assert released(kind) - OFFERED[kind]() == set()
 
 
-def test_modules(released: dict) -> None:
+def test_modules() -> None:
     """`python -m` finds them."""
-    assert [name for name in released["modules"] if importlib.util.find_spec(name) is None] == []
+    assert [name for name in released("modules") if importlib.util.find_spec(name) is None] == []
 
 
 def fields(value: object, path: str = "") -> Iterator[str]:
@@ -125,16 +126,16 @@ def read_page(url: str) -> set[str]:
 
 
 @pytest.mark.asyncio
-async def test_pages_and_documents(released: dict) -> None:
+async def test_pages_and_documents() -> None:
     """Every monitoring endpoint and machine-readable `stan-admin` output still exists and has its fields."""
     found = {}
     with ServerProcess(monitoring=True) as server:
         async with busy(server):
-            for path in released["pages"]:
+            for path in released("pages"):
                 found[path] = await asyncio.to_thread(read_page, server.monitoring_url + path)
-            for command in released["documents"]:
+            for command in released("documents"):
                 words = (*command.split(), "--json", "--monitor", server.monitoring_url)
                 done = await asyncio.to_thread(in_process, *words)
                 found[command] = set(fields(done.document))
-    had = {**released["pages"], **released["documents"]}
-    assert {name: gone for name, all_of_it in had.items() if (gone := set(all_of_it) - found[name])} == {}
+    had = [item for surface in RELEASED for item in (surface["pages"] | surface["documents"]).items()]
+    assert [(name, gone) for name, all_of_it in had if (gone := set(all_of_it) - found[name])] == []
