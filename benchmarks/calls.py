@@ -1,17 +1,21 @@
-"""Limits the fixed cost of a log entry, which is most of the cost of a synchronous publish.
+"""Measures the fixed cost of a log entry, which is most of the cost of a synchronous publish.
+
+    python benchmarks/calls.py
 
 The cost is measured in Python calls, because their number does not depend on the machine or its load. The counts omit
-what the simulation replaces: the event loop, sockets and the journal's files.
+what the simulation replaces: the event loop, sockets and the journal's files. The exit status is 1 if a count exceeds
+its limit.
 """
 
 import asyncio
 import sys
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from statistics import median
 from types import FrameType
 
-import pytest
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from tests.simulation.client import Client
 from tests.simulation.profile import Profile
@@ -23,6 +27,12 @@ COMPREHENSIONS = ("<listcomp>", "<setcomp>", "<dictcomp>")
 """These are calls only before Python 3.12, and are not counted."""
 
 PUBLISHES = 16
+
+LIMITS = {(1, "leader"): (163, 1), (3, "leader"): (313, 4), (3, "follower"): (156, 1)}
+"""Calls (about 5% above the count) and loop iterations, by cluster size and role.
+
+A cluster leader needs an iteration for the publish, one for its journal write, and one for each follower's response.
+"""
 
 
 def count_calls(work: Callable[[], object]) -> tuple[Counter[str], Counter[str]]:
@@ -42,7 +52,7 @@ def count_calls(work: Callable[[], object]) -> tuple[Counter[str], Counter[str]]
                 if frame.f_code.co_name == "after_call":
                     iterations[frame.f_locals["process"].host.node_id] += 1
             elif module.startswith(COUNTED_PACKAGES) and frame.f_code.co_name not in COMPREHENSIONS:
-                process = getattr(asyncio._get_running_loop(), "owner", None)
+                process = getattr(asyncio._get_running_loop(), "owner", None)  # noqa: SLF001  None outside a loop
                 if process is not None:
                     counts[process.host.node_id] += 1
 
@@ -55,17 +65,8 @@ def count_calls(work: Callable[[], object]) -> tuple[Counter[str], Counter[str]]
     return counts, iterations
 
 
-@pytest.mark.parametrize(
-    ("node_count", "leader_max", "follower_max"), [(1, (163, 1), (0, 0)), (3, (313, 4), (156, 1))], ids=["one", "three"]
-)
-def test_calls_per_synchronous_publish(
-    node_count: int, leader_max: tuple[int, int], follower_max: tuple[int, int]
-) -> None:
-    """Each limit is a number of calls, about 5% above the count, and a number of loop iterations.
-
-    The median sample has no heartbeat or store transaction. A cluster leader needs an iteration for the publish, one
-    for its own journal write, and one for each follower's response.
-    """
+def measure(node_count: int) -> Iterator[tuple[str, float, float]]:
+    """Yield each node's role, calls and loop iterations. The median sample has no heartbeat or store transaction."""
     with Scenario(0, Profile(node_counts=(node_count,), disk_s=(0.0001,), write_s=1.0)) as world:
         leader_id = world.begin().host.node_id
         client = Client(world, "me")
@@ -79,6 +80,23 @@ def test_calls_per_synchronous_publish(
         publish()
         samples = [count_calls(publish) for _ in range(PUBLISHES)]
         for node_id in world.hosts:
-            calls_max, iterations_max = leader_max if node_id == leader_id else follower_max
-            assert 0 < median(calls[node_id] for calls, _ in samples) <= calls_max, node_id
-            assert 0 < median(iterations[node_id] for _, iterations in samples) <= iterations_max, node_id
+            calls, iterations = (median(counts[node_id] for counts in kind) for kind in zip(*samples, strict=True))
+            yield "leader" if node_id == leader_id else "follower", calls, iterations
+
+
+def main() -> int:
+    """Print one line per node, and return the exit status."""
+    status = 0
+    for node_count in (1, 3):
+        for role, calls, iterations in measure(node_count):
+            calls_max, iterations_max = LIMITS[node_count, role]
+            print(
+                f"{role} of {node_count}: {calls:g} calls (limit {calls_max}), "
+                f"{iterations:g} loop iterations (limit {iterations_max})"
+            )
+            status |= not (0 < calls <= calls_max and 0 < iterations <= iterations_max)
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())
