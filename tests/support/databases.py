@@ -221,6 +221,7 @@ class PostgresServer(DatabaseServer):
     def command(self) -> list[str]:
         settings = [
             *("listen_addresses=127.0.0.1", f"unix_socket_directories={self.folder}", "fsync=off"),
+            "dynamic_shared_memory_type=mmap",  # in the data directory: a killed server would leave it in /dev/shm
             *("default_transaction_isolation=repeatable read", *self.options),
         ]
         return ["postgres", "-D", "data", "-p", str(self.port), *(part for item in settings for part in ("-c", item))]
