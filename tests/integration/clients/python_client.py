@@ -18,7 +18,8 @@ import types
 from collections.abc import Callable
 from typing import Any
 
-ACK_TIMEOUT_S = 2
+TIMEOUT_S = int(os.environ.get("CLIENT_TIMEOUT_S", "2"))
+"""The timeout of publishes and other requests."""
 RECONNECT_WAIT_S = 0.1
 RECONNECT_ATTEMPTS = 1000
 UNANSWERED_PINGS_MAX = 1000
@@ -85,7 +86,12 @@ class Worker:
             reconnected_cb=reconnected,
         )
         await self.stan.connect(
-            cluster, client_id, nats=self.nats, conn_lost_cb=lost, ping_max_out=UNANSWERED_PINGS_MAX
+            cluster,
+            client_id,
+            nats=self.nats,
+            conn_lost_cb=lost,
+            ping_max_out=UNANSWERED_PINGS_MAX,
+            connect_timeout=TIMEOUT_S,
         )
         say("connected")
 
@@ -94,7 +100,7 @@ class Worker:
 
     async def publish_one(self, channel: str, data: str) -> str:
         try:
-            answer = await self.stan.publish(channel, data.encode(), ack_wait=ACK_TIMEOUT_S)
+            answer = await self.stan.publish(channel, data.encode(), ack_wait=TIMEOUT_S)
         except Exception as error:  # noqa: BLE001  the test judges the text
             return f"{type(error).__name__}: {error}"
         return str(answer.error)

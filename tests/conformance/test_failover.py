@@ -1,0 +1,17 @@
+"""An unmodified client library uses a cluster of three real processes, whose leader is killed."""
+
+from dataclasses import replace
+
+from tests.integration.test_client_failover import kill_leader, loaded
+from tests.support.client_builds import python_client
+from tests.support.three_nodes import NO_QUORUM, ThreeNodes, bad_lines
+
+
+def test_leader_is_killed_under_load() -> None:
+    """B390, B394: every acked message arrives. The timeouts of the nodes and the client outlast a busy machine."""
+    program = python_client()
+    program = replace(program, environment={**program.environment, "CLIENT_TIMEOUT_S": "8"})
+    with ThreeNodes(is_patient=True) as nodes:
+        with loaded(program, nodes, "orders"):
+            kill_leader(nodes)
+        assert bad_lines(nodes.nodes.values(), allowed=[NO_QUORUM]) == []
