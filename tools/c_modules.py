@@ -28,6 +28,10 @@ class CompileError(Exception):
     """The modules cannot be built. The message says why."""
 
 
+class NoCompilerError(CompileError):
+    """This machine lacks a compiler or the Python headers."""
+
+
 def warning(error: CompileError) -> str:
     """Return the text that tells the user about a failed build and its consequence."""
     return f"WARNING: the server will run its slower Python inner loop, because the C modules were not built: {error}"
@@ -80,15 +84,15 @@ def build_in_place(root: Path) -> None:
 
 def _command() -> list[str]:
     if sys.platform == "win32":
-        raise CompileError("compiling is not supported on Windows")
+        raise NoCompilerError("compiling is not supported on Windows")
     candidates = [_words("CC")] if _words("CC") else [["cc"], ["gcc"], ["clang"]]
     compiler = next((words for words in candidates if shutil.which(words[0])), None)
     if compiler is None:
         tried = ", ".join(words[0] for words in candidates)
-        raise CompileError(f"no C compiler was found (tried {tried}); on Debian, install gcc and libc6-dev")
+        raise NoCompilerError(f"no C compiler was found (tried {tried}); on Debian, install gcc and libc6-dev")
     headers, platform_headers = sysconfig.get_path("include"), sysconfig.get_path("platinclude")
     if not Path(headers, "Python.h").exists():
-        raise CompileError(f"Python.h is not in {headers}; on Debian, install python3-dev")
+        raise NoCompilerError(f"Python.h is not in {headers}; on Debian, install python3-dev")
     linking = ["-undefined", "dynamic_lookup"] if sys.platform == "darwin" else []
     return [*compiler, *FLAGS, *linking, f"-I{headers}", f"-I{platform_headers}", *_words("CFLAGS")]
 
@@ -101,4 +105,5 @@ if __name__ == "__main__":
     try:
         build_in_place(ROOT)
     except CompileError as error:
-        sys.exit(warning(error))
+        print(warning(error), file=sys.stderr)
+        sys.exit(2 if isinstance(error, NoCompilerError) else 1)

@@ -1,6 +1,6 @@
 """Random seeds: the server keeps every guarantee under faults, and recovers when they end.
 
-Run tools/check_random for more seeds.
+Run tools/soak for more seeds.
 """
 
 import os

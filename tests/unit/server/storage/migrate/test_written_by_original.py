@@ -17,10 +17,10 @@ from store.errors import EncryptedSourceError
 from tests.unit.server.storage.migrate.test_importing import QUIET, imported
 
 FOLDER = Path(os.environ["TEST_ORIGINAL_DATA"]) if os.environ.get("TEST_ORIGINAL_DATA") else None
-if FOLDER is None:
-    pytest.skip("TEST_ORIGINAL_DATA is not set", allow_module_level=True)
-ARCHIVES = {path.name.removesuffix(".tar.xz"): path for path in sorted(FOLDER.glob("v*.tar.xz"))}
-assert ARCHIVES, f"no archives in {FOLDER}"
+ARCHIVES = {path.name.removesuffix(".tar.xz"): path for path in sorted(FOLDER.glob("v*.tar.xz"))} if FOLDER else {}
+assert ARCHIVES or not FOLDER, f"no archives in {FOLDER}"
+
+pytestmark = pytest.mark.skipif(not FOLDER, reason="TEST_ORIGINAL_DATA is not set")
 
 
 def extracted(name, directory):

@@ -1,0 +1,75 @@
+"""Runs rounds of each kind of random test until the time is up. A failed round prints how to reproduce it."""
+
+import argparse
+import itertools
+import math
+import os
+import secrets
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from steps import Step, run_steps
+
+SIMULATION_SEEDS: Final = 10
+STORES: Final = ("postgres", "mysql", "FILE")
+PROPERTIES: Final = (
+    "tests/fuzz/test_config_grammar.py tests/fuzz/test_flags.py tests/unit/raft/snapshot/test_transfer.py "
+    "tests/unit/server/config/test_channel_limits.py"
+)
+
+KINDS: Final[dict[str, Callable[[int], str]]] = {
+    "simulation": lambda n: (
+        f"python -m tests.simulation.run --seeds {n * SIMULATION_SEEDS}:{(n + 1) * SIMULATION_SEEDS}"
+    ),
+    "model": lambda n: f"python -m tests.model.long --seed {n} --rounds 1",
+    "fuzz": lambda n: f"python -m tests.fuzz.long --seed {n} --rounds 1",
+    "properties": lambda n: f"python -m pytest -q --hypothesis-profile seeded --hypothesis-seed {n} {PROPERTIES}",
+    "sanitizers": lambda n: f"tools/checks/sanitizers --seed {n * 2000} --rounds 2000",
+    "kills": lambda n: f"python tools/kill_rounds.py --store {STORES[n % len(STORES)]} --rounds 10 --seed {n}",
+    "jetstream": lambda n: f"python tools/jetstream_rounds.py --rounds 1 --episodes 5 --seed {n}",
+    "campaign": lambda n: (
+        f"python tools/cluster_campaign.py --rounds 1 --classes F{n % 16 + 1} --seed {n}" + " --groups" * (n // 16 % 2)
+    ),
+}
+"""The command for a round's seed. The first four kinds need nothing but Python."""
+
+
+def rounds(kinds: Sequence[str], first_seed: int, end_s: float) -> Iterator[Step]:
+    """Yield one round of each kind with the first seed, and then rounds with the following seeds until `end_s`."""
+    for seed in itertools.count(first_seed):
+        for kind in kinds:
+            if seed > first_seed and time.monotonic() >= end_s:
+                return
+            words = [sys.executable if word == "python" else word for word in KINDS[kind](seed).split()]
+            yield Step(f"{kind} {seed}", words, {"TEST_EFFORT": "4"})
+
+
+def main() -> int:
+    """Return the exit status, which is 1 if a round failed."""
+    parser = argparse.ArgumentParser(prog="tools/soak", description=__doc__)
+    parser.add_argument("--minutes", type=float, default=10.0, help="start no round after this time (default: 10)")
+    parser.add_argument("--seed", type=int, default=secrets.randbelow(10**8), help="the first seed (default: random)")
+    parser.add_argument("--only", default=",".join(KINDS), metavar="KINDS", help=f"some of: {','.join(KINDS)}")
+    options = parser.parse_args()
+    kinds = list(dict.fromkeys(options.only.split(",")))
+    if unknown := [kind for kind in kinds if kind not in KINDS]:
+        parser.error(f"--only: unknown kind {unknown[0]!r}, allowed: {', '.join(KINDS)}")
+    for name in ("minutes", "seed"):
+        if not 0 <= getattr(options, name) < math.inf:
+            parser.error(f"--{name}: 0 or more is required, got {getattr(options, name)}")
+    steps = rounds(kinds, options.seed, time.monotonic() + options.minutes * 60)
+    verdicts = run_steps(steps, len(os.sched_getaffinity(0)))
+    failed = [name.split() for name, verdict in verdicts.items() if verdict != "passed"]
+    for kind, seed in failed:
+        print(f"To repeat a failed round: tools/soak --minutes 0 --only {kind} --seed {seed}")
+    print(f"{len(verdicts) - len(failed)} passed, {len(failed)} failed")
+    return int(bool(failed))
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit(130)

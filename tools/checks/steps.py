@@ -1,0 +1,114 @@
+"""Runs the steps of a check side by side. It reports progress, and prints a step's output only if the step fails."""
+
+import contextlib
+import os
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+PROGRESS_S: Final = 10.0
+POLL_S: Final = 0.1
+MEMORY: Final = Path("/dev/shm")
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A command that passes if it exits with status 0. While it runs, it takes `slots` of those that the check has."""
+
+    name: str
+    command: Sequence[str]
+    environment: Mapping[str, str] = field(default_factory=dict)
+    slots: int = 1
+    is_optional: bool = False
+    """Whether status 2 means that this machine lacks a prerequisite. That is a failure only if CI is set."""
+
+
+class Run:
+    """A step that has been started. Its output goes to a file, because an orphaned process could hold a pipe open."""
+
+    def __init__(self, step: Step) -> None:
+        self.step = step
+        self._started_s = time.monotonic()
+        self._output = tempfile.TemporaryFile("ab+")  # noqa: SIM115  closed by `finish`
+        self.process = subprocess.Popen(
+            step.command,
+            env={**os.environ, **step.environment},
+            stdin=subprocess.DEVNULL,
+            stdout=self._output,
+            stderr=subprocess.STDOUT,
+            process_group=0,
+        )
+
+    def output(self) -> str:
+        self._output.seek(0)
+        return self._output.read().decode(errors="replace").strip()
+
+    def progress(self) -> str:
+        """The step's name, and the last percentage that pytest has printed."""
+        return " ".join([self.step.name, *re.findall(r"\[ *(\d+%)\]", self.output())[-1:]])
+
+    def finish(self) -> str:
+        """Print the result, and return the verdict: `passed`, `LEFT OUT` or `FAILED`."""
+        status, output = self.process.wait(), self.output()
+        self._output.close()
+        is_left_out = status == 2 and self.step.is_optional and not os.environ.get("CI")
+        verdict = "passed" if status == 0 else "LEFT OUT" if is_left_out else "FAILED"
+        details = f"\n{output}\n" if status else "  " + output.rpartition("\n")[2]
+        print(f"{verdict} {self.step.name} ({time.monotonic() - self._started_s:.0f} s){details}", flush=True)
+        return verdict
+
+
+def run_steps(steps: Iterable[Step], slots: int) -> dict[str, str]:
+    """Start the steps in order, each as soon as its slots are free. Return the verdicts by name."""
+    running, verdicts = list[Run](), dict[str, str]()
+    started_s = reported_s = time.monotonic()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
+
+    def wait_until_used(slots_max: int) -> None:
+        nonlocal reported_s
+        while running and sum(run.step.slots for run in running) > slots_max:
+            time.sleep(POLL_S)
+            for run in [run for run in running if run.process.poll() is not None]:
+                running.remove(run)
+                verdicts[run.step.name] = run.finish()
+            if running and time.monotonic() >= reported_s + PROGRESS_S:
+                reported_s = time.monotonic()
+                print(f"{reported_s - started_s:4.0f} s {', '.join(run.progress() for run in running)}", flush=True)
+
+    try:
+        for step in steps:
+            wait_until_used(slots - step.slots)
+            running.append(Run(step))
+            wait_until_used(slots - 1)  # so that the next step is drawn only when it can start
+        wait_until_used(0)
+    finally:
+        for run in running:
+            os.killpg(run.process.pid, signal.SIGINT)
+        for run in running:
+            run.process.wait()
+    return verdicts
+
+
+@contextlib.contextmanager
+def scratch_directory(gigabytes: int) -> Iterator[Path]:
+    """Set TMPDIR to a new directory, and remove it at the end.
+
+    It is in memory if there is room. On a shared disk, one test's writes stall another's fsync beyond a leader's lease.
+    """
+    has_room = os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > gigabytes << 30
+    is_in_memory = has_room and not os.statvfs(MEMORY).f_flag & os.ST_NOEXEC
+    directory = Path(tempfile.mkdtemp(prefix="c", dir=MEMORY if is_in_memory else None))  # socket paths must be short
+    directory.chmod(0o1777)  # the database servers run under their own accounts
+    os.environ["TMPDIR"] = str(directory)
+    try:
+        yield directory
+    finally:
+        shutil.rmtree(directory, ignore_errors=True)

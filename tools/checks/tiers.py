@@ -1,0 +1,139 @@
+"""The steps of `tools/check`. That script runs this one at the top of the checkout, after the installation."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from steps import Step, run_steps, scratch_directory
+
+PYTHON: Final = (sys.executable, "-m")
+PYTEST: Final = (*PYTHON, "pytest", "-q", "-p", "no:cacheprovider")
+CORES: Final = len(os.sched_getaffinity(0))
+
+BASIC_PROGRAMS: Final = ("sh", "cat", "false", "sleep", "true")
+"""The only system programs on the PATH of the quick tests, so that a test that needs another fails on every machine."""
+
+STATIC: Final = (
+    Step("format", (*PYTHON, "ruff", "format", "--check", ".")),
+    Step("lint", (*PYTHON, "ruff", "check", ".")),
+    Step("types", (*PYTHON, "mypy")),
+)
+
+OWN_STEPS: Final = ("tests/integration", "tests/deploy", "tests/containers")
+"""The directories without quick tests."""
+
+QUICK_GROUPS: Final = (
+    "tests/conformance",
+    "tests/unit/server",
+    "tests/unit/store",
+    "tests/simulation",
+    "tests/unit/raft",
+)
+"""Each runs in one process, the longest first. Unlike xdist's workers, these collect only their own tests."""
+
+PYTHON_LOOP: Final = (
+    *(f"tests/conformance/test_{name}.py" for name in ("publish", "acks", "wire_format", "inner_loop")),
+    "tests/unit/server/broker/ingest/test_core.py",
+    "tests/unit/store/entries/test_block.py",
+)
+"""The tests that run again without the C modules. tests/fuzz/test_inner_loops.py compares the two loops directly."""
+
+
+def ignoring(paths: Sequence[str], below: str) -> list[str]:
+    return [f"--ignore={path}" for path in paths if path.startswith(f"{below}/")]
+
+
+def quick_steps(scratch: Path) -> list[Step]:
+    programs = scratch / "bin"
+    programs.mkdir()
+    for name in BASIC_PROGRAMS:
+        (programs / name).symlink_to(shutil.which(name) or name)
+    environment = {"PATH": os.pathsep.join((str(Path(sys.executable).parent), str(programs)))}
+    tests = [
+        Step(
+            "other tests" if path == "tests" else path,
+            (*PYTEST, "-m", "not slow", path, *ignoring((*QUICK_GROUPS, *OWN_STEPS), path)),
+            environment,
+        )
+        for path in (*QUICK_GROUPS, "tests")
+    ]
+    return [*STATIC, *tests]
+
+
+def remaining_steps() -> list[Step]:
+    """The second tier. A slot is about half a core, because most of these steps wait for much of their time."""
+    workers = 2 * CORES + 1
+    windows = ("--cache-dir", ".mypy_cache/windows", "--platform", "win32", "--no-warn-unreachable")
+    posix_only = "server/(admin/screen|nats/embedded/launcher).py"
+    slow = ("-m", "slow", "-n", str(workers), "--dist", "loadfile", "--no-loadscope-reorder")
+    return [
+        Step("tests", (*PYTEST, *slow, *ignoring(OWN_STEPS[1:], "tests")), slots=workers),
+        Step("containers", ("tools/checks/containers",), slots=3, is_optional=True),
+        Step("deploy", ("tools/checks/deploy",), slots=2),
+        Step("versions", ("tools/checks/versions",), slots=2, is_optional=True),
+        Step("windows", (*PYTHON, "mypy", *windows, "--exclude", posix_only), slots=2),
+        Step("python-loop", (*PYTEST, *PYTHON_LOOP), {"STAN_PURE_PYTHON": "1"}),
+        Step("sanitizers", ("tools/checks/sanitizers",)),
+        Step("calls", (sys.executable, "benchmarks/calls.py")),
+        Step("soak", ("tools/soak", "--minutes", "0", "--seed", "1000", "--only", "simulation,model,fuzz,kills")),
+    ]
+
+
+def run_in_foreground(step: Step, arguments: Sequence[str]) -> dict[str, str]:
+    status = subprocess.call([*step.command, *arguments], env={**os.environ, **step.environment})
+    return {step.name: "FAILED" if status else "passed"}
+
+
+def check(arguments: Sequence[str], scratch: Path) -> dict[str, str]:
+    """Run what the arguments select, and return each step's verdict."""
+    match arguments:
+        case []:
+            return run_steps(quick_steps(scratch), CORES + 1)
+        case ["--all"]:
+            return run_steps(remaining_steps(), 2 * CORES + 1)
+        case ["--all", name, *rest]:
+            parts = {step.name: step for step in remaining_steps()}
+            if name not in parts:
+                sys.exit(f"tools/check: unknown part {name!r} after --all, allowed: {', '.join(parts)}")
+            return run_in_foreground(parts[name], rest)
+        case _:
+            return run_steps(STATIC, CORES) | run_in_foreground(Step("tests", (*PYTHON, "pytest")), arguments)
+
+
+def summary(verdicts: Mapping[str, str], seconds: float) -> str:
+    """Name the steps that did not pass."""
+    problems = [f"{verdict} {name}" for name, verdict in verdicts.items() if verdict != "passed"]
+    return f"{len(verdicts) - len(problems)} of {len(verdicts)} steps passed in {seconds:.0f} s" + "".join(
+        f"; {problem}" for problem in problems
+    )
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Return the exit status."""
+    started_s, disk = time.monotonic(), tempfile.gettempdir()
+    with scratch_directory(gigabytes=12 if "--all" in arguments else 2) as scratch:
+        verdicts = check(arguments, scratch)
+        has_failed = "FAILED" in verdicts.values()
+        if has_failed:
+            kept = tempfile.mkdtemp(prefix="check-", dir=disk)
+            subprocess.call(["cp", "-a", f"{scratch}/.", kept])  # keeps the holes of sparse files
+            print(f"The files of the failed tests have been moved from {scratch} to {kept}.")
+    print(summary(verdicts, time.monotonic() - started_s))
+    if not arguments:
+        if subprocess.call([sys.executable, "-c", "from store.compiled import IS_COMPILED; exit(not IS_COMPILED)"]):
+            print("The C modules are not in use, so only the Python inner loop was checked.")
+        print("To check the rest (databases, clusters under faults, containers and more), run: tools/check --all")
+    return int(has_failed)
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main(sys.argv[1:]))
+    except KeyboardInterrupt:
+        sys.exit(130)
