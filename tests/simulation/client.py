@@ -181,7 +181,7 @@ class Client(Link):
                 await asyncio.sleep(0.2)
             else:
                 self.is_connected, self._heartbeats = True, inbox
-                self.world.loop.run(self._ping(inbox))
+                self.world.loop.start(self._ping(inbox))
 
     async def close(self) -> bool:
         """Close the connection, and return whether the server confirmed that."""

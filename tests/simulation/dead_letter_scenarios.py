@@ -177,7 +177,7 @@ def replay_across_cluster_groups(world: Scenario) -> None:
         while (await client.command("change.dead_letters.replay", **request) or {"next": 0})["next"] <= last:
             pass
 
-    replaying = world.loop.run(replay(3))
+    replaying = world.loop.start(replay(3))
     world.until(lambda: _last_seq(world, 1, "scratch") > 6, "nothing was replayed")
     _crash(world, 0)
     world.until(replaying.done, "the replay did not finish")
@@ -196,7 +196,7 @@ def copy_through_an_outbox(world: Scenario) -> None:
     sizes = [0] * 300 + [*range(world.profile.max_payload - 260, world.profile.max_payload - 100, 10)]
     sent = [client.publish("b", size) for size in sizes]
     world.until(lambda: not client.open, "the publishes did not finish")
-    copying = world.loop.run(client.command("change.messages.copy", channel="b", target="dead.scratch"))
+    copying = world.loop.start(client.command("change.messages.copy", channel="b", target="dead.scratch"))
     world.until(lambda: _last_seq(world, 1, "_STAN.outbox.us.dead.scratch"), "the outbox was not used")
     leadership = owner._source.router.leadership
     owner.loop.call_soon(leadership.refuse_publishes, "disk is full")
@@ -230,7 +230,7 @@ class _Copies:
         """Return as soon as the message is in the outbox."""
         world, outbox = self._world, f"_STAN.outbox.us.{self._target}"
         before = _last_seq(world, 1, outbox)
-        world.loop.run(
+        world.loop.start(
             self.client.command("change.messages.copy", channel="b", target=self._target, first=seq, last=seq)
         )
         world.until(lambda: _last_seq(world, 1, outbox) > before, "the outbox was not used")
@@ -335,7 +335,7 @@ def target_assigned_during_its_move(world: Scenario) -> None:
     world.network.places |= {"eu1": 0.0, "us1": 0.02}
     copies, donor = _Copies(world), world.groups[0].leader()
     copies.send_unconfirmed(2)()
-    world.loop.run(copies.client.command("change.channels.move", channel="dead.scratch", to="us"))
+    world.loop.start(copies.client.command("change.channels.move", channel="dead.scratch", to="us"))
     world.until(lambda: _last_seq(world, 1, "dead.scratch") == 2, "nothing was copied")
     donor.kill()
     world.wait(1.0)

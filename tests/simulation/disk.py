@@ -15,8 +15,9 @@ from raft.journal.log import BASE_COMMAND, Log, LogEntry, WriteGroup
 from raft.journal.record import decode_records
 from raft.journal.replay import ReplayedLog
 from raft.journal.writer import Done
+from tests.support.moved_loop import Call
 
-from .clock import Call, ProcessLoop, VirtualTime
+from .clock import ProcessLoop, VirtualTime
 from .violation import ViolationError
 
 _FILE: Final = Path("simulated")

@@ -126,7 +126,7 @@ class Process(Server):
         super().__init__(early, loop, SimpleNamespace(watch=lambda: None))
         host.process = self
         loop.after = lambda: self.is_up and group.checks.after_call(self)
-        loop.run(self._live(options))
+        loop.start(self._live(options))
 
     @property
     def is_up(self) -> bool:
@@ -153,8 +153,7 @@ class Process(Server):
         """Whether this node would respond to a client right now."""
         router = self._source.router
         is_ready = self.is_leading and router.leadership is not None and router.leadership.is_serving
-        is_running = self.loop.resume_at <= self.world.time.now
-        return is_ready and is_running and self.node.is_confirmed and router.connection.is_connected
+        return is_ready and not self.loop.is_paused and self.node.is_confirmed and router.connection.is_connected
 
     def note(self, text: str) -> None:
         """Add a line to the trace."""
@@ -280,7 +279,7 @@ def simulated(world: "Simulation") -> Iterator[None]:
 
     def monotonic_ns() -> int:
         if world.profile.clock_cost_s and random.random() < 0.1:
-            time.now += random.random() * world.profile.clock_cost_s
+            time.now_ns += round(random.random() * world.profile.clock_cost_s * 1e9)
         return time.now_ns
 
     replacements = {

@@ -16,6 +16,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from server.nats.address import Address
+from tests.support.moved_loop import NS
 
 from .clock import ProcessLoop, VirtualTime
 from .violation import ViolationError
@@ -171,7 +172,8 @@ class Network:
     def _queue(self, route: tuple[str, str], extra_s: float) -> float:
         """Return the arrival time of something that is sent over a route now, after all that was sent before."""
         delay_s = abs(self.places[route[0]] - self.places[route[1]]) + self._slow_s.get(route, 0.0) + extra_s
-        when = self._arrivals[route] = max(self.time.now + delay_s, self._arrivals.get(route, 0.0))
+        when = (self.time.now_ns + round(delay_s * NS)) / NS  # exactly what `now` will be then
+        when = self._arrivals[route] = max(when, self._arrivals.get(route, 0.0))
         return when
 
     def _interests(self, subject: str) -> list[_Interest]:

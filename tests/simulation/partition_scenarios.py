@@ -145,7 +145,7 @@ def channel_outgrows_the_recipients_limit(world: Scenario) -> None:
     world.do(_move(client, "limited", "us"))
     world.wait(3.0)
     world.network.slow("eu1", "us1", 0.3)
-    moving = world.loop.run(_move(client, "limited", "eu"))
+    moving = world.loop.start(_move(client, "limited", "eu"))
     world.until(lambda: "limited" in limited.channels and limited.channels["limited"].count, "there is no copy")
     for _ in range(4):
         client.publish("limited")
@@ -178,7 +178,7 @@ def healthy_moves_delay_publishers_briefly(world: Scenario) -> None:
     for group in reversed(world.groups):
         state, is_over = group.leader().store.state, asyncio.Event()
         for client in (synchronous, asynchronous):
-            world.loop.run(_publish(client, is_over.is_set, is_synchronous=client is synchronous))
+            world.loop.start(_publish(client, is_over.is_set, is_synchronous=client is synchronous))
         world.wait(0.2)
         if (error := world.do(_move(operator, "a", group.name))) or state.homes != {"a": group.name}:
             raise ViolationError("O476", f"the channel did not move to {group.name}: {error}")

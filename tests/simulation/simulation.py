@@ -139,7 +139,7 @@ class Simulation:
 
     def do(self, work: Coroutine[Any, Any, Any], text: str = "a client did not finish", within_s: float = 60.0) -> Any:
         """Run a client's coroutine to its end."""
-        task = self.loop.run(work)
+        task = self.loop.start(work)
         self.until(task.done, text, within_s)
         return task.result()
 

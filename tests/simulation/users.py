@@ -36,7 +36,7 @@ class Users:
 
     def begin(self) -> None:
         """Start all users."""
-        world, random, run = self._world, self._random, self._world.loop.run
+        world, random, run = self._world, self._random, self._world.loop.start
         for number in range(self._profile.publishers):
             run(self._publish(self._client(f"p{number}"), self._profile.channels))
         if random.random() < 0.3 * len(world.groups):

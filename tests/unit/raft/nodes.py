@@ -309,14 +309,15 @@ class Nodes:
         self.cuts.clear()
 
     def move(self, seconds):
-        self.loop.move_to(self.loop.now + seconds)
+        self.loop.move(seconds)
+        assert self.loop.errors == []
 
     def until(self, is_so, *, within=30.0, step=0.05):
         """Advance the time until a condition holds."""
-        end = self.loop.now + within
+        end = self.loop.time() + within
         self.loop.run()
         while not is_so():
-            assert self.loop.now < end, "it did not come to that"
+            assert self.loop.time() < end, "it did not come to that"
             self.move(step)
 
     def leader(self, *, among=None):

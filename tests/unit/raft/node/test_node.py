@@ -27,14 +27,14 @@ def test_lone_member_leads_once_its_noop_is_durable(harness):
     """A cluster of one elects itself at once, without a timer, and serves when its own no-op is synced and applied."""
     harness.node.start()
     assert harness.node.role is Role.LEADER
-    harness.loop.move_to(harness.loop.now + 3600)
+    harness.loop.move(3600)
     assert not harness.node.is_serving
     assert harness.told == []
     harness.sync()
     assert harness.told == [("leading", 1)]
     assert harness.node.is_serving
     assert (harness.node.term, harness.node.last_applied) == (1, 3)
-    assert harness.loop.made == 0
+    assert harness.loop.timers_made == 0
 
 
 def test_leader_that_does_not_serve_yet_takes_no_proposals(harness):
@@ -53,7 +53,7 @@ def test_outcome_comes_after_the_sync_and_not_before(harness):
     index = harness.propose(b"x")
     assert index == 4
     assert len(harness.writer.groups) == 1
-    harness.loop.move_to(harness.loop.now + 3600)
+    harness.loop.move(3600)
     assert (harness.told, harness.store.applied) == ([], [])
     harness.writer.complete()
     assert harness.told == [(b"x", Applied(b"x"))]
@@ -152,9 +152,9 @@ def test_idle_leader_never_wakes_up(harness):
     """Without peers there is no heartbeat: no timer is made and no tick happens while nothing is proposed."""
     harness.started()
     before = harness.node.statistics()
-    harness.loop.move_to(harness.loop.now + 3600)
+    harness.loop.move(3600)
     assert harness.node.statistics() == before
-    assert (harness.loop.made, harness.loop.timers) == (0, [])
+    assert harness.loop.timers_made == 0
 
 
 def test_one_proposal_costs_one_tick(harness):
@@ -449,7 +449,7 @@ def test_new_node_waits_for_its_cluster(loop, new_log):
     harness = Harness(loop, new_log(), is_formed=False)
     harness.node.start()
     harness.sync()
-    loop.move_to(loop.now + 3600)
+    loop.move(3600)
     assert (harness.node.role, harness.node.term, harness.node.is_new, harness.told) == (Role.FOLLOWER, 0, True, [])
 
 

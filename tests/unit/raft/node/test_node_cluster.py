@@ -166,13 +166,13 @@ class TestLease:
         """The timer of the lease tells it, not the next message; within the lease of the last confirmation."""
         leader = three.leader()
         three.cut(leader.me.node_id)
-        end = three.loop.now + LEASE_AND_TIMER_S
+        end = three.loop.time() + LEASE_AND_TIMER_S
         while leader.node.is_confirmed:
             assert not any(machine.node.is_serving for machine in three.followers(leader))
             three.move(0.002)
         assert leader.told[1:] == ["held"]
         assert leader.node.statistics().is_suspended
-        assert three.loop.now <= end
+        assert three.loop.time() <= end
 
     def test_short_silence_is_followed_by_released(self, loop):
         """If the majority answers before another is elected the same leadership goes on: nothing was lost."""

@@ -32,7 +32,7 @@ def slow(nodes, bytes_per_s):
         def send(node_id, parts, wire=wire):
             data = b"".join(parts)
             key = (wire.name, node_id)
-            begin = max(nodes.loop.now, free.get(key, 0.0))
+            begin = max(nodes.loop.time(), free.get(key, 0.0))
             free[key] = begin + len(data) / bytes_per_s
             nodes.loop.call_at(free[key], lambda: nodes.carry(wire.name, node_id, data))
 

@@ -3,13 +3,13 @@
 import json
 
 from server.cluster.peers import peers_reply
-from tests.unit.raft.conftest import FakeLoop
+from tests.support.moved_loop import MovedLoop
 from tests.unit.raft.nodes import Nodes
 
 
 def test_members_as_their_leader_sees_them() -> None:
     """The reply gives each cluster member's state and lag, as the leader sees them."""
-    nodes = Nodes(FakeLoop(), "abc")
+    nodes = Nodes(MovedLoop(), "abc")
     leader = nodes.leader()
     nodes.move(1)
     away, near = (machine.me.node_id for machine in nodes.followers(leader))
@@ -26,7 +26,7 @@ def test_members_as_their_leader_sees_them() -> None:
 
 def test_node_that_is_about_to_join() -> None:
     """It gets the log before it counts."""
-    nodes = Nodes(FakeLoop(), "ab", of="a")
+    nodes = Nodes(MovedLoop(), "ab", of="a")
     leader = nodes.leader()
     nodes["b"].node.set_hello_targets(["a"])
     nodes.move(1)
