@@ -1,4 +1,4 @@
-"""A simulated NATS cluster, and the sockets through which the real server code talks to it.
+"""The NATS cluster of the simulation and of conformance tests in virtual time, and the sockets that connect to it.
 
 Each node has its own NATS server, which is named after it, and clients connect to further servers. Each direction
 of a route carries messages and changes of subscriptions in order, or not at all. A message is sent to the servers that
@@ -8,23 +8,19 @@ and reordering, which NATS itself never causes.
 """
 
 import asyncio
-import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container
 from dataclasses import dataclass
-from random import Random
 from typing import Final, NamedTuple
 
 from server.nats.address import Address
-from tests.support.moved_loop import NS
+from tests.support.moved_loop import NS, Clock, MovedLoop
+from tests.support.nats_wire import NO_RESPONDERS, encode_message, split, wildcard
 
-from .clock import ProcessLoop, VirtualTime
 from .violation import ViolationError
 
 LOCAL_S: Final = 0.0001
 """The latency between a process and its NATS server, in seconds."""
-
-NO_RESPONDERS: Final = b"NATS/1.0 503\r\n\r\n"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,9 +86,17 @@ class _Interest:
 
 
 class Network:
-    """All NATS servers and the routes between them. `disturb` is told of each delay that clients may notice."""
+    """All NATS servers and the routes between them. `disturb` is told of each delay that clients may notice.
 
-    def __init__(self, time: VirtualTime, random: Random, disturb: Callable[[float, float], None]) -> None:
+    `chance` draws numbers from 0 to 1. By default, all messages and PONGs within a server have the same latency.
+    """
+
+    def __init__(
+        self,
+        time: Clock,
+        chance: Callable[[], float] = lambda: 0.0,
+        disturb: Callable[[float, float], None] | None = None,
+    ) -> None:
         self.time = time
         self.faults = NetworkFaults()
         self.places: dict[str, float] = defaultdict(float)
@@ -103,7 +107,7 @@ class Network:
         """The servers that accept no connections."""
         self.watch: Callable[[Connection, str, str, bytes | None], None] | None = None
         """Called with the connection, subject, reply subject and payload of each message that arrives."""
-        self._random = random
+        self._chance = chance
         self._disturb = disturb
         self._by_subject: dict[str, dict[object, _Interest]] = defaultdict(dict)
         self._arrivals: dict[tuple[str, str], float] = {}
@@ -146,9 +150,8 @@ class Network:
         self._by_subject[subject][connection, sid] = _Interest(
             connection, connection.server, sid, queue, self._announce(connection)
         )
-        if "*" in subject or subject.endswith(">"):
-            pattern = re.escape(subject).replace(r"\*", "[^.]+").replace(">", ".+")
-            self._wildcards[subject] = re.compile(pattern).fullmatch
+        if matches := wildcard(subject):
+            self._wildcards[subject] = matches
 
     def unsubscribe(self, connection: Connection, sid: int) -> None:
         """End a subscription. Other servers route messages to its server until they have learned of that."""
@@ -182,7 +185,7 @@ class Network:
 
     def publish(self, sender: Connection, subject: str, reply: str, payload: bytes) -> None:
         """Send a message to all servers that are known to have subscribers."""
-        faults, chance, now = self.faults, self._random.random, self.time.now
+        faults, chance, now = self.faults, self._chance, self.time.now
         known = [one for one in self._interests(subject) if one.is_known(sender.server, now)]
         message = _Message(subject, reply, payload, {"", *(one.queue for one in known)})
         for server in dict.fromkeys(one.server for one in known):
@@ -193,7 +196,7 @@ class Network:
             self.time.later(LOCAL_S, self._deliver, sender.server, _Message(reply, "", None), sender)
 
     def _carry(self, sender: Connection, server: str, message: _Message) -> None:
-        route, faults, chance = (sender.server, server), self.faults, self._random.random
+        route, faults, chance = (sender.server, server), self.faults, self._chance
         if self._cuts.get(route):
             return
         if sender.is_raft:
@@ -223,7 +226,7 @@ class Network:
 
 
 class Socket(Connection):
-    """A node's connection, which speaks the NATS protocol. It replaces an asyncio transport.
+    """A connection that speaks the NATS protocol. It replaces an asyncio transport.
 
     Only a Raft connection has `on_publish`, which is called with the subject and payload of each outgoing message.
     """
@@ -232,30 +235,29 @@ class Socket(Connection):
         self,
         network: Network,
         server: str,
-        loop: ProcessLoop,
+        loop: MovedLoop,
         max_payload: int,
-        on_publish: Callable[[str, bytes], None] | None,
+        on_publish: Callable[[str, bytes], None] | None = None,
     ) -> None:
         super().__init__(network, server if on_publish else network.shared.get(server, server))
         self._max_payload = max_payload
         self.is_raft = on_publish is not None
         self._on_publish = on_publish
         self._loop = loop
-        self._protocol = asyncio.Protocol()
+        self.protocol = asyncio.Protocol()
         self._unread: list[bytes] = []
         self._unfinished = b""
         self._is_reading = True
         self._is_read_scheduled = False
 
     def arrive(self, sid: int, subject: str, reply: str, payload: bytes | None) -> None:
-        """Frame a message for the node."""
         if payload is None:
-            line, payload = f"HMSG {subject} {sid} {len(NO_RESPONDERS)}", NO_RESPONDERS
+            self.receive(encode_message(subject, sid, "", NO_RESPONDERS, is_header=True))
         else:
-            line = f"MSG {subject} {sid} {reply}".rstrip()
-        self._take(b"%b %d\r\n%b\r\n" % (line.encode(), len(payload), payload))
+            self.receive(encode_message(subject, sid, reply, payload))
 
-    def _take(self, data: bytes) -> None:
+    def receive(self, data: bytes) -> None:
+        """Pass bytes from the NATS server to the protocol, with its next read."""
         self._unread.append(data)
         self._read_soon()
 
@@ -268,20 +270,16 @@ class Socket(Connection):
         self._is_read_scheduled = False
         if self._is_reading and self.is_up:
             data, self._unread = b"".join(self._unread), []
-            self._protocol.data_received(data)
+            self.protocol.data_received(data)
 
     def write(self, written: bytes | memoryview) -> None:
         """Carry out the protocol frames that are now complete. A write may end within a payload."""
-        data, self._unfinished, position = self._unfinished + written, b"", 0
-        while self.is_up and position < len(data):
-            end = data.index(b"\r\n", position)
-            begin, words, position = position, data[position:end].decode().split(), end + 2
-            match words:
+        lines, self._unfinished = split(self._unfinished + written)
+        for line, payload in lines:
+            if not self.is_up:
+                return
+            match line.decode().split():
                 case ["PUB", subject, *reply, size] if int(size) <= self._max_payload:
-                    payload, position = data[position : position + int(size)], position + int(size) + 2
-                    if position > len(data):
-                        self._unfinished = data[begin:]
-                        return
                     if self._on_publish is not None:
                         self._on_publish(subject, payload)
                     self.network.publish(self, subject, "".join(reply), payload)
@@ -290,9 +288,11 @@ class Socket(Connection):
                 case ["UNSUB", sid]:
                     self.network.unsubscribe(self, int(sid))
                 case ["PING"]:
-                    self.network.time.later(2 * LOCAL_S, self._take, b"PONG\r\n")
-                case _:
-                    self.network.time.fail(ViolationError("wire", f"NATS would refuse {words} from {self.server}"))
+                    self.network.time.later(2 * LOCAL_S, self.receive, b"PONG\r\n")
+                case ["CONNECT", *_]:
+                    pass
+                case words:
+                    self._loop.fail(ViolationError("wire", f"NATS would refuse {words} from {self.server}"))
                     return
 
     def pause_reading(self) -> None:
@@ -308,13 +308,16 @@ class Socket(Connection):
         """Break the connection, and notify the node."""
         if self.is_up:
             self.disconnect()
-            self._loop.call_soon(self._protocol.connection_lost, None)
+            self._loop.call_soon(self.protocol.connection_lost, None)
 
     close = abort
 
     def is_closing(self) -> bool:
         """Return whether the connection is broken."""
         return not self.is_up
+
+    def get_extra_info(self, _name: str) -> None:
+        """Return None, because there is no real socket."""
 
     def get_write_buffer_size(self) -> int:
         """Return 0, because NATS reads everything at once."""
@@ -334,7 +337,7 @@ class Dialled:
 
     async def take_over(self, protocol: asyncio.Protocol) -> bytes:
         """Attach `protocol` to the socket."""
-        self.transport._protocol = protocol
+        self.transport.protocol = protocol
         return b""
 
     async def close(self) -> None:

@@ -53,7 +53,7 @@ class Simulation:
         self.time = VirtualTime()
         self.numbers = count(1)
         self.counts: Counter[str] = Counter()
-        self.network = Network(self.time, self.random, self.disturb)
+        self.network = Network(self.time, self.random.random, self.disturb)
         self.network.places |= {f"c{number}": place for number, place in enumerate(profile.places)}
         if profile.shares_nats:
             self.network.shared = {f"us{one}": f"eu{min(one, profile.node_counts[0])}" for one in (1, 2, 3)}

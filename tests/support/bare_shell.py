@@ -2,7 +2,7 @@
 
 from raft.node.follow_ups import FollowUps
 from server.node.leader.shell import LeaderShell
-from tests.support.leader_harness import FakeNats
+from tests.support.leader_harness import RecordingConnection
 from tests.support.moved_loop import MovedLoop
 
 
@@ -11,7 +11,7 @@ class BareShell:
 
     def __init__(self) -> None:
         self.loop = MovedLoop()
-        self.nats = FakeNats([])
+        self.nats = RecordingConnection([])
         self.is_confirmed = True
         self.fatal: list[BaseException] = []
         self.finished = 0

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from queue import SimpleQueue
 from types import MappingProxyType
 from typing import NamedTuple, TypeVar
@@ -30,12 +31,14 @@ from server.protocol import stan_pb2 as pb
 from store.entries import entry
 from store.entries.operations import Operation
 from store.errors import CorruptionError
+from store.files.directory import DataDirectory
 from store.lmdb.environment import StoreIdentity
 from store.machine.state import Channel, Refusal, Subscription
 from store.store import Callbacks, Store, open_store
 from tests.support.exact_delivery import exact_statistics
 from tests.support.moved_loop import NS, MovedLoop
-from tests.support.probe_answers import Frame, answer_probes
+from tests.support.nats_wire import Frame, encode_message, parse_frames, wildcard
+from tests.support.probe_answers import answer_probes
 
 CLUSTER_ID = "test-cluster"
 EPOCH_NS = 1_700_000_000 * NS
@@ -54,8 +57,8 @@ class LogEntry(NamedTuple):
     encoded_from: object = None
 
 
-class FakeNats:
-    """A fake NATS connection that records subscriptions and writes, and simulates whether recipients are reachable.
+class RecordingConnection:
+    """Replaces the leader's `NatsConnection`. It records subscriptions and writes, and routes nothing.
 
     While `is_answering` is false or reading is paused, barriers wait for `answer_barriers`, as if the PONG were late.
     """
@@ -126,8 +129,7 @@ class FakeNats:
     def sid_of(self, subject: str) -> int:
         """The subscription that a message on `subject` belongs to. One for exactly that subject is preferred."""
         for sid, pattern in sorted(self.subjects.items(), key=lambda one: one[1] != subject):
-            stem = pattern.rstrip("*>")
-            if subject == pattern or (stem != pattern and subject.startswith(stem)):
+            if subject == pattern or ((matches := wildcard(pattern)) and matches(subject)):
                 return sid
         raise AssertionError(f"nobody listens to {subject}: {self.subjects}")
 
@@ -312,11 +314,18 @@ class Client:
 class Leader:
     """A leader node. `restart` begins the next leadership as a new process would, `regain` in the same process."""
 
-    def __init__(self, *, limits: StoreLimits | None = None, **options: object) -> None:
-        self.loop = MovedLoop()  # type: ignore[abstract]  # it has what our code calls
+    def __init__(
+        self,
+        *,
+        limits: StoreLimits | None = None,
+        loop: MovedLoop | None = None,
+        directory: Path | None = None,
+        **options: object,
+    ) -> None:
+        self.loop = loop or MovedLoop()
         self.events: list[str] = []
         """Each `propose` to the log and `write` to NATS, in order."""
-        self.nats = FakeNats(self.events)
+        self.nats = RecordingConnection(self.events)
         self.nats.intercept = partial(answer_probes, self)
         self.probes: list[Frame] = []
         """Every probe sent (`take` omits them). Each is answered at once unless the client fails its heartbeats."""
@@ -338,7 +347,7 @@ class Leader:
         """The number of times that this node's permission to send was checked."""
         self.posted: SimpleQueue[Callable[[], None]] = SimpleQueue()
         self.store = open_store(
-            None,
+            directory and DataDirectory(directory),
             StoreIdentity(CLUSTER_ID, "a", "0011223344556677"),
             Callbacks(
                 post=self.posted.put,
@@ -420,12 +429,12 @@ class Leader:
         self.core = Core(admit_nothing, handle_nothing, self.nats.max_payload)
         self.begin()
 
-    def other_node(self) -> tuple[Core, FakeNats]:
+    def other_node(self) -> tuple[Core, RecordingConnection]:
         """Create the private state of another cluster node. Its store and log are the same as this node's."""
-        nats = FakeNats(self.events)
+        nats = RecordingConnection(self.events)
         return Core(admit_nothing, handle_nothing, MAX_PAYLOAD), nats
 
-    def swap(self, other: tuple[Core, FakeNats]) -> tuple[Core, FakeNats]:
+    def swap(self, other: tuple[Core, RecordingConnection]) -> tuple[Core, RecordingConnection]:
         """Make `other` the leader, and return the private state of the previous leader."""
         mine = (self.core, self.nats)
         self.core, self.nats = other
@@ -466,8 +475,7 @@ class Leader:
     def message(self, subject: str, payload: Message | bytes, reply: str) -> bytes:
         """A NATS message for the server, as bytes."""
         data = payload if isinstance(payload, bytes) else payload.SerializeToString()
-        middle = f" {reply}" if reply else ""
-        return f"MSG {subject} {self.nats.sid_of(subject)}{middle} {len(data)}\r\n".encode() + data + b"\r\n"
+        return encode_message(subject, self.nats.sid_of(subject), reply, data)
 
     def feed(self, data: bytes, *, runs: bool = True) -> None:
         """Feed one socket read and run its immediate effects. A long read continues in later loop iterations."""
@@ -486,9 +494,7 @@ class Leader:
         """Simulate a client's reply to a server request, or a no-responders status from NATS."""
         if status:
             headers = f"NATS/1.0 {status}\r\n\r\n".encode()
-            size = len(headers)
-            line = f"HMSG {frame.reply} {self.nats.sid_of(frame.reply)} {size} {size}\r\n".encode()
-            self.feed(line + headers + b"\r\n")
+            self.feed(encode_message(frame.reply, self.nats.sid_of(frame.reply), "", headers, is_header=True))
         else:
             self.feed(self.message(frame.reply, payload, ""))
 
@@ -540,20 +546,6 @@ class Leader:
 
     def delivery(self) -> DeliveryStatistics:
         return exact_statistics(self.leadership.components.engine)
-
-
-def parse_frames(data: bytes) -> list[Frame]:
-    """Parse the server's output into frames, as NATS would."""
-    frames: list[Frame] = []
-    while data:
-        line, _, data = data.partition(b"\r\n")
-        verb, subject, *reply, size = line.decode().split(" ")
-        assert verb == "PUB", line
-        payload, data = data[: int(size)], data[int(size) :]
-        assert data.startswith(b"\r\n"), (line, data[:20])
-        data = data[2:]
-        frames.append(Frame(subject, reply[0] if reply else "", payload))
-    return frames
 
 
 def damage(leader: Leader, seqs: Sequence[int] = (1,), name: str = "foo") -> tuple[list[int], Callable[[], None]]:

@@ -1,20 +1,12 @@
 """Simulates clients and NATS when the harness's leader sends probes, or deliveries with a reply subject."""
 
 import re
-from typing import NamedTuple
 
 from server.nats.message import Message
+from tests.support.nats_wire import Frame
 
 PROBE_OR_RECEIPT = re.compile(rb"PUB (\S+) (_INBOX\.\w+\.([pd])[\d-]+) ")
 PROBE = re.compile(rb"PUB \S+ _INBOX\.\w+\.p[\d-]+ 0\r\n\r\n")
-
-
-class Frame(NamedTuple):
-    """A message the server sent."""
-
-    subject: str
-    reply: str
-    payload: bytes
 
 
 def answer_probes(leader, data: bytes) -> bytes:

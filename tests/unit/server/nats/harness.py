@@ -1,4 +1,4 @@
-"""A fake NATS server whose output the test controls, and a recorder of a connection's events."""
+"""A listener that sends any bytes that the test gives it over a real socket, and a recorder of connection events."""
 
 import asyncio
 import json
@@ -8,6 +8,7 @@ from typing import Self
 
 from server.nats.connection import NatsConnection
 from server.nats.dial import Security
+from tests.support.nats_wire import split
 from tests.support.ports import HOST
 
 DEADLINE_S = 20.0
@@ -32,7 +33,7 @@ class Changes:
 
 
 class Session:
-    """One client of the fake server, after its handshake."""
+    """One client of the scripted server, after its handshake."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, changes: Changes) -> None:
         self.reader = reader
@@ -62,7 +63,7 @@ class Session:
             await self.reads.wait()
 
 
-class FakeNats:
+class ScriptedServer:
     """Accepts clients on a free port. `info` is announced; `after_pong` follows the PONG of the handshake at once."""
 
     def __init__(self) -> None:
@@ -137,7 +138,7 @@ class FakeNats:
 
 
 class Recorder:
-    """A connection under test with a small parser, and an ordered record of its events."""
+    """A connection under test, and an ordered record of its events."""
 
     def __init__(
         self,
@@ -194,16 +195,10 @@ class Recorder:
     def _data(self, data: bytes) -> None:
         if self.failures:
             raise self.failures.pop()
-        self._rest += data
-        while b"\r\n" in self._rest:
-            line, _, rest = self._rest.partition(b"\r\n")
-            if line.startswith((b"MSG ", b"HMSG ")):
-                size = int(line.split()[-1])
-                if len(rest) < size + 2:
-                    break
-                self.messages.append((line, rest[:size]))
-                rest = rest[size + 2 :]
-            else:
+        lines, self._rest = split(self._rest + data)
+        for line, payload in lines:
+            if payload is None:
                 self.connection.on_control(line)
-            self._rest = rest
+            else:
+                self.messages.append((line, payload))
         self.changes.tell()

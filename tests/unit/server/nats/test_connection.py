@@ -20,12 +20,12 @@ from server.nats.connection import (
 from server.nats.dial import NO_SERVERS, Security
 from tests.support.ports import HOST, free_port
 from tests.support.steady_loop import steady_loop
-from tests.unit.server.nats.harness import FakeNats, Recorder
+from tests.unit.server.nats.harness import Recorder, ScriptedServer
 
 
 @pytest_asyncio.fixture
-async def server() -> AsyncIterator[FakeNats]:
-    async with FakeNats() as fake:
+async def server() -> AsyncIterator[ScriptedServer]:
+    async with ScriptedServer() as fake:
         yield fake
 
 
@@ -38,7 +38,7 @@ def tasks_of_connections() -> int:
 @pytest.mark.asyncio
 async def test_subscriptions_are_written_before_the_connection_is_told() -> None:
     """Data that the owner writes on (re)connection follows all SUB lines, which are sent in one write."""
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         recorder = Recorder(server.url, on_connected=lambda connection: connection.write((b"PUB x 0\r\n\r\n",)))
         first = recorder.connection.subscribe("a.>")
         second = recorder.connection.subscribe("b")
@@ -58,7 +58,7 @@ async def test_subscriptions_are_written_before_the_connection_is_told() -> None
 @pytest.mark.asyncio
 async def test_subscribe_while_connected_is_written_at_once() -> None:
     """Subscribing needs no wait; ending an unknown subscription is an error."""
-    async with FakeNats() as server, Recorder(server.url) as connection:
+    async with ScriptedServer() as server, Recorder(server.url) as connection:
         sid = connection.subscribe("late")
         connection.unsubscribe(sid)
         await connection.barrier()
@@ -68,7 +68,7 @@ async def test_subscribe_while_connected_is_written_at_once() -> None:
 
 
 @pytest.mark.asyncio
-async def test_no_data_before_connected_and_none_lost(server: FakeNats) -> None:
+async def test_no_data_before_connected_and_none_lost(server: ScriptedServer) -> None:
     """Bytes that came with the handshake are handed on after `on_connected`."""
     server.after_pong = b'INFO {"max_payload": 77}\r\nMSG s 1 2\r\nhi\r\n'
     recorder = Recorder(server.url, on_connected=lambda _: recorder.events.append(f"{len(recorder.messages)} messages"))
@@ -82,7 +82,7 @@ async def test_no_data_before_connected_and_none_lost(server: FakeNats) -> None:
 @pytest.mark.asyncio
 async def test_pings_are_answered() -> None:
     """A PING of the server is answered with a PONG."""
-    async with FakeNats() as server, Recorder(server.url):
+    async with ScriptedServer() as server, Recorder(server.url):
         session = await server.session(0)
         session.send(b"PING\r\n")
         await server.changes.until(lambda: b"PONG\r\n" in session.received)
@@ -103,7 +103,7 @@ async def test_unreadable_line_or_fatal_error_makes_the_connection_anew(
     sent: bytes, reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """No input from the server closes the connection permanently; the reason is reported and logged."""
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         recorder = Recorder(server.url)
         async with recorder as connection:
             (await server.session(0)).send(sent)
@@ -117,7 +117,7 @@ async def test_unreadable_line_or_fatal_error_makes_the_connection_anew(
 @pytest.mark.asyncio
 async def test_failing_parser_makes_the_connection_anew(caplog: pytest.LogCaptureFixture) -> None:
     """A bug in the receiver is logged with its traceback; the connection comes back and works."""
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         recorder = Recorder(server.url)
         async with recorder as connection:
             await connection.barrier()
@@ -132,7 +132,7 @@ async def test_failing_parser_makes_the_connection_anew(caplog: pytest.LogCaptur
 @pytest.mark.asyncio
 async def test_harmless_error_goes_on(caplog: pytest.LogCaptureFixture) -> None:
     """O244: it is logged with connection and subject, once per kind in a while, and the connection stays."""
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         recorder = Recorder(server.url)
         async with recorder as connection:
             session = await server.session(0)
@@ -152,7 +152,7 @@ async def test_refused_subscription_is_asked_for_until_it_is_permitted(caplog: p
     """O244: each refusal is reported once, and so is the later permission, which NATS does not announce."""
     caplog.set_level(logging.INFO, logger="server")
     refusal = b"-ERR 'Permissions Violation for Subscription to \"%b\"'\r\n"
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         recorder = Recorder(server.url)
         async with recorder as connection:
             for subject in ("a", "b", "c"):
@@ -196,7 +196,7 @@ async def test_refused_subscription_is_asked_for_until_it_is_permitted(caplog: p
 async def test_what_is_refused_is_awaited(refusal: bytes, permission: str, caplog: pytest.LogCaptureFixture) -> None:
     """O244: subscriptions that are not named, and answers; after a reconnect all counts anew."""
     caplog.set_level(logging.INFO, logger="server")
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         recorder = Recorder(server.url, answers_on="answers")
         async with recorder as connection:
             connection.subscribe("a")
@@ -230,7 +230,7 @@ async def test_what_is_refused_is_awaited(refusal: bytes, permission: str, caplo
 
 
 @pytest.mark.asyncio
-async def test_barriers_are_released_in_order_by_their_pongs(server: FakeNats) -> None:
+async def test_barriers_are_released_in_order_by_their_pongs(server: ScriptedServer) -> None:
     """A barrier waits for the PONG of its own PING, which is written after all earlier data."""
     server.answers_pings = False
     async with Recorder(server.url) as connection:
@@ -252,7 +252,7 @@ async def test_barriers_are_released_in_order_by_their_pongs(server: FakeNats) -
 
 
 @pytest.mark.asyncio
-async def test_barrier_that_nobody_waits_for_takes_its_pong(server: FakeNats) -> None:
+async def test_barrier_that_nobody_waits_for_takes_its_pong(server: ScriptedServer) -> None:
     """After a barrier was given up the next one is not released by the other's PONG."""
     server.answers_pings = False
     async with Recorder(server.url) as connection:
@@ -273,7 +273,7 @@ async def test_barrier_that_nobody_waits_for_takes_its_pong(server: FakeNats) ->
 @pytest.mark.asyncio
 async def test_silent_server_holds_up_no_end(speaks: bool) -> None:
     """During shutdown an unresponsive server is soon abandoned, with all barriers; a busy server is not."""
-    async with FakeNats() as server, Recorder(server.url) as connection:
+    async with ScriptedServer() as server, Recorder(server.url) as connection:
         session = await server.session(0)
         session.answers_pings = False
         connection.shorten_timeouts()
@@ -290,7 +290,7 @@ async def test_silent_server_holds_up_no_end(speaks: bool) -> None:
 
 
 @pytest.mark.asyncio
-async def test_barrier_fails_with_the_connection(server: FakeNats) -> None:
+async def test_barrier_fails_with_the_connection(server: ScriptedServer) -> None:
     """A waiter fails at once when the connection goes down, or if it is already down."""
     server.answers_pings = False
     recorder = Recorder(server.url)
@@ -307,7 +307,7 @@ async def test_barrier_fails_with_the_connection(server: FakeNats) -> None:
 
 
 @pytest.mark.asyncio
-async def test_writes_while_down_are_dropped_and_never_replayed(server: FakeNats) -> None:
+async def test_writes_while_down_are_dropped_and_never_replayed(server: ScriptedServer) -> None:
     """B236: a write without connection says False, and no later connection sees it."""
     recorder = Recorder(server.url)
     async with recorder as connection:
@@ -326,7 +326,7 @@ async def test_writes_while_down_are_dropped_and_never_replayed(server: FakeNats
 async def test_server_that_does_not_read_makes_us_unwritable(monkeypatch: pytest.MonkeyPatch) -> None:
     """Above the high-water mark `is_writable` is false until `on_writable`; above the limit, writes are dropped."""
     monkeypatch.setattr("server.nats.connection.WRITE_BUFFER_MAX", 32 << 20)
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         recorder = Recorder(server.url)
         async with recorder as connection:
             await connection.barrier()
@@ -348,7 +348,7 @@ async def test_server_that_does_not_read_makes_us_unwritable(monkeypatch: pytest
 
 
 @pytest.mark.asyncio
-async def test_paused_reading_lasts_over_a_reconnect(server: FakeNats) -> None:
+async def test_paused_reading_lasts_over_a_reconnect(server: ScriptedServer) -> None:
     """Nothing is received until `resume_reading`, whichever transport it is."""
     recorder = Recorder(server.url)
     async with recorder as connection:
@@ -372,7 +372,7 @@ async def test_paused_reading_lasts_over_a_reconnect(server: FakeNats) -> None:
 
 
 @pytest.mark.asyncio
-async def test_pause_does_not_make_a_server_stale(server: FakeNats) -> None:
+async def test_pause_does_not_make_a_server_stale(server: ScriptedServer) -> None:
     """A server is not considered stale while reading is paused; pings continue, to detect a lost connection."""
     recorder = Recorder(server.url)
     async with recorder as connection:
@@ -390,8 +390,8 @@ async def test_pause_does_not_make_a_server_stale(server: FakeNats) -> None:
 @pytest.mark.asyncio
 async def test_any_server_of_the_list_is_used_and_announced_ones_too() -> None:
     """A reconnect goes to whichever server answers, configured or announced by INFO."""
-    async with FakeNats() as announced:
-        async with FakeNats() as first:
+    async with ScriptedServer() as announced:
+        async with ScriptedServer() as first:
             first.info["connect_urls"] = [f"{HOST}:{announced.port}"]
             recorder = Recorder(f"nats://{HOST}:{free_port()}", first.url)
             connection = await recorder.__aenter__()
@@ -415,7 +415,7 @@ async def test_first_connection_must_succeed() -> None:
 
 
 @pytest.mark.asyncio
-async def test_first_connection_tells_why_a_server_refused(server: FakeNats) -> None:
+async def test_first_connection_tells_why_a_server_refused(server: ScriptedServer) -> None:
     """A server that is there and does not want us is the text, as in the original's client."""
     server.pong = b"-ERR 'Authorization Violation'\r\n"
     recorder = Recorder(f"nats://{HOST}:{free_port()}", server.url)
@@ -427,7 +427,7 @@ async def test_first_connection_tells_why_a_server_refused(server: FakeNats) -> 
 async def test_log_shows_no_login(caplog: pytest.LogCaptureFixture) -> None:
     """O243: the two lines logged for a lost connection show `[REDACTED]` instead of the credentials."""
     caplog.set_level(logging.DEBUG, logger="server")
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         recorder = Recorder(
             f"nats://bob:secret@{HOST}:{server.port}", security=Security(login=Login(user="carl", password="hidden"))
         )
@@ -445,7 +445,7 @@ async def test_log_shows_no_login(caplog: pytest.LogCaptureFixture) -> None:
 
 
 @pytest.mark.asyncio
-async def test_attempts_are_a_quarter_of_a_second_apart(server: FakeNats) -> None:
+async def test_attempts_are_a_quarter_of_a_second_apart(server: ScriptedServer) -> None:
     """O243: a server that ends every connection is not hammered."""
     recorder = Recorder(server.url)
     async with recorder as connection:
@@ -464,7 +464,7 @@ async def test_attempts_are_a_quarter_of_a_second_apart(server: FakeNats) -> Non
 
 
 @pytest.mark.asyncio
-async def test_silent_server_is_given_up_after_missed_pings(server: FakeNats) -> None:
+async def test_silent_server_is_given_up_after_missed_pings(server: ScriptedServer) -> None:
     """A server that does not speak for two ping intervals is stale; one that speaks is kept."""
     recorder = Recorder(server.url)
     async with recorder as connection:
@@ -488,7 +488,7 @@ async def test_silent_server_is_given_up_after_missed_pings(server: FakeNats) ->
 
 
 @pytest.mark.asyncio
-async def test_server_that_ended_during_the_handover_is_noticed(server: FakeNats) -> None:
+async def test_server_that_ended_during_the_handover_is_noticed(server: ScriptedServer) -> None:
     """The end may come before our protocol took the transport; then the first PONG is missed soon."""
     server.answers_pings = False
     recorder = Recorder(server.url)
@@ -498,7 +498,7 @@ async def test_server_that_ended_during_the_handover_is_noticed(server: FakeNats
 
 
 @pytest.mark.asyncio
-async def test_close_writes_what_waits_and_ends_everything(server: FakeNats) -> None:
+async def test_close_writes_what_waits_and_ends_everything(server: ScriptedServer) -> None:
     """Data written before `close` is delivered and answered, `on_closed` comes last, and `close` is idempotent."""
     recorder = Recorder(server.url)
     connection = await recorder.__aenter__()
@@ -514,7 +514,7 @@ async def test_close_writes_what_waits_and_ends_everything(server: FakeNats) -> 
 
 
 @pytest.mark.asyncio
-async def test_reconnect_frees_the_connection_before(server: FakeNats) -> None:
+async def test_reconnect_frees_the_connection_before(server: ScriptedServer) -> None:
     """What the library keeps per connection does not grow with the number of reconnects."""
     recorder = Recorder(server.url)
     async with recorder as connection:
@@ -530,7 +530,7 @@ async def test_reconnect_frees_the_connection_before(server: FakeNats) -> None:
 @pytest.mark.asyncio
 async def test_close_while_reconnecting_ends_the_attempts() -> None:
     """A shutdown does not wait for a NATS server to come back."""
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         recorder = Recorder(server.url)
         connection = await recorder.__aenter__()
     await recorder.until(lambda: not connection.is_connected)
@@ -541,7 +541,7 @@ async def test_close_while_reconnecting_ends_the_attempts() -> None:
 @pytest.mark.asyncio
 async def test_bug_in_a_callback_is_reported_as_closed(caplog: pytest.LogCaptureFixture) -> None:
     """The connection never closes silently: its owner is notified that it will not reconnect."""
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
 
         def fail_second_time(_: object) -> None:
             if recorder.events.count("connected") == 2:
@@ -558,6 +558,6 @@ async def test_bug_in_a_callback_is_reported_as_closed(caplog: pytest.LogCapture
 @pytest.mark.asyncio
 async def test_unknown_control_line_raises_to_the_parser() -> None:
     """The parser sees the error of the line it handed over."""
-    async with FakeNats() as server, Recorder(server.url) as connection:
+    async with ScriptedServer() as server, Recorder(server.url) as connection:
         with pytest.raises(ProtocolError):
             connection.on_control(b"HELLO")

@@ -12,7 +12,7 @@ from server.nats.dial import NO_TLS, DialError, Security, dial
 from server.nats.tls import TlsFiles
 from tests.support.nats_jwt import user_key
 from tests.support.ports import HOST, free_port
-from tests.unit.server.nats.harness import FakeNats
+from tests.unit.server.nats.harness import ScriptedServer
 
 
 class Received(asyncio.Protocol):
@@ -32,7 +32,7 @@ class Received(asyncio.Protocol):
 @pytest.mark.asyncio
 async def test_connect_announces_what_we_need() -> None:
     """B51: CONNECT requests headers, no-responders and echo, is not verbose, and has this server's name (O242)."""
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         dialled = await dial(parse(server.url), "_NSS-test-general", Security())
         options = (await server.session(0)).connect_options
         await dialled.close()
@@ -64,7 +64,7 @@ async def test_login_of_the_url_goes_before_the_configured_one(
 
     They are sent unprompted, because a server with `no_auth_user` does not request them.
     """
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         address = parse(f"nats://{url_login}{HOST}:{server.port}")
         dialled = await dial(address, "n", Security(login=configured))
         options = (await server.session(0)).connect_options
@@ -80,7 +80,7 @@ async def test_key_signs_in_addition_to_the_login(tmp_path: Path, nonce: str | N
     path = tmp_path / "seed"
     path.write_text(key.seed)
     security = Security(login=Login(user="u", password="p"), key_file=KeyFile(str(path), SEED_KEY))
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         if nonce is not None:
             server.info["nonce"] = nonce
         dialled = await dial(parse(server.url), "n", security)
@@ -95,7 +95,7 @@ async def test_files_are_read_at_each_dial(tmp_path: Path) -> None:
     """Keys are renewed while we run: an unreadable file fails this attempt, before anybody is asked, and no more."""
     path = tmp_path / "seed"
     security = Security(key_file=KeyFile(str(path), SEED_KEY))
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         with pytest.raises(DialError) as caught:
             await dial(parse(server.url), "n", security)
         assert str(caught.value) == f'NKey seed file "{path}" cannot be read: no such file or directory'
@@ -120,7 +120,7 @@ async def test_unusable_tls_files_fail_the_attempt(tmp_path: Path) -> None:
 @pytest.mark.asyncio
 async def test_bytes_behind_the_pong_are_handed_over() -> None:
     """nats-server sends an INFO right after the first PONG, so bytes that the library already read must be kept."""
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         server.after_pong = b"INFO {}\r\nMSG a 1 2\r\nh"
         dialled = await dial(parse(server.url), "n", Security())
         received = Received()
@@ -153,7 +153,7 @@ async def test_nobody_listening_is_a_refusal() -> None:
 )
 async def test_broken_handshake_fails_the_attempt(greeting: bytes, pong: bytes, reason: str) -> None:
     """Whatever a server does wrong before the PONG ends this attempt only, with a reason."""
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         server.greeting, server.pong = greeting, pong
         with pytest.raises(DialError) as caught:
             await dial(parse(server.url), "n", Security())
@@ -165,7 +165,7 @@ async def test_broken_handshake_fails_the_attempt(greeting: bytes, pong: bytes, 
 @pytest.mark.parametrize(("scheme", "required"), [("tls", False), ("nats", True)])
 async def test_demanded_tls_is_not_given_up(scheme: str, required: bool) -> None:
     """O73: a server without TLS is refused before any credentials are sent."""
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         address = parse(f"{scheme}://bob:secret@{HOST}:{server.port}")
         with pytest.raises(DialError) as caught:
             await dial(address, "n", Security(tls_required=required))
@@ -176,7 +176,7 @@ async def test_demanded_tls_is_not_given_up(scheme: str, required: bool) -> None
 @pytest.mark.asyncio
 async def test_cancelled_attempt_leaves_nothing() -> None:
     """A shutdown in the middle of a handshake closes the socket and ends the library's tasks."""
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         server.greeting = b""
         attempt = asyncio.create_task(dial(parse(server.url), "n", Security()))
         while not asyncio.all_tasks() - {asyncio.current_task(), attempt}:

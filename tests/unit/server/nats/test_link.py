@@ -7,7 +7,7 @@ import pytest
 from server.nats.dial import Security
 from server.nats.link import Link, NoRespondersError
 from tests.support.nats_process import NatsProcess
-from tests.unit.server.nats.harness import FakeNats, Recorder
+from tests.unit.server.nats.harness import Recorder, ScriptedServer
 
 DEADLINE_S = 20.0
 
@@ -51,7 +51,7 @@ async def test_what_a_question_can_end_with() -> None:
 @pytest.mark.asyncio
 async def test_refused_inboxes_are_told_as_one(caplog: pytest.LogCaptureFixture) -> None:
     """O244: each question has an inbox of its own, and a node without permission asks every second."""
-    async with FakeNats() as server:
+    async with ScriptedServer() as server:
         recorder = Recorder(server.url)
         async with recorder as connection:
             session = await server.session(0)

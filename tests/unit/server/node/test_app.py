@@ -5,7 +5,7 @@ import logging
 import os
 import signal
 import threading
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import NoReturn
 
@@ -17,19 +17,19 @@ from raft.node import RaftNode
 from server.cluster.node import ClusterNode
 from server.config.cluster import ClusterOptions
 from server.config.model import Evaluation, Options, StoreLimits
-from server.nats import link
+from server.nats.connection import NatsConnection
 from server.node import app, launch, raft_role, routing
 from server.node.app import Server
 from server.node.early_start import EarlyStart
 from server.node.leader.leadership import Leadership
 from server.node.leader.shell import LeaderShell
 from server.node.shutdown import EXIT_FATAL
-from server.protocol import stan_pb2 as pb
 from server.runtime.loop_timing import TimedSelector
 from server.storage.opening import open_data
 from store.errors import StoreError
-from tests.support.leader_harness import CLUSTER_ID, Frame, parse_frames
-from tests.support.ports import HOST
+from tests.support.leader_harness import CLUSTER_ID
+from tests.support.ports import HOST, free_port
+from tests.support.raw_client import RawClient
 from tests.unit.store.builders import append, log_entry, messages
 
 DEADLINE_S = 20
@@ -82,126 +82,48 @@ async def opened(options: Options, read_config=unread) -> AsyncIterator[tuple[Ea
         await early.stops.aclose()
 
 
-class LoneNats:
-    """A connection to an otherwise empty NATS server: requests get no responders, and writes are recorded."""
-
-    is_connected = is_writable = True
-    max_payload = 1024 * 1024
-    connected_url = "nats://127.0.0.1:4222"
-
-    def __init__(self, *, on_data, **_options) -> None:
-        self.on_data = on_data
-        self.subjects: dict[str, int] = {}
-        self.frames: list[Frame] = []
-
-    async def connect(self) -> None:
-        pass
-
-    def shorten_timeouts(self) -> None:
-        """It is always quick."""
-
-    async def barrier(self) -> None:
-        pass
-
-    wait_permitted = barrier
-
-    async def close(self) -> None:
-        pass
-
-    def subscribe(self, subject: str, *, only_new: bool = False) -> int:
-        self.subjects[subject] = len(self.subjects) + 1
-        return self.subjects[subject]
-
-    def unsubscribe(self, sid: int) -> None:
-        pass
-
-    def write(self, parts: Sequence[bytes]) -> bool:
-        for frame in parse_frames(b"".join(parts)):
-            self.frames.append(frame)
-            if frame.reply:
-                asyncio.get_running_loop().call_soon(self.no_responders, frame.reply)
-        return True
-
-    async def answers(self, kind: type[pb.ConnectRequest | pb.PubMsg], count: int) -> list[bytes]:
-        """What answers requests of this kind; at least so many, so wait for them."""
-        while (
-            len(found := [frame.payload for frame in self.frames if frame.subject == f"reply.{kind.__name__}"]) < count
-        ):
-            await asyncio.sleep(0)
-        return found
-
-    def no_responders(self, reply: str) -> None:
-        sid = self.subjects.get(reply) or self.subjects[f"{reply.rpartition('.')[0]}.*"]
-        self.on_data(b"HMSG %b %d 16 16\r\nNATS/1.0 503\r\n\r\n\r\n" % (reply.encode(), sid))
-
-    def send(self, subject: str, pattern: str, request: pb.ConnectRequest | pb.PubMsg) -> None:
-        payload = request.SerializeToString()
-        line = f"MSG {subject} {self.subjects[pattern]} reply.{type(request).__name__} {len(payload)}\r\n"
-        self.on_data(line.encode() + payload + b"\r\n")
-
-
-PUBLISHED = f"_STAN.pub.{CLUSTER_ID}."
-
-
 @pytest_asyncio.fixture
 async def serving(monkeypatch):
-    """A node that serves the client `me`, its NATS server and its part in Raft."""
-    nats, rafts = list[LoneNats](), list[RaftNode]()
+    """A node that has acked one publish: a function that publishes while the node fails, and its part in Raft."""
+    made = {}
 
-    def connection(**options):
-        nats.append(LoneNats(**options))
-        return nats[0]
+    def keep(kind):
+        return lambda **options: made.setdefault(kind, kind(**options))
 
-    def raft_node(**options):
-        rafts.append(RaftNode(**options))
-        return rafts[0]
+    monkeypatch.setattr(routing, "NatsConnection", keep(NatsConnection))
+    monkeypatch.setattr(raft_role, "RaftNode", keep(RaftNode))
+    options = Options(cluster_id=CLUSTER_ID, store="MEMORY", host=HOST, port=free_port())
+    async with opened(options) as (_, node):
+        await node.start()
+        async with await RawClient.connect(options.port, "me") as client:
+            assert (await client.publish("foo", b"data")).error == ""
 
-    monkeypatch.setattr(routing, "NatsConnection", connection)
-    monkeypatch.setattr(raft_role, "RaftNode", raft_node)
-    monkeypatch.setattr("server.node.early_start.lobby", lambda _options: None)
-    async with opened(Options(cluster_id=CLUSTER_ID, store="MEMORY", nats_urls=("nats://127.0.0.1:4222",))) as (
-        _,
-        node,
-    ):
-        async with asyncio.timeout(DEADLINE_S):
-            await node.start()
-            (server,), (raft,) = nats, rafts
-            discover = f"_STAN.discover.{CLUSTER_ID}"
-            server.send(discover, discover, pb.ConnectRequest(clientID="me", heartbeatInbox="hb", protocol=1))
-            await server.answers(pb.ConnectRequest, 1)
-            publish(server)
-            assert await server.answers(pb.PubMsg, 1) == [pb.PubAck(guid="g").SerializeToString()]
-        yield node, server, raft
+            async def is_acked() -> bool:
+                """Publish twice, before and after the node has failed, and return whether any publish succeeded."""
+                acks = [client.publish_nowait("foo", b"data")]
+                async with asyncio.timeout(DEADLINE_S):
+                    assert await node.shutdown.status == EXIT_FATAL
+                    monkeypatch.undo()  # a planted bug must not be what keeps the next publish from being acked
+                    acks.append(client.publish_nowait("foo", b"data"))
+                    for _ in range(5):  # the node reads the publish, and the client reads any response
+                        await client.nats.flush()
+                        await made[NatsConnection].barrier()
+                return any(ack.done() and not ack.result().error for ack in acks)
+
+            yield is_acked, made[RaftNode]
     assert node.shutdown.is_fatal
-
-
-def publish(server: LoneNats) -> None:
-    """A message of `me`."""
-    message = pb.PubMsg(clientID="me", guid="g", subject="foo", data=b"data")
-    server.send(f"{PUBLISHED}foo", f"{PUBLISHED}>", message)
-
-
-async def acks_after_another_publish(server: LoneNats) -> int:
-    """How many there are altogether."""
-    publish(server)
-    for _ in range(20):
-        await asyncio.sleep(0)
-    return [pb.PubAck.FromString(one).error for one in await server.answers(pb.PubMsg, 0)].count("")
 
 
 @pytest.mark.asyncio
 async def test_refused_block_fails_the_raft_node_too(serving, caplog):
     """O196: what the leader numbered is not what the log has: nothing is proposed or acked from the same moment on."""
-    node, server, raft = serving
+    is_acked, raft = serving
     operation, data = append(1, 2, messages(2, 1))
     raft.propose([log_entry(0, [operation], [data]).data], lambda _outcome: None)
-    publish(server)
-    async with asyncio.timeout(DEADLINE_S):
-        assert await node.shutdown.status == EXIT_FATAL
+    assert not await is_acked()
     assert not raft.is_serving
     with pytest.raises(NotLeaderError):
         raft.propose([b""], pytest.fail)
-    assert await acks_after_another_publish(server) == 1
     assert [record.exc_info is not None for record in caplog.records if record.levelname == "CRITICAL"] == [False]
     assert "a block was refused" in caplog.text
 
@@ -209,12 +131,9 @@ async def test_refused_block_fails_the_raft_node_too(serving, caplog):
 @pytest.mark.asyncio
 async def test_nothing_is_served_after_a_bug(serving, monkeypatch, caplog):
     """O196: a failed loop iteration may have corrupted the state, so the role ends, whatever still arrives."""
-    node, server, _ = serving
-    with monkeypatch.context() as patched:
-        patched.setattr(LeaderShell, "finish_iteration", lambda _shell: 1 // 0)
-        publish(server)
-    assert node.shutdown.status.result() == EXIT_FATAL
-    assert await acks_after_another_publish(server) == 1
+    is_acked, _ = serving
+    monkeypatch.setattr(LeaderShell, "finish_iteration", lambda _shell: 1 // 0)
+    assert not await is_acked()
     assert caplog.text.count("failed to process client traffic") == 1
 
 
@@ -225,12 +144,10 @@ async def test_leadership_of_a_clustered_node_that_cannot_begin_is_fatal(monkeyp
     async def begin(_leadership):
         raise StoreError("disk full")
 
-    monkeypatch.setattr(routing, "NatsConnection", LoneNats)
-    monkeypatch.setattr(link, "NatsConnection", LoneNats)
     monkeypatch.setattr(Leadership, "begin", begin)
     caplog.set_level(logging.INFO)
     cluster = ClusterOptions(node_id="a", bootstrap=True, log_path=str(tmp_path / "log"))
-    place = {"dir": str(tmp_path), "nats_urls": ("nats://127.0.0.1:4222",)}
+    place = {"dir": str(tmp_path), "host": HOST, "port": -1}
     async with opened(Options(cluster_id=CLUSTER_ID, store="FILE", cluster=cluster, **place)) as (_, node):
         async with asyncio.timeout(DEADLINE_S):
             await node.start()
