@@ -229,12 +229,14 @@ async def fail_heartbeats(client: RawClient) -> None:
     await wait_heartbeats(client, 2)
 
 
-async def until(probe: Callable[[], Awaitable[bool]], what: str, *, timeout_s: float = 30.0) -> None:
+async def until(
+    probe: Callable[[], Awaitable[bool]], what: str, *, timeout_s: float = 30.0, pause_s: float = POLL_S
+) -> None:
     """Repeats `probe`, which must make a round trip to the server, until it is true; raises TimeoutError."""
     try:
         async with asyncio.timeout(timeout_s):
             while not await probe():
-                await asyncio.sleep(POLL_S)
+                await asyncio.sleep(pause_s)
     except TimeoutError:
         raise TimeoutError(f"not within {timeout_s} s: {what}") from None
 

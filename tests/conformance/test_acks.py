@@ -1,5 +1,7 @@
 """Acks (B110, B111, B245-B247, B250, B251, B254)."""
 
+import asyncio
+
 import pytest
 
 from server.protocol import stan_pb2 as pb
@@ -146,6 +148,7 @@ async def test_acks_do_not_move_other_deadlines(client: RawClient, channel: str)
         while (await subscription.next()).sequence != latest:
             pass
         subscription.ack(latest)
+        await asyncio.sleep(0.05)
     # Two rounds of the ticks are more than one ack wait of the first message.
     redelivered = [message for message in subscription.received if message.redelivered]
     assert marks(redelivered)[:1] == [(1, True, 1)]

@@ -103,11 +103,8 @@ async def test_max_age(clients: Clients, channel: str) -> None:
     client = await clients.connect()
     await publish_numbered(client, channel, 3)
     assert len(await stored(client, channel)) == 3
-
-    async def is_empty() -> bool:
-        return not await stored(client, channel)
-
-    await until(is_empty, "messages expired")
+    await asyncio.sleep(1.5)
+    assert await stored(client, channel) == []
     await publish_numbered(client, channel, 1)
     assert [m.sequence for m in await stored(client, channel)] == [4]
 
@@ -127,7 +124,7 @@ async def test_expired_pending_messages_free_a_full_subscription(clients: Client
         await settle(client)
         return len(subscription.received) >= 2
 
-    await until(is_freed, "the full subscription gets another message")
+    await until(is_freed, "the full subscription gets another message", pause_s=0.1)
     assert marks(subscription.received[:1]) == [(1, False, 0)]
     sequence, is_redelivered, count = marks(subscription.received)[1]
     assert (sequence > 2, is_redelivered, count) == (True, False, 0)
@@ -265,7 +262,7 @@ async def test_inactive_channels_are_deleted(clients: Clients, channel: str, cap
         await publish_numbered(client, busy, 1)
         return (await ask_close(client, probe)).error == "stan: unknown channel"
 
-    await until(is_deleted, "the channel is deleted")
+    await until(is_deleted, "the channel is deleted", pause_s=0.1)
     await logged(caplog, f'Channel "{channel}" has been deleted')
     # A channel with an online subscription, though stalled, and one with publishes are still there.
     assert online.sequences == [1]

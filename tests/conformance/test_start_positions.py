@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.conformance.steps import Clients, accepted, publish_numbered, settle, start_ticks, until
+from tests.conformance.steps import Clients, accepted, publish_numbered, settle, start_ticks
 from tests.conformance.virtual_time import in_virtual_time
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
@@ -79,14 +79,7 @@ async def test_channel_whose_messages_are_all_gone(clients: Clients, channel: st
     """B202, B220: first = 6, last = 5 after expiry; every position starts at the next message, which is 6."""
     client = await clients.connect()
     await publish_numbered(client, channel, 5)
-
-    async def is_empty() -> bool:
-        probe = await client.subscribe(channel, start=pb.First)
-        await settle(client)
-        await client.unsubscribe(probe)
-        return not probe.received
-
-    await until(is_empty, "all messages expired")
+    await asyncio.sleep(1.5)
     assert await first_sequences(client, channel) == [6] * len(POSITIONS)
 
 
