@@ -19,7 +19,7 @@ from tests.support.server_process import ServerProcess
 MESSAGES = 40
 
 
-async def filled(directory: Path, *options: str) -> None:
+async def fill(directory: Path, *options: str) -> None:
     """A data directory with MESSAGES acked messages in `c`, left by kill -9."""
     with ServerProcess(directory=directory, options=options) as server:
         async with Clients(server.url) as clients:
@@ -27,6 +27,23 @@ async def filled(directory: Path, *options: str) -> None:
             for number in range(1, MESSAGES + 1):  # one by one: each is a frame of the journal
                 await publish_numbered(client, "c", 1, first=number)
         server.kill()
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The result of `fill` with the default options."""
+    directory = tmp_path_factory.mktemp("filled")
+    asyncio.run(fill(directory))
+    return directory
+
+
+@pytest.fixture
+def filled(original: Path, tmp_path: Path) -> None:
+    """Copies that directory to `tmp_path`."""
+    shutil.copytree(original, tmp_path, dirs_exist_ok=True)
+
+
+FILLED = pytest.mark.usefixtures("filled")
 
 
 async def stored_payloads(server: ServerProcess, count: int) -> list[bytes]:
@@ -47,10 +64,10 @@ def flip(file: Path, offset: int, bits: int = 0xFF) -> None:
         data.write(bytes([byte ^ bits]))
 
 
+@FILLED
 @pytest.mark.asyncio
 async def test_damaged_middle_of_the_journal(tmp_path: Path) -> None:
     """O556: fsynced and acked frames are never truncated as a torn write. The error names the file and offset."""
-    await filled(tmp_path)
     (segment,) = sorted((tmp_path / "journal").glob("*.segment"))
     flip(segment, 512 * 4 + 100)
     reason = fatal_line(refused_start(ServerProcess(directory=tmp_path)))
@@ -62,6 +79,7 @@ async def test_damaged_middle_of_the_journal(tmp_path: Path) -> None:
         assert await stored_payloads(server, MESSAGES) == [b"%d" % number for number in range(1, MESSAGES + 1)]
 
 
+@FILLED
 @pytest.mark.asyncio
 async def test_start_that_drops_what_cannot_be_read(tmp_path: Path) -> None:
     """O65, O556: dropping corrupt journal data loses nothing that is in the store.
@@ -69,7 +87,6 @@ async def test_start_that_drops_what_cannot_be_read(tmp_path: Path) -> None:
     The option is refused on two consecutive starts.
     """
     repairing = ServerProcess(directory=tmp_path, options=["-file_truncate_bad_eof"])
-    await filled(tmp_path)
     with ServerProcess(directory=tmp_path) as server:  # stopped in order: the store has everything
         assert len(await stored_payloads(server, MESSAGES)) == MESSAGES
     for segment in (tmp_path / "journal").glob("*.segment"):
@@ -118,7 +135,7 @@ async def test_damaged_messages_are_dropped_on_request(tmp_path: Path) -> None:
 @pytest.mark.asyncio
 async def test_power_failure_without_syncs(tmp_path: Path) -> None:
     """O548: it may take the last messages from any place of the journal, and never the start of the server."""
-    await filled(tmp_path, "-file_sync=false")
+    await fill(tmp_path, "-file_sync=false")
     (segment,) = sorted((tmp_path / "journal").glob("*.segment"))
     flip(segment, 512 * 4 + 100)
     with ServerProcess(directory=tmp_path) as server:
@@ -134,13 +151,13 @@ async def test_power_failure_without_syncs(tmp_path: Path) -> None:
         assert await stored_payloads(server, len(found)) == found
 
 
+@FILLED
 @pytest.mark.asyncio
 async def test_flipped_bit_at_the_end_of_the_journal(tmp_path: Path) -> None:
     """O556: a flipped bit in the last frame is corrected on disk and logged.
 
     The frame may have been acked, so it must not be treated as a torn write.
     """
-    await filled(tmp_path)
     (segment,) = sorted((tmp_path / "journal").glob("*.segment"))
     last_frame = (len(segment.read_bytes().rstrip(b"\0")) - 1) // 512 * 512
     flip(segment, last_frame + 10, 4)
@@ -152,10 +169,10 @@ async def test_flipped_bit_at_the_end_of_the_journal(tmp_path: Path) -> None:
         assert "a flipped bit" not in server.log
 
 
+@FILLED
 @pytest.mark.asyncio
 async def test_torn_end_of_the_journal(tmp_path: Path) -> None:
     """A frame that was being written when the process died was never acked: it is cut, the rest is there."""
-    await filled(tmp_path)
     (segment,) = sorted((tmp_path / "journal").glob("*.segment"))
     end = len(segment.read_bytes().rstrip(b"\0"))
     with segment.open("r+b") as data:
@@ -165,10 +182,10 @@ async def test_torn_end_of_the_journal(tmp_path: Path) -> None:
         assert await stored_payloads(server, MESSAGES) == [b"%d" % number for number in range(1, MESSAGES + 1)]
 
 
+@FILLED
 @pytest.mark.asyncio
 async def test_damaged_store(tmp_path: Path) -> None:
     """O534, O556: a store with corrupt pages is named in the error. It is never read, or replaced by a new one."""
-    await filled(tmp_path)
     data = tmp_path / "store" / "data.mdb"
     with data.open("r+b") as file:
         file.write(b"\xff" * 8192)
@@ -179,10 +196,10 @@ async def test_damaged_store(tmp_path: Path) -> None:
     assert data.read_bytes() == content
 
 
+@FILLED
 @pytest.mark.asyncio
 async def test_store_without_its_journal(tmp_path: Path) -> None:
     """O258: half of the data is not enough: the journal may hold acked messages that the store lacks."""
-    await filled(tmp_path)
     shutil.rmtree(tmp_path / "journal")
     reason = fatal_line(refused_start(ServerProcess(directory=tmp_path)))
     assert str(tmp_path) in reason
@@ -206,10 +223,10 @@ async def test_journal_without_its_store(tmp_path: Path) -> None:
     assert "the store ends with entry 0: entries between them are missing" in reason
 
 
+@FILLED
 @pytest.mark.asyncio
 async def test_journal_of_a_newer_version(tmp_path: Path) -> None:
     """O533: both versions are named."""
-    await filled(tmp_path)
     identity = tmp_path / "journal" / "identity.json"
     fields = json.loads(identity.read_bytes().splitlines()[0])
     fields["format_version"] = 99
