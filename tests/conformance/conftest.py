@@ -48,6 +48,12 @@ def nats_process() -> Iterator[NatsProcess]:
         yield process
 
 
+@pytest.fixture(scope="session")
+def restarted_server(nats_process: NatsProcess) -> Iterator[ServerProcess]:
+    """A server with a FILE store for the tests that restart it. Each of them leaves it running."""
+    yield from run_server(ServerProcess(nats_url=nats_process.url, options=("-mc", "0")))
+
+
 @pytest_asyncio.fixture
 async def clients(server: ServerProcess) -> AsyncIterator[Clients]:
     """Connects clients to the common server."""

@@ -11,6 +11,7 @@ from typing import Any, Protocol, Self, TypeVar
 from server.protocol import stan_pb2 as pb
 from tests.support.raw_client import ClientIdentity, RawClient, RawSubscription
 from tests.support.raw_nats import ConnectionLostError, NatsMessage, NoRespondersError, RawNats
+from tests.support.server_process import SIGTERM_STATUS, ServerProcess
 
 BURST_TIMEOUT_S = 30.0
 """Deadline for the answers to many requests sent at once, seconds."""
@@ -239,6 +240,16 @@ async def until(
                 await asyncio.sleep(pause_s)
     except TimeoutError:
         raise TimeoutError(f"not within {timeout_s} s: {what}") from None
+
+
+async def restart(server: ServerProcess, end: str, client: RawClient) -> None:
+    """Restart the server after a "kill" or a "stop". All that it sent to the client before has arrived on return."""
+    if end == "kill":
+        server.kill()
+    else:
+        assert server.stop() == SIGTERM_STATUS
+    await client.nats.flush()
+    server.start()
 
 
 def listen(nats: RawNats, subject: str) -> list[NatsMessage]:

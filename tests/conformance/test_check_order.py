@@ -6,11 +6,11 @@ then combined with each later fault that can occur in the same request.
 
 import itertools
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 import pytest
-import pytest_asyncio
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import (
@@ -20,8 +20,8 @@ from tests.conformance.steps import (
     new_name,
     subscription_request,
 )
-from tests.support.raw_client import RawClient, RawSubscription
-from tests.support.server_process import ServerProcess
+from tests.conformance.virtual_time import in_virtual_time
+from tests.support.raw_client import RawClient
 
 FREE, FULL = "free.channel", "full.channel"
 """The only two channels that may exist: with one place for a subscription left, and with none."""
@@ -156,11 +156,12 @@ IMPOSSIBLE = {
 Case = tuple[Fault[Request], ...]
 
 
-def cases(faults: list[Fault[Request]]) -> list[Case[Request]]:
-    """Return each single fault and each compatible pair of faults, in list order."""
-    alone: list[Case[Request]] = [(fault,) for fault in faults]
-    pairs = itertools.combinations(faults, 2)
-    return alone + [pair for pair in pairs if frozenset(fault.name for fault in pair) not in IMPOSSIBLE]
+def every(faults: list[Fault[Request]]) -> Iterator[tuple[Case[Request], str]]:
+    """Yield each single fault and each compatible pair of faults, in list order, with its name."""
+    for case in (*itertools.combinations(faults, 1), *itertools.combinations(faults, 2)):
+        names = [fault.name for fault in case]
+        if frozenset(names) not in IMPOSSIBLE:
+            yield case, " and ".join(names)
 
 
 def spoilt(request: Request, case: Case[Request]) -> bytes:
@@ -174,126 +175,115 @@ def spoilt(request: Request, case: Case[Request]) -> bytes:
     return request.SerializeToString() + tail
 
 
-def _every(faults: list[Fault[Request]]) -> pytest.MarkDecorator:
-    found = cases(faults)
-    return pytest.mark.parametrize("case", found, ids=[" and ".join(fault.name for fault in case) for case in found])
+LIMITED = in_virtual_time("-mc", "2", "-msu", str(MAX_SUBSCRIPTIONS))
 
 
-@pytest.fixture(scope="module")
-def server() -> Iterator[ServerProcess]:
-    """A server that allows two channels, with two subscriptions each."""
-    with ServerProcess(store="MEMORY", options=("-mc", "2", "-msu", str(MAX_SUBSCRIPTIONS))) as process:
-        yield process
-        assert process.is_running
-        assert "Traceback" not in process.log, process.log
-
-
-@pytest_asyncio.fixture
-async def client(clients: Clients) -> AsyncIterator[RawClient]:
-    """The sender of the faulty requests. It has a unique client ID and a durable on both channels."""
+@asynccontextmanager
+async def holder(clients: Clients) -> AsyncIterator[RawClient]:
+    """Provide the sender of the faulty requests, which has a durable on both channels and must keep them."""
     client = await clients.connect("holder")
     for channel in (FREE, FULL):
         assert (await client.subscribe(channel, durable_name=DURABLE, auto_ack=False)).error == ""
     assert (await client.subscribe(FULL)).error == ""
     yield client
     for channel in (FREE, FULL):
-        await client.nats.flush()
         resumed = await client.subscribe(channel, durable_name=DURABLE)
         assert resumed.error == "stan: duplicate durable registration"  # the requests changed nothing
 
 
-@pytest_asyncio.fixture
-async def member(client: RawClient) -> RawSubscription:
-    """The queue member that the unsubscribe and close requests refer to."""
-    return await join(client, FREE, "ending")
-
-
-@_every(CONNECT)
-@pytest.mark.asyncio
-async def test_connect(client: RawClient, case: Case[pb.ConnectRequest]) -> None:
+@LIMITED
+async def test_connect(clients: Clients) -> None:
     """B40, B41, B60, B120: heartbeat inbox, client id, its use; the answer has nothing but the text."""
-    request = pb.ConnectRequest(clientID=new_name("client"), heartbeatInbox=client.nats.new_inbox(), protocol=1)
-    answer = await client.nats.request(client.connect_subject, spoilt(request, case))
-    assert pb.ConnectResponse.FromString(answer.data) == pb.ConnectResponse(error=case[0].text)
+    async with holder(clients) as client:
+        for case, name in every(CONNECT):
+            request = pb.ConnectRequest(clientID=new_name("client"), heartbeatInbox=client.nats.new_inbox(), protocol=1)
+            answer = await client.nats.request(client.connect_subject, spoilt(request, case))
+            assert pb.ConnectResponse.FromString(answer.data) == pb.ConnectResponse(error=case[0].text), name
 
 
-@_every(PUBLISH)
-@pytest.mark.asyncio
-async def test_publish(client: RawClient, case: Case[pb.PubMsg]) -> None:
+@LIMITED
+async def test_publish(clients: Clients) -> None:
     """B63, B90-B93, B120: the request is validated before a new channel is, and the error carries the GUID."""
-    message = client.publish_message(FREE, b"data")
-    payload = spoilt(message, case)
-    answer = await client.publish_raw(message.subject, payload)
-    assert answer.error == case[0].text
-    if case[0].spoil is not None:
-        assert answer.guid == message.guid
+    async with holder(clients) as client:
+        for case, name in every(PUBLISH):
+            message = client.publish_message(FREE, b"data")
+            payload = spoilt(message, case)
+            answer = await client.publish_raw(message.subject, payload)
+            assert answer.error == case[0].text, name
+            if case[0].spoil is not None:
+                assert answer.guid == message.guid, name
 
 
-@pytest.mark.asyncio
-@pytest.mark.parametrize("fault", PUBLISH[5:], ids=[fault.name for fault in PUBLISH[5:]])
-async def test_publish_on_another_subject(client: RawClient, fault: Fault[pb.PubMsg]) -> None:
+@LIMITED
+async def test_publish_on_another_subject(clients: Clients) -> None:
     """B94, B93: a publish that came on the subject of another channel is invalid before its channel is looked at."""
-    message = client.publish_message(FREE, b"data")
-    answer = await client.publish_raw(FULL, spoilt(message, (fault,)))
-    assert answer == pb.PubAck(guid=message.guid, error=INVALID_PUBLISH)
+    async with holder(clients) as client:
+        for fault in PUBLISH[5:]:
+            message = client.publish_message(FREE, b"data")
+            answer = await client.publish_raw(FULL, spoilt(message, (fault,)))
+            assert answer == pb.PubAck(guid=message.guid, error=INVALID_PUBLISH), fault.name
 
 
-@_every(SUBSCRIBE)
-@pytest.mark.asyncio
-async def test_subscribe(client: RawClient, case: Case[pb.SubscriptionRequest]) -> None:
+@LIMITED
+async def test_subscribe(clients: Clients) -> None:
     """B60-B66, B82-B85, B120: the checks of a subscribe request run in a fixed order.
 
     The order is the fields, the client, the channel, the durable and the limit. The response contains only the error.
     """
-    payload = spoilt(subscription_request(client, FREE), case)
-    answer = await client.nats.request(client.subjects.subRequests, payload)
-    assert pb.SubscriptionResponse.FromString(answer.data) == pb.SubscriptionResponse(error=case[0].text)
+    async with holder(clients) as client:
+        for case, name in every(SUBSCRIBE):
+            payload = spoilt(subscription_request(client, FREE), case)
+            answer = await client.nats.request(client.subjects.subRequests, payload)
+            assert pb.SubscriptionResponse.FromString(answer.data) == pb.SubscriptionResponse(error=case[0].text), name
 
 
-@_every(SUBSCRIBE[:13] + SUBSCRIBE[14:])
-@pytest.mark.asyncio
-async def test_join(client: RawClient, case: Case[pb.SubscriptionRequest]) -> None:
+@LIMITED
+async def test_join(clients: Clients) -> None:
     """B82-B85: the same order applies to a member of a durable queue group, which cannot be a duplicate durable."""
-    payload = spoilt(subscription_request(client, FREE, qGroup="g", durableName=DURABLE), case)
-    answer = await client.nats.request(client.subjects.subRequests, payload)
-    assert pb.SubscriptionResponse.FromString(answer.data) == pb.SubscriptionResponse(error=case[0].text)
+    async with holder(clients) as client:
+        for case, name in every(SUBSCRIBE[:13] + SUBSCRIBE[14:]):
+            payload = spoilt(subscription_request(client, FREE, qGroup="g", durableName=DURABLE), case)
+            answer = await client.nats.request(client.subjects.subRequests, payload)
+            assert pb.SubscriptionResponse.FromString(answer.data) == pb.SubscriptionResponse(error=case[0].text), name
 
 
-@_every(END)
 @pytest.mark.parametrize("subject", ["unsubRequests", "subCloseRequests"])
-@pytest.mark.asyncio
-async def test_end_of_a_subscription(
-    client: RawClient, member: RawSubscription, subject: str, case: Case[pb.UnsubscribeRequest]
-) -> None:
+@LIMITED
+async def test_end_of_a_subscription(clients: Clients, subject: str) -> None:
     """B101, B102, B120: channel, subscription, owner; a durable name does not matter. The member stays what it was."""
-    request = pb.UnsubscribeRequest(
-        clientID=client.identity.client_id, subject=FREE, inbox=member.ack_inbox, durableName=DURABLE
-    )
-    answer = await client.nats.request(getattr(client.subjects, subject), spoilt(request, case))
-    assert pb.SubscriptionResponse.FromString(answer.data) == pb.SubscriptionResponse(error=case[0].text)
-    assert (await client.close_subscription(member)).error == ""
+    async with holder(clients) as client:
+        for case, name in every(END):
+            member = await join(client, FREE, "ending")
+            request = pb.UnsubscribeRequest(
+                clientID=client.identity.client_id, subject=FREE, inbox=member.ack_inbox, durableName=DURABLE
+            )
+            answer = await client.nats.request(getattr(client.subjects, subject), spoilt(request, case))
+            assert pb.SubscriptionResponse.FromString(answer.data) == pb.SubscriptionResponse(error=case[0].text), name
+            assert (await client.close_subscription(member)).error == "", name
 
 
-@_every(CLOSE)
-@pytest.mark.asyncio
-async def test_connection_close(client: RawClient, case: Case[pb.CloseRequest]) -> None:
+@LIMITED
+async def test_connection_close(clients: Clients) -> None:
     """B105, B120: the client stays."""
-    request = pb.CloseRequest(clientID=client.identity.client_id)
-    answer = await client.nats.request(client.subjects.closeRequests, spoilt(request, case))
-    assert pb.CloseResponse.FromString(answer.data) == pb.CloseResponse(error=case[0].text)
-    assert (await client.ping()).error == ""
+    async with holder(clients) as client:
+        for case, name in every(CLOSE):
+            request = pb.CloseRequest(clientID=client.identity.client_id)
+            answer = await client.nats.request(client.subjects.closeRequests, spoilt(request, case))
+            assert pb.CloseResponse.FromString(answer.data) == pb.CloseResponse(error=case[0].text), name
+            assert (await client.ping()).error == "", name
 
 
-@pytest.mark.asyncio
-async def test_ping(client: RawClient) -> None:
+@LIMITED
+async def test_ping(clients: Clients) -> None:
     """B71, B72, B120: an unknown connID has its text; one that does not decode, known or not, has no answer."""
-    reply = client.nats.new_inbox()
-    answers = listen(client.nats, reply)
-    for conn_id in (b"nobody", client.identity.conn_id):
-        payload = pb.Ping(connID=conn_id).SerializeToString()
-        client.nats.publish(client.subjects.pingRequests, payload + UNDECODABLE_TAIL, reply=reply)
-    client.nats.publish(client.subjects.pingRequests, pb.Ping(connID=b"nobody").SerializeToString(), reply=reply)
-    assert (await client.ping()).error == ""
-    assert [pb.PingResponse.FromString(answer.data) for answer in answers] == [
-        pb.PingResponse(error="client has been replaced or is no longer registered")
-    ]
+    async with holder(clients) as client:
+        reply = client.nats.new_inbox()
+        answers = listen(client.nats, reply)
+        for conn_id in (b"nobody", client.identity.conn_id):
+            payload = pb.Ping(connID=conn_id).SerializeToString()
+            client.nats.publish(client.subjects.pingRequests, payload + UNDECODABLE_TAIL, reply=reply)
+        client.nats.publish(client.subjects.pingRequests, pb.Ping(connID=b"nobody").SerializeToString(), reply=reply)
+        assert (await client.ping()).error == ""
+        assert [pb.PingResponse.FromString(answer.data) for answer in answers] == [
+            pb.PingResponse(error="client has been replaced or is no longer registered")
+        ]

@@ -88,7 +88,7 @@ async def test_success_is_an_empty_payload_without_headers(client: RawClient, ch
         assert (subject, answer.data, answer.headers) == (subject, b"", b"")
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_first_failing_check_answers(client: RawClient) -> None:
     """B40: heartbeat inbox, then client id, then its use; the answer has nothing but the error."""
     taken = client.identity.client_id
@@ -181,7 +181,7 @@ async def test_many_clients(clients: Clients) -> None:
     assert {answer.error for answer in answers} == {""}
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_client_id_of_a_living_client_is_refused(client: RawClient, clients: Clients, channel: str) -> None:
     """B50: the existing client answers one empty heartbeat and stays registered."""
     heartbeats = listen(client.nats, client.identity.heartbeat_inbox)
@@ -270,7 +270,7 @@ async def test_retry_replaces_the_half_open_first_attempt(clients: Clients) -> N
     assert (await client.ping()).error == ""
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_replaced_instance_acts_by_client_id(client: RawClient, clients: Clients, channel: str) -> None:
     """B55: the old instance publishes without connID, and its close ends the connection of the new one."""
     client.answers_heartbeats = False
@@ -282,7 +282,7 @@ async def test_replaced_instance_acts_by_client_id(client: RawClient, clients: C
     assert (await new.ping()).error == REPLACED
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_close_by_id_reaches_subscriptions_of_the_new_instance(
     client: RawClient, clients: Clients, channel: str
 ) -> None:

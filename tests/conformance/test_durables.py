@@ -241,7 +241,7 @@ async def test_replacing_is_for_plain_durables_only(replacing_server: ServerProc
         assert [(await client.close_subscription(one)).error for one in (*members, *plain)] == [""] * 4
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_resume_in_every_way_a_durable_goes_offline(clients: Clients, channel: str) -> None:
     """B282, B283: a durable keeps its progress, redelivery count and redelivered flag while offline.
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.conformance.steps import Clients, is_probe, listen, marks, new_name, publish_numbered, settle, start_ticks
-from tests.conformance.virtual_time import in_virtual_time, logged
+from tests.conformance.virtual_time import VirtualServer, in_virtual_time, logged
 from tests.support.nats_process import NatsProcess
 from tests.support.raw_client import ClientIdentity, RawClient, RawSubscription
 from tests.support.raw_nats import NatsMessage
@@ -160,31 +160,29 @@ async def test_redelivery_and_pings_of_failing_clients(
     assert durable.received == []
 
 
-@pytest.mark.asyncio
-async def test_heartbeats_go_on_after_a_restart(channel: str) -> None:
+@in_virtual_time("-hbi", "500ms", "-hbt", "500ms", "-hbf", "1")
+async def test_heartbeats_go_on_after_a_restart(clients: Clients, server: VirtualServer, channel: str) -> None:
     """B44, B365: a recovered client is probed at its recorded inbox, from zero failures, and stays."""
-    with ServerProcess(options=("-hbi", "500ms", "-hbt", "500ms", "-hbf", "1")) as server:
-        async with Clients(server.url) as clients:
-            client = await clients.connect()
-            subscription = await client.subscribe(channel, ack_wait_s=1)
-            server.restart()
-            again = await clients.reconnected(client)
-            heard = listen(again.nats, again.identity.heartbeat_inbox)
-            received = RawSubscription(again.nats, channel, subscription.inbox, auto_ack=True)
-            received.accepted(subscription.ack_inbox)
-            ticks = await start_ticks(again)
-            await ticks.next()
-            await ticks.next()
-            assert len(heard) >= 2
-            assert (await again.ping()).error == ""
-            await publish_numbered(again, channel, 1)
-            assert (await received.next()).sequence == 1
+    client = await clients.connect()
+    subscription = await client.subscribe(channel, ack_wait_s=1)
+    await server.restart("kill")
+    again = await clients.reconnected(client)
+    heard = listen(again.nats, again.identity.heartbeat_inbox)
+    received = RawSubscription(again.nats, channel, subscription.inbox, auto_ack=True)
+    received.accepted(subscription.ack_inbox)
+    ticks = await start_ticks(again)
+    await ticks.next()
+    await ticks.next()
+    assert len(heard) >= 2
+    assert (await again.ping()).error == ""
+    await publish_numbered(again, channel, 1)
+    assert (await received.next()).sequence == 1
 
 
 @pytest.mark.asyncio
 async def test_forgotten_client_that_never_pings_hears_nothing(nats_process: NatsProcess, channel: str) -> None:
     """B362: after the restart of a memory store neither heartbeats nor messages come; a new client gets both."""
-    options = ("-hbi", "300ms", "-hbt", "300ms")
+    options = ("-hbi", "50ms")
     with ServerProcess(nats_url=nats_process.url, store="MEMORY", cluster_id="forgetful", options=options) as server:
         async with Clients(server.url) as clients:
             forgotten = await clients.connect(cluster_id="forgetful")

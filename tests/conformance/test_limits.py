@@ -54,6 +54,8 @@ async def test_reaching_a_limit_is_logged_once(limited_server: ServerProcess, ch
         client = await clients.connect()
         for number in range(1, 30, 10):
             await publish_numbered(client, channel, 10, first=number)
+        await publish_numbered(client, f"{channel}.later", 1)
+        limited_server.wait_for_log(f'Channel "{channel}.later" has been created')  # earlier lines have been read
         lines = [line for line in limited_server.log.splitlines() if f'Reached limits for store "{channel}"' in line]
         assert len(lines) == 1
         assert "[WRN]" in lines[0]
@@ -225,18 +227,15 @@ async def test_max_channels_and_restart_with_lower_limits() -> None:
             await publish_numbered(again, "one", 1)
 
 
-@pytest.mark.asyncio
-async def test_zero_is_unlimited(channel: str) -> None:
+@in_virtual_time("-mc", "0", "-msu", "0", "-mm", "0", "-mb", "0", "-ma", "0s", "-mi", "0s")
+async def test_zero_is_unlimited(clients: Clients, channel: str) -> None:
     """B332: a zero switches the default limit off."""
-    options = ("-mc", "0", "-msu", "0", "-mm", "0", "-mb", "0", "-ma", "0s", "-mi", "0s")
-    with ServerProcess(store="MEMORY", options=options) as server:
-        async with Clients(server.url) as clients:
-            client = await clients.connect()
-            for number in range(120):
-                await publish_numbered(client, f"{channel}.{number}", 1)
-            acks = [client.publish_nowait(channel, b"x" * 1000) for _ in range(100)]
-            assert {(await ack).error for ack in acks} == {""}
-            assert len(await stored(client, channel)) == 100
+    client = await clients.connect()
+    for number in range(120):
+        await publish_numbered(client, f"{channel}.{number}", 1)
+    acks = [client.publish_nowait(channel, b"x" * 1000) for _ in range(100)]
+    assert {(await ack).error for ack in acks} == {""}
+    assert len(await stored(client, channel)) == 100
 
 
 @in_virtual_time("-mi", "1s", "-mc", "3")
@@ -327,11 +326,11 @@ async def test_deleted_channel_does_not_come_back(channel: str) -> None:
 
     The server is killed as soon as it logs the deletion.
     """
-    with ServerProcess(options=("-mi", "1s")) as server:
+    with ServerProcess(options=("-mi", "100ms")) as server:
         async with Clients(server.url) as clients:
             client = await clients.connect()
-            await publish_numbered(client, channel, 3)
             durable = await client.subscribe(channel, durable_name="d", start=pb.First)
+            await publish_numbered(client, channel, 3)
             await durable.wait_count(3)
             await client.close_subscription(durable)
             await asyncio.to_thread(server.wait_for_log, f'Channel "{channel}" has been deleted')

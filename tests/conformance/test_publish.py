@@ -292,12 +292,14 @@ async def test_message_that_could_not_be_redelivered_is_refused(tmp_path: Path) 
                 if _message_of_size(client, channel, size).ByteSize() <= MAX_PAYLOAD
             )  # fmt: skip
             assert _delivered_size(channel, too_large, 1) > MAX_PAYLOAD
-            reader = await client.subscribe(channel, ack_wait_s=1, auto_ack=False)
+            reader = await client.subscribe(channel, durable_name="d", auto_ack=False)
             for size, error in ((largest, ""), (too_large, "nats: maximum payload exceeded"), (1, "")):
                 message = _message_of_size(client, channel, size)
                 answer = await client.publish_raw(channel, message.SerializeToString())
                 assert (size, answer) == (size, pb.PubAck(guid="g", error=error))
-            seen = await reader.take(4)
+            seen = await reader.take(2)
+            await client.close_subscription(reader)
+            seen += await (await client.subscribe(channel, durable_name="d")).take(2)
             assert [(m.sequence, len(m.data), m.redelivered) for m in seen] == [
                 (1, largest, False),
                 (2, 1, False),

@@ -198,7 +198,7 @@ async def test_due_messages_removed_by_a_limit(clients: Clients, channel: str) -
 
 
 @EVERY_END
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_pending_of_a_leaving_member_goes_to_the_others(clients: Clients, channel: str, leave: End) -> None:
     """B312, B345, B350, B352: the unacked messages of a queue member that leaves are distributed round-robin.
 

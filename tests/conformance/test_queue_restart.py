@@ -1,29 +1,34 @@
 """Queue groups across a kill or a graceful restart (B253, B271, B313, B316, B317, B352, B360-B368, B394)."""
 
 import asyncio
-from collections.abc import Iterator
 
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.conformance.steps import Clients, join, marks, payloads, publish_numbered, settle, settle_all, wait_total
-from tests.support.nats_process import NatsProcess
+from tests.conformance.steps import (
+    Clients,
+    join,
+    marks,
+    payloads,
+    publish_numbered,
+    restart,
+    settle,
+    settle_all,
+    wait_total,
+)
+from tests.conformance.virtual_time import VirtualServer, in_virtual_time
 from tests.support.raw_client import RawClient, RawSubscription
 from tests.support.server_process import ServerProcess
 
 BOTH_ENDS = pytest.mark.parametrize("end", ["kill", "stop"])
-CLUSTER = "queue-restart"
 LONG_S = 3600
 """An ack wait that no test sees the end of, seconds."""
 
 
-@pytest.fixture(scope="module")
-def server(nats_process: NatsProcess) -> Iterator[ServerProcess]:
-    """A server with a FILE store that the tests of this module restart."""
-    with ServerProcess(nats_url=nats_process.url, cluster_id=CLUSTER, options=("-mc", "0")) as process:
-        yield process
-        assert process.is_running
-        assert "Traceback" not in process.log, process.log
+@pytest.fixture
+def server(restarted_server: ServerProcess) -> ServerProcess:
+    """The server of `clients`."""
+    return restarted_server
 
 
 async def replicated(client: RawClient) -> None:
@@ -33,22 +38,6 @@ async def replicated(client: RawClient) -> None:
     """
     member = await join(client, f"barrier-of-{client.identity.client_id}")
     assert (await client.unsubscribe(member)).error == ""
-
-
-async def restart(server: ServerProcess, end: str, *clients: RawClient) -> None:
-    """Restart the server on the same directory. Everything that it sent before the restart has arrived on return."""
-    await end_server(server, end, *clients)
-    server.start()
-
-
-async def end_server(server: ServerProcess, end: str, *clients: RawClient) -> None:
-    """Kill or stop the server, and wait until everything that it sent has arrived."""
-    if end == "kill":
-        server.kill()
-    else:
-        assert server.stop() == 143
-    for client in clients:
-        await client.nats.flush()
 
 
 class After:
@@ -71,23 +60,20 @@ class After:
 
 async def publish_old(client: RawClient, channel: str, count: int) -> None:
     """Publishes, and returns when the messages are at least two seconds old."""
-    clock = await join(client, f"{channel}.clock", ack_wait_s=1)
     await publish_numbered(client, channel, count)
-    await publish_numbered(client, clock.channel, 1)
-    await clock.wait_count(3)
-    assert (await client.unsubscribe(clock)).error == ""
+    await asyncio.sleep(2)
 
 
 @BOTH_ENDS
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_what_is_due_comes_again_at_who_had_it(
-    clients: Clients, server: ServerProcess, channel: str, end: str
+    clients: Clients, server: VirtualServer, channel: str, end: str
 ) -> None:
     """B361, B363-B366: due messages are redelivered at once, in order and before new messages.
 
     They are flagged and counted from 1. Acked messages are never redelivered.
     """
-    client, other = await clients.connect(cluster_id=CLUSTER), await clients.connect(cluster_id=CLUSTER)
+    client, other = await clients.connect(), await clients.connect()
     await publish_old(client, channel, 12)
     members = [await join(one, channel, ack_wait_s=2, max_in_flight=4) for one in (client, other, other)]
     await settle_all(client, other)
@@ -97,7 +83,7 @@ async def test_what_is_due_comes_again_at_who_had_it(
     await other.nats.flush()
     await replicated(client)
     after = After(members)
-    await restart(server, end, client, other)
+    await server.restart(end)
     await settle_all(client, other)
     assert [marks(received) for received in after.of_each()] == [
         [(1, True, 1), (3, True, 1), (4, True, 1)],
@@ -112,19 +98,19 @@ async def test_what_is_due_comes_again_at_who_had_it(
 
 
 @BOTH_ENDS
-@pytest.mark.asyncio
-async def test_pending_comes_again(clients: Clients, server: ServerProcess, channel: str, end: str) -> None:
+@in_virtual_time()
+async def test_pending_comes_again(clients: Clients, server: VirtualServer, channel: str, end: str) -> None:
     """B361, B363, B366: whatever is not acked, when it is due, flagged; what is acked never; then what is new."""
-    client = await clients.connect(cluster_id=CLUSTER)
+    client = await clients.connect()
     members = [await join(client, channel, ack_wait_s=1) for _ in range(2)]
     await publish_numbered(client, channel, 8)
     await settle(client)
     members[0].ack(3)
     members[1].ack(2)
     await replicated(client)
-    await end_server(server, end, client)
+    await server.end(end)
     after = After(members)
-    server.start()
+    await server.start()
     await wait_total(members, lambda _: {message.sequence for message in after.of_all()} >= {1, 4, 5, 6, 7, 8})
     assert all(message.redelivered and message.sequence not in (2, 3) for message in after.of_all())
     await publish_numbered(client, channel, 2)
@@ -133,24 +119,24 @@ async def test_pending_comes_again(clients: Clients, server: ServerProcess, chan
 
 
 @BOTH_ENDS
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_deadlines_count_from_the_message(
-    clients: Clients, server: ServerProcess, channel: str, end: str
+    clients: Clients, server: VirtualServer, channel: str, end: str
 ) -> None:
     """B363, B364: after a restart, the ack deadline counts from the message's timestamp.
 
     An old message is due at once, however recently it was sent, unless the ack wait is long enough.
     """
-    client = await clients.connect(cluster_id=CLUSTER)
+    client = await clients.connect()
     await publish_old(client, channel, 2)
     short = await join(client, channel, "short", ack_wait_s=2)
     long = await join(client, channel, "long", ack_wait_s=LONG_S)
     await settle(client)
     await replicated(client)
     assert marks(short.received)[:2] == marks(long.received) == [(1, False, 0), (2, False, 0)]
-    await end_server(server, end, client)
+    await server.end(end)
     after = After([short])
-    server.start()
+    await server.start()
     await settle(client)
     assert marks(after.of_all())[:2] == [(1, True, 1), (2, True, 1)]  # they are repeated after each ack wait
     assert len(long.received) == 2
@@ -163,7 +149,7 @@ async def test_full_group_stays_full(clients: Clients, server: ServerProcess, ch
 
     It receives new messages only after acks arrive on the old inboxes.
     """
-    client = await clients.connect(cluster_id=CLUSTER)
+    client = await clients.connect()
     members = [await join(client, channel, max_in_flight=2, ack_wait_s=LONG_S) for _ in range(2)]
     await publish_numbered(client, channel, 8)
     await settle(client)
@@ -183,7 +169,7 @@ async def test_orderly_stop_loses_no_ack_and_marks_nothing(
     clients: Clients, server: ServerProcess, channel: str
 ) -> None:
     """B253, B317, B366: acks that are with the server count, and what was not sent yet comes as new, in turn."""
-    client = await clients.connect(cluster_id=CLUSTER)
+    client = await clients.connect()
     members = [await join(client, channel, max_in_flight=5, ack_wait_s=LONG_S) for _ in range(2)]
     await publish_numbered(client, channel, 16)
     await settle(client)
@@ -201,12 +187,12 @@ async def test_orderly_stop_loses_no_ack_and_marks_nothing(
 
 
 @BOTH_ENDS
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_pending_of_a_member_that_left_just_before(
-    clients: Clients, server: ServerProcess, channel: str, end: str
+    clients: Clients, server: VirtualServer, channel: str, end: str
 ) -> None:
     """B312, B313, B352: the answer to its close promises that the others have what it held."""
-    client = await clients.connect(cluster_id=CLUSTER)
+    client = await clients.connect()
     leaving = await join(client, channel, ack_wait_s=LONG_S)
     await publish_numbered(client, channel, 25)
     await leaving.wait_count(25)
@@ -214,7 +200,7 @@ async def test_pending_of_a_member_that_left_just_before(
     for sequence in range(5, 26, 5):
         leaving.ack(sequence)
     assert (await client.close_subscription(leaving)).error == ""
-    await restart(server, end, client)
+    await server.restart(end)
     wanted = {sequence for sequence in range(1, 26) if sequence % 5}
     await wait_total(others, lambda received: {one.sequence for one in received} >= wanted)
     assert {one.sequence for member in others for one in member.received} == wanted
@@ -223,10 +209,10 @@ async def test_pending_of_a_member_that_left_just_before(
 
 
 @BOTH_ENDS
-@pytest.mark.asyncio
-async def test_what_ended_stays_ended(clients: Clients, server: ServerProcess, channel: str, end: str) -> None:
+@in_virtual_time()
+async def test_what_ended_stays_ended(clients: Clients, server: VirtualServer, channel: str, end: str) -> None:
     """B314, B315, B345, B350: groups that were removed are new afterwards, members that left get nothing any more."""
-    client, closed = await clients.connect(cluster_id=CLUSTER), await clients.connect(cluster_id=CLUSTER)
+    client, closed = await clients.connect(), await clients.connect()
     plain = await join(client, channel)
     removed = await join(client, channel, durable_name="removed")
     left = await join(closed, channel, "h", ack_wait_s=LONG_S)
@@ -238,7 +224,7 @@ async def test_what_ended_stays_ended(clients: Clients, server: ServerProcess, c
     assert (await client.close_subscription(plain)).error == ""
     assert (await client.unsubscribe(removed)).error == ""
     assert (await closed.close()).error == ""
-    await restart(server, end, client, closed)
+    await server.restart(end)
     await stayed.wait_until(lambda: 1 in stayed.sequences)
     for options in ({}, {"durable_name": "removed"}):
         again = await join(client, channel, **options)
@@ -254,13 +240,13 @@ async def test_what_ended_stays_ended(clients: Clients, server: ServerProcess, c
 
 
 @BOTH_ENDS
-@pytest.mark.asyncio
 @pytest.mark.parametrize("how", ["close", "connection"])
+@in_virtual_time()
 async def test_resting_group_rests_on(
-    clients: Clients, server: ServerProcess, channel: str, end: str, how: str
+    clients: Clients, server: VirtualServer, channel: str, end: str, how: str
 ) -> None:
     """B368, B291, B316, B317: nothing is sent to it; who joins gets what was pending, then what came meanwhile."""
-    client, other = await clients.connect(cluster_id=CLUSTER), await clients.connect(cluster_id=CLUSTER)
+    client, other = await clients.connect(), await clients.connect()
     first, second = [await join(other, channel, durable_name="d", ack_wait_s=1) for _ in range(2)]
     await publish_numbered(client, channel, 4)
     await settle_all(client, other)
@@ -271,7 +257,7 @@ async def test_resting_group_rests_on(
     else:
         assert (await other.close()).error == ""
     counts = len(first.received), len(second.received)
-    await restart(server, end, client, other)
+    await server.restart(end)
     await publish_numbered(client, channel, 1, first=5)
     await settle_all(client, other)
     assert (len(first.received), len(second.received)) == counts
@@ -291,7 +277,7 @@ async def test_groups_keep_their_names_apart(clients: Clients, server: ServerPro
 
     One is durable, one is not, and one has a colon in its name.
     """
-    client = await clients.connect(cluster_id=CLUSTER)
+    client = await clients.connect()
     members = [
         await join(client, channel, group, durable_name=durable_name, auto_ack=True)
         for group, durable_name in (("g", "d"), ("g", ""), ("d:g", ""), ("g", "d"), ("g", ""), ("d:g", ""))
@@ -328,7 +314,7 @@ async def test_killed_in_the_middle_of_a_flow(clients: Clients, server: ServerPr
 
     One queue member never acks. The server is killed while publishes are in flight.
     """
-    client, publisher = await clients.connect(cluster_id=CLUSTER), await clients.connect(cluster_id=CLUSTER)
+    client, publisher = await clients.connect(), await clients.connect()
     members = [
         await client.subscribe(channel, queue_group="g", start=pb.First, auto_ack=number != 0, ack_wait_s=1)
         for number in range(3)
@@ -357,7 +343,7 @@ async def test_killed_in_the_middle_of_a_flow(clients: Clients, server: ServerPr
 @pytest.mark.asyncio
 async def test_killed_while_members_come_and_go(clients: Clients, server: ServerProcess, channel: str) -> None:
     """B313, B394: no message is lost when queue members leave during a kill, whether or not they got a response."""
-    client, visitor = await clients.connect(cluster_id=CLUSTER), await clients.connect(cluster_id=CLUSTER)
+    client, visitor = await clients.connect(), await clients.connect()
     members = [await join(client, channel, durable_name="d", ack_wait_s=1) for _ in range(2)]
     acked: set[int] = set()
     for number in range(4):

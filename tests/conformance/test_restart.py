@@ -4,47 +4,23 @@ Covers B44, B200, B253, B291, B360-B369 and B394. The NATS server outlives the s
 only a pause (B360).
 """
 
-from collections.abc import Iterator
 
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.conformance.steps import Clients, ask_close, marks, payloads, publish_numbered, settle
+from tests.conformance.steps import Clients, ask_close, marks, payloads, publish_numbered, restart, settle
+from tests.conformance.virtual_time import VirtualServer, in_virtual_time
 from tests.support.nats_process import NatsProcess
-from tests.support.raw_client import RawClient
 from tests.support.raw_nats import NoRespondersError
 from tests.support.server_process import ServerProcess
 
 BOTH_ENDS = pytest.mark.parametrize("end", ["kill", "stop"])
 
 
-@pytest.fixture(scope="module")
-def server(nats_process: NatsProcess) -> Iterator[ServerProcess]:
-    """A server with a FILE store that the tests of this module restart."""
-    with ServerProcess(nats_url=nats_process.url, cluster_id="restart", options=("-mc", "0")) as process:
-        yield process
-        assert process.is_running
-        assert "Traceback" not in process.log, process.log
-
-
-async def connect(clients: Clients) -> RawClient:
-    """A client of this module's cluster."""
-    return await clients.connect(cluster_id="restart")
-
-
-async def end_server(server: ServerProcess, end: str, client: RawClient) -> None:
-    """Kill or stop the server. Everything that it sent to `client` has arrived on return."""
-    if end == "kill":
-        server.kill()
-    else:
-        assert server.stop() == 143
-    await client.nats.flush()
-
-
-async def restart(server: ServerProcess, end: str, client: RawClient) -> None:
-    """Restart the server on the same directory."""
-    await end_server(server, end, client)
-    server.start()
+@pytest.fixture
+def server(restarted_server: ServerProcess) -> ServerProcess:
+    """The server of `clients`."""
+    return restarted_server
 
 
 @BOTH_ENDS
@@ -54,7 +30,7 @@ async def test_everything_goes_on(clients: Clients, server: ServerProcess, chann
 
     That covers clients, plain and durable subscriptions, ack inboxes, messages and sequence numbers.
     """
-    client, publisher = await connect(clients), await connect(clients)
+    client, publisher = await clients.connect(), await clients.connect()
     plain = await client.subscribe(channel)
     durable = await client.subscribe(channel, durable_name="d")
     full = await client.subscribe(channel, max_in_flight=2, auto_ack=False)
@@ -78,12 +54,12 @@ async def test_everything_goes_on(clients: Clients, server: ServerProcess, chann
     assert all(first_copies.get(m.sequence, m.SerializeToString()) == m.SerializeToString() for m in reader.received)
 
 
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_orderly_stop_loses_no_ack_and_sends_nothing_twice(
-    clients: Clients, server: ServerProcess, channel: str
+    clients: Clients, server: VirtualServer, channel: str
 ) -> None:
     """B253, B286: acks that reached the server count; the rest comes again flagged, everything later as new."""
-    client = await connect(clients)
+    client = await clients.connect()
     plain = await client.subscribe(channel, auto_ack=False, ack_wait_s=1)
     durable = await client.subscribe(channel, durable_name="d", auto_ack=False, ack_wait_s=1)
     acked = await client.subscribe(channel)
@@ -94,9 +70,9 @@ async def test_orderly_stop_loses_no_ack_and_sends_nothing_twice(
             subscription.ack(sequence)
     await acked.wait_count(10)
     assert (await client.ping()).error == ""  # over the same connection: the acks are with the server
-    await end_server(server, "stop", client)
+    await server.end("stop")
     positions = {subscription: len(subscription.received) for subscription in (plain, durable)}
-    server.start()
+    await server.start()
     for subscription, position in positions.items():
         await subscription.wait_count(position + 4)
         assert marks(subscription.received[position : position + 4]) == [
@@ -114,7 +90,7 @@ async def test_orderly_stop_loses_no_ack_and_sends_nothing_twice(
 @pytest.mark.asyncio
 async def test_crash_marks_possible_duplicates(clients: Clients, server: ServerProcess, channel: str) -> None:
     """B366, B394, O523: every duplicate is flagged, no message is lost, and delivery continues."""
-    client = await connect(clients)
+    client = await clients.connect()
     unacked = await client.subscribe(channel, auto_ack=False, ack_wait_s=1)
     acked = await client.subscribe(channel)
     durable = await client.subscribe(channel, durable_name="d")
@@ -138,28 +114,28 @@ async def test_crash_marks_possible_duplicates(clients: Clients, server: ServerP
 
 
 @BOTH_ENDS
-@pytest.mark.asyncio
+@in_virtual_time()
 async def test_pending_messages_come_again_first(
-    clients: Clients, server: ServerProcess, channel: str, end: str
+    clients: Clients, server: VirtualServer, channel: str, end: str
 ) -> None:
     """B271, B363-B365: due by message time plus ack wait, flagged, counts from 1, before new messages."""
-    client = await connect(clients)
+    client = await clients.connect()
     subscription = await client.subscribe(channel, ack_wait_s=1, max_in_flight=3, auto_ack=False)
     await publish_numbered(client, channel, 5)
     await subscription.take(3)
     assert marks(await subscription.take(3)) == [(1, True, 1), (2, True, 1), (3, True, 1)]
-    await end_server(server, end, client)
+    await server.end(end)
     position = len(subscription.received)
-    server.start()
+    await server.start()
     await subscription.wait_count(position + 3)
     assert marks(subscription.received[position : position + 3]) == [(1, True, 1), (2, True, 1), (3, True, 1)]
 
 
 @BOTH_ENDS
-@pytest.mark.asyncio
-async def test_offline_durable_stays_offline(clients: Clients, server: ServerProcess, channel: str, end: str) -> None:
+@in_virtual_time()
+async def test_offline_durable_stays_offline(clients: Clients, server: VirtualServer, channel: str, end: str) -> None:
     """B282, B291, B368: closed by a client that stays; nothing is delivered after the restart until it is resumed."""
-    client = await connect(clients)
+    client = await clients.connect()
     durable = await client.subscribe(channel, durable_name="d", auto_ack=False, ack_wait_s=1)
     removed = await client.subscribe(channel, durable_name="removed", auto_ack=False)
     await publish_numbered(client, channel, 4)
@@ -169,7 +145,7 @@ async def test_offline_durable_stays_offline(clients: Clients, server: ServerPro
     await client.close_subscription(durable)
     await client.unsubscribe(removed)
     before = durable.sequences
-    await restart(server, end, client)
+    await server.restart(end)
     await publish_numbered(client, channel, 2, first=5)
     await settle(client)
     assert durable.sequences == before
@@ -181,16 +157,16 @@ async def test_offline_durable_stays_offline(clients: Clients, server: ServerPro
 
 
 @BOTH_ENDS
-@pytest.mark.asyncio
-async def test_what_ended_stays_ended(clients: Clients, server: ServerProcess, channel: str, end: str) -> None:
+@in_virtual_time()
+async def test_what_ended_stays_ended(clients: Clients, server: VirtualServer, channel: str, end: str) -> None:
     """B345, B361: closed clients and subscriptions are not recovered; names in use stay in use (B63, B290)."""
-    client, closed = await connect(clients), await connect(clients)
+    client, closed = await clients.connect(), await clients.connect()
     await closed.subscribe(channel, durable_name="d")
     ended = await client.subscribe(channel)
     await client.subscribe(channel, durable_name="d")
     await client.unsubscribe(ended)
     await closed.close()
-    await restart(server, end, client)
+    await server.restart(end)
     assert (await closed.ping()).error != ""
     assert (await client.ping()).error == ""
     request = pb.UnsubscribeRequest(clientID=client.identity.client_id, subject=channel, inbox=ended.ack_inbox)
@@ -198,13 +174,13 @@ async def test_what_ended_stays_ended(clients: Clients, server: ServerProcess, c
     assert (await client.subscribe(channel, durable_name="d")).error == "stan: duplicate durable registration"
     assert "different cases not allowed" in (await client.publish(channel.upper(), b"x")).error
     with pytest.raises(ConnectionRefusedError, match="already registered"):
-        await clients.connect(client.identity.client_id, cluster_id="restart")
+        await clients.connect(client.identity.client_id)
 
 
 @pytest.mark.asyncio
 async def test_nobody_listens_while_the_server_is_away(clients: Clients, server: ServerProcess, channel: str) -> None:
     """B130, B369: requests get "no responders", publishes are not stored, acks are lost."""
-    client = await connect(clients)
+    client = await clients.connect()
     subscription = await client.subscribe(channel, auto_ack=False, ack_wait_s=1)
     await publish_numbered(client, channel, 1)
     await subscription.take(1)
@@ -226,7 +202,7 @@ async def test_nobody_listens_while_the_server_is_away(clients: Clients, server:
 @pytest.mark.asyncio
 async def test_many_restarts(clients: Clients, server: ServerProcess, channel: str) -> None:
     """B200, B211, O523: over three kills in a row every acked message is there once, in order."""
-    client = await connect(clients)
+    client = await clients.connect()
     for number in range(3):
         await publish_numbered(client, channel, 50, first=50 * number + 1)
         server.restart()

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -107,7 +108,8 @@ async def test_second_signal_does_no_harm() -> None:
         async with Clients(server.url) as clients:
             await publish_numbered(await clients.connect(), "c", 100)
             os.kill(server.pid, signal.SIGTERM)
-            os.kill(server.pid, signal.SIGTERM)
+            with suppress(ProcessLookupError):  # this process stalled for the whole shutdown
+                os.kill(server.pid, signal.SIGTERM)
             assert await asyncio.to_thread(server.wait_end) == 143
 
 

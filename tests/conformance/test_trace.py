@@ -1,17 +1,24 @@
 """Trace and debug lines of the streaming server (O77 to O79, O216 to O219)."""
 
+import logging
 import re
 
 import pytest
 
 from server.protocol import stan_pb2 as pb
 from tests.conformance.steps import Clients, publish_numbered, settle
+from tests.conformance.virtual_time import in_virtual_time
 from tests.support.server_process import ServerProcess
 
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
-    ("options", "is_traced", "is_debugged"), [(["-SV"], True, False), (["-SD"], False, True), (["-SDV"], True, True)]
+    ("options", "is_traced", "is_debugged"),
+    [
+        (["-SDV"], True, True),
+        pytest.param(["-SV"], True, False, marks=pytest.mark.slow),
+        pytest.param(["-SD"], False, True, marks=pytest.mark.slow),
+    ],
 )
 async def test_lines_per_message(options: list[str], is_traced: bool, is_debugged: bool) -> None:
     """O216, O218: -SV logs one line for each publish, PubAck, delivery, ack and redelivery.
@@ -51,30 +58,29 @@ async def test_large_payload_in_the_trace_of_nats() -> None:
             assert (await client.publish("c", bytes(1_000_000))).error == ""
 
 
-@pytest.mark.asyncio
-async def test_lines_about_channels_and_clients() -> None:
+@in_virtual_time("-SD", "-mc", "1")
+async def test_lines_about_channels_and_clients(clients: Clients, caplog: pytest.LogCaptureFixture) -> None:
     """O214, O216: each channel created or refused; each client that comes, comes twice, replaces another, and goes."""
-    with ServerProcess(store="MEMORY", options=["-SD", "-mc", "1"]) as server:
-        async with Clients(server.url) as clients:
-            old = await clients.connect("me")
-            with pytest.raises(ConnectionRefusedError):
-                await clients.connect("me")
-            for channel in ("one", "two"):
-                await old.publish(channel, b"x")
-            await old.nats.close()
-            new = await clients.connect("me")
-            await new.close()
+    caplog.set_level(logging.DEBUG)
+    old = await clients.connect("me")
+    with pytest.raises(ConnectionRefusedError):
+        await clients.connect("me")
+    for channel in ("one", "two"):
+        await old.publish(channel, b"x")
+    await old.nats.close()
+    new = await clients.connect("me")
+    await new.close()
     inboxes = [f"(Inbox={client.identity.heartbeat_inbox})" for client in (old, new)]
-    found = [re.sub(r".*\[([A-Z]{3})\] STREAM: ", r"\1", line) for line in server.log.splitlines()]
-    said = [line for line in found if line.startswith(("DBG[Client:me]", 'INFChannel "', "ERRCreating"))]
+    found = [f"{record.levelname} {record.message}" for record in caplog.records]
+    said = [line for line in found if line.startswith(("DEBUG [Client:me]", 'INFO Channel "', "ERROR Creating"))]
     assert said == [
-        f"DBG[Client:me] Connected {inboxes[0]}",
-        "DBG[Client:me] Connect failed; already connected",
-        'INFChannel "one" has been created',
-        'ERRCreating channel "two" failed: too many channels',
-        f"DBG[Client:me] Closed {inboxes[0]}",
-        f"DBG[Client:me] Replaced old client {inboxes[1]}",
-        f"DBG[Client:me] Closed {inboxes[1]}",
+        f"DEBUG [Client:me] Connected {inboxes[0]}",
+        "DEBUG [Client:me] Connect failed; already connected",
+        'INFO Channel "one" has been created',
+        'ERROR Creating channel "two" failed: too many channels',
+        f"DEBUG [Client:me] Closed {inboxes[0]}",
+        f"DEBUG [Client:me] Replaced old client {inboxes[1]}",
+        f"DEBUG [Client:me] Closed {inboxes[1]}",
     ]
 
 

@@ -144,7 +144,7 @@ async def test_conversation_byte_for_byte(clients: Clients, channel: str) -> Non
         (4, "_STAN.close.test-cluster"), (6, "_STAN.subclose.test-cluster"),
         (7, "_STAN.discover.test-cluster.pings"), (8, 7), (9, 3), (10, 1),
     )  # fmt: skip
-    subscribe = ((1, client_id), (2, channel), (4, "raw.inbox"), (5, 1), (6, 1), (10, 3), (11, 1))
+    subscribe = ((1, client_id), (2, channel), (4, "raw.inbox"), (5, 1), (6, 30), (7, "d"), (10, 3), (11, 1))
     answer = await ask("_STAN.sub.test-cluster", *subscribe)
     ack_inbox = answer[2:].decode()
     assert answer == wire((2, ack_inbox))
@@ -154,6 +154,8 @@ async def test_conversation_byte_for_byte(clients: Clients, channel: str) -> Non
     delivered = await hear()
     stamp = pb.MsgProto.FromString(delivered).timestamp
     assert delivered == wire((1, 1), (2, channel), (3, "r"), (4, b"\x00x"), (5, stamp))
+    assert await ask("_STAN.subclose.test-cluster", (1, client_id), (2, channel), (3, ack_inbox)) == b""
+    ack_inbox = (await ask("_STAN.sub.test-cluster", *subscribe))[2:].decode()
     assert await hear() == delivered + wire((6, 1), (7, 1))
     nats.publish(ack_inbox, wire((1, channel), (2, 1)))
     assert (await hear()).startswith(wire((1, 2), (2, channel), (3, "r")))
