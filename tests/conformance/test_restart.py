@@ -4,7 +4,6 @@ Covers B44, B200, B253, B291, B360-B369 and B394. The NATS server outlives the s
 only a pause (B360).
 """
 
-
 import pytest
 
 from server.protocol import stan_pb2 as pb

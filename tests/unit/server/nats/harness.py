@@ -39,7 +39,7 @@ class Session:
         self.reader = reader
         self.writer = writer
         self.connect_options: dict[str, object] = {}
-        self.received = b""
+        self.received = bytearray()
         self.answers_pings = True
         self.reads = asyncio.Event()
         self.reads.set()

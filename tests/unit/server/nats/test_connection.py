@@ -1,4 +1,4 @@
-"""Covers server/nats/connection.py with a fake server. tests/integration/test_nats_connection.py uses a real one."""
+"""Covers server/nats/connection.py with a scripted server. tests/integration/test_nats_connection.py uses NATS."""
 
 import asyncio
 import logging
@@ -249,6 +249,7 @@ async def test_barriers_are_released_in_order_by_their_pongs(server: ScriptedSer
         session.send(b"PONG\r\n")
         await asyncio.wait_for(barriers[1], 10)
         assert done == [0, 1]
+        session.close()  # or closing waits for a PONG
 
 
 @pytest.mark.asyncio
@@ -267,6 +268,7 @@ async def test_barrier_that_nobody_waits_for_takes_its_pong(server: ScriptedServ
         assert not second.done()
         session.send(b"PONG\r\n")
         await asyncio.wait_for(second, 10)
+        session.close()  # or closing waits for a PONG
 
 
 @pytest.mark.parametrize("speaks", [True, False])
@@ -287,6 +289,7 @@ async def test_silent_server_holds_up_no_end(speaks: bool) -> None:
         session.send(b"PONG\r\n" * 3 * speaks)
         (error,) = await asyncio.wait_for(asyncio.gather(barrier, return_exceptions=True), 10)
         assert isinstance(error, NatsUnavailableError) != speaks
+        session.close()  # or closing waits for a PONG
 
 
 @pytest.mark.asyncio
@@ -493,6 +496,7 @@ async def test_server_that_ended_during_the_handover_is_noticed(server: Scripted
     server.answers_pings = False
     recorder = Recorder(server.url)
     async with recorder:
+        server.answers_pings = True  # in the next session
         steady_loop().now_s += FIRST_PONG_S
         await recorder.reconnected()
 
