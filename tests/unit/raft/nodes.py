@@ -333,3 +333,16 @@ class Nodes:
 def other_journal(name):
     """Return the identity that a node has after losing its journal."""
     return Member(name, f"{ord(name) + 0x1000:032x}")
+
+
+def begun(loop, coroutine):
+    """Return a task that has run up to its first wait."""
+    task = loop.create_task(coroutine)
+    loop.turn()
+    return task
+
+
+def result(task):
+    """Return the result of a task that must finish without any time passing."""
+    task.get_loop().run()
+    return task.result()

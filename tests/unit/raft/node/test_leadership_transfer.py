@@ -1,6 +1,5 @@
 """Covers raft/node/leadership_transfer.py and `transfer` in raft/node/node.py: orderly leadership transfer."""
 
-import asyncio
 
 import pytest
 
@@ -9,18 +8,9 @@ from raft.errors import NotLeaderError
 from raft.node.leadership_transfer import LeadershipTransfer
 from raft.node.proposals import Applied
 from tests.unit.raft.cores import Cores, member, success
-from tests.unit.raft.nodes import Nodes
+from tests.unit.raft.nodes import Nodes, begun, result
 
 LONG_S = 10.0
-
-
-async def transferred(nodes, leader, *, seconds=1.0, timeout_s=LONG_S):
-    """Begin a transfer, let time pass, and return the task."""
-    task = asyncio.create_task(leader.node.transfer(timeout_s))
-    await asyncio.sleep(0)
-    nodes.move(seconds)
-    await asyncio.sleep(0)
-    return task
 
 
 class TestChoice:
@@ -94,12 +84,9 @@ def test_another_leads_at_once(three):
     """O235: no election timeout passes, and nothing acknowledged is lost."""
     leader = three.leader()
     leader.propose("x")
-
-    async def scenario():
-        task = await transferred(three, leader, seconds=0.1)
-        assert await asyncio.wait_for(task, 5)
-
-    asyncio.run(scenario())
+    task = begun(three.loop, leader.node.transfer(LONG_S))
+    three.move(0.1)
+    assert result(task)
     assert not leader.node.is_serving
     assert [told for told in leader.told[1:] if told != "held"] == [("x", Applied(b"x")), "lost"]
     new = three.leader()
@@ -113,16 +100,12 @@ def test_entries_under_way_are_committed_first(three):
     for follower in three.followers(leader):
         follower.disk.is_held = True
     leader.propose("x", "y")
-
-    async def scenario():
-        task = await transferred(three, leader, seconds=0.2)
-        assert leader.node.is_serving
-        three.followers(leader)[1].disk.release()
-        three.move(0.2)
-        await asyncio.sleep(0)
-        assert await asyncio.wait_for(task, 5)
-
-    asyncio.run(scenario())
+    task = begun(three.loop, leader.node.transfer(LONG_S))
+    three.move(0.2)
+    assert leader.node.is_serving
+    three.followers(leader)[1].disk.release()
+    three.move(0.2)
+    assert result(task)
     assert [told for told in leader.told[1:] if isinstance(told, tuple)] == [("x", Applied(b"x")), ("y", Applied(b"y"))]
 
 
@@ -130,16 +113,13 @@ def test_no_proposals_meanwhile_nor_afterwards(three):
     """During an orderly shutdown, the log must not grow ahead of the successor's."""
     leader = three.leader()
     three.cut(leader.me.node_id)
-
-    async def scenario():
-        task = await transferred(three, leader, seconds=0.1, timeout_s=0.05)
-        with pytest.raises(NotLeaderError):
-            leader.propose("x")
-        await asyncio.wait_for(task, 5)
-        with pytest.raises(NotLeaderError):
-            leader.propose("y")
-
-    asyncio.run(scenario())
+    task = begun(three.loop, leader.node.transfer(0.05))
+    with pytest.raises(NotLeaderError):
+        leader.propose("x")
+    three.move(0.1)
+    result(task)
+    with pytest.raises(NotLeaderError):
+        leader.propose("y")
 
 
 def test_nobody_to_hand_over_to(loop, three):
@@ -151,21 +131,13 @@ def test_nobody_to_hand_over_to(loop, three):
     leader = three.leader()
     three.cut(leader.me.node_id)
     three.move(0.1)
-
-    async def scenario():
-        assert not await asyncio.wait_for(lone.node.transfer(1000.0), 5)
-        assert not await asyncio.wait_for(leader.node.transfer(0.02), 5)
-
-    asyncio.run(scenario())
+    assert not result(begun(three.loop, lone.node.transfer(1000.0)))
+    assert not three.loop.run_task(leader.node.transfer(0.02))
 
 
 def test_follower_has_nothing_to_hand_over(three):
     """It leads not, so another may: there is nothing to wait for."""
-
-    async def scenario():
-        assert await asyncio.wait_for(three.followers(three.leader())[0].node.transfer(1000.0), 5)
-
-    asyncio.run(scenario())
+    assert result(begun(three.loop, three.followers(three.leader())[0].node.transfer(1000.0)))
 
 
 def test_leader_is_not_confirmed_once_it_has_asked(three):
@@ -174,24 +146,16 @@ def test_leader_is_not_confirmed_once_it_has_asked(three):
     In this test, every message that would notify the old leader of the new one is lost.
     """
     leader = three.leader()
-
-    async def scenario():
-        task = asyncio.create_task(leader.node.transfer(LONG_S))
-        await asyncio.sleep(0)
-        for machine in three.followers(leader):
-            three.cuts.add((machine.me.node_id, leader.me.node_id))
-        for _ in range(50):
-            three.move(0.01)
-            sure = [
-                machine for machine in three.machines.values() if machine.node.is_serving and machine.node.is_confirmed
-            ]
-            assert len(sure) <= 1
-        assert three.followers(leader)[0].node.term == 2
-        three.move(Timing().quorum_silence_s + 1)
-        await asyncio.sleep(0)
-        assert await asyncio.wait_for(task, 5)
-
-    asyncio.run(scenario())
+    task = begun(three.loop, leader.node.transfer(LONG_S))
+    for machine in three.followers(leader):
+        three.cuts.add((machine.me.node_id, leader.me.node_id))
+    for _ in range(50):
+        three.move(0.01)
+        sure = [machine for machine in three.machines.values() if machine.node.is_serving and machine.node.is_confirmed]
+        assert len(sure) <= 1
+    assert three.followers(leader)[0].node.term == 2
+    three.move(Timing().quorum_silence_s + 1)
+    assert result(task)
 
 
 def test_request_that_is_lost_leaves_the_leader_in_place(three):
@@ -199,11 +163,7 @@ def test_request_that_is_lost_leaves_the_leader_in_place(three):
     leader = three.leader()
     for machine in three.followers(leader):
         three.cuts.add((leader.me.node_id, machine.me.node_id))
-
-    async def scenario():
-        assert not await asyncio.wait_for(leader.node.transfer(0.02), 5)
-
-    asyncio.run(scenario())
+    assert not three.loop.run_task(leader.node.transfer(0.02))
     assert leader.node.role.name == "LEADER"
     three.heal()
     three.move(5)
@@ -214,13 +174,9 @@ class TestStaying:
     """A leader that lets another one lead and goes on as a follower."""
 
     def hand_over(self, nodes, leader, *, timeout_s=LONG_S, seconds=1.0):
-        async def scenario():
-            task = asyncio.create_task(leader.node.transfer(timeout_s, keep_running=True))
-            await asyncio.sleep(0)
-            nodes.move(seconds)
-            assert await asyncio.wait_for(task, 5)
-
-        asyncio.run(scenario())
+        task = begun(nodes.loop, leader.node.transfer(timeout_s, keep_running=True))
+        nodes.move(seconds)
+        assert result(task)
         nodes.move(0.01)
 
     def test_another_leads_and_it_can_lead_again(self, three):
@@ -246,7 +202,7 @@ class TestStaying:
         term = leader.node.term
         for machine in three.followers(leader):
             three.cuts.add((leader.me.node_id, machine.me.node_id))
-        self.hand_over(three, leader, timeout_s=0.02, seconds=0.0)
+        self.hand_over(three, leader, timeout_s=0.02, seconds=0.02)
         assert leader.node.role.name == "FOLLOWER"
         assert leader.told[-1] == "lost"
         three.heal()
@@ -256,14 +212,9 @@ class TestStaying:
     def test_node_that_is_closed_meanwhile_takes_no_proposals(self, three):
         """Its end is the end."""
         leader = three.leader()
-
-        async def scenario():
-            task = asyncio.create_task(leader.node.transfer(LONG_S, keep_running=True))
-            await asyncio.sleep(0)
-            leader.node.fail(OSError("no space left on device"))
-            await asyncio.wait_for(task, 5)
-
-        asyncio.run(scenario())
+        task = begun(three.loop, leader.node.transfer(LONG_S, keep_running=True))
+        leader.node.fail(OSError("no space left on device"))
+        result(task)
         with pytest.raises(NotLeaderError):
             leader.node.propose([b"x"], lambda outcome: None)
 
@@ -280,7 +231,7 @@ class TestStaying:
         """There is nobody else, so it is elected again, with all that belongs to a new leadership."""
         nodes = Nodes(loop, "a", of="a")
         leader = nodes.leader()
-        self.hand_over(nodes, leader, timeout_s=0.02, seconds=0.0)
+        self.hand_over(nodes, leader, timeout_s=0.02, seconds=0.02)
         nodes.move(2)
         assert leader.told == [("leading", 1), "lost", ("leading", leader.node.term)]
         leader.propose("x")

@@ -14,7 +14,7 @@ from raft.node import NodeEvents, RaftNode
 from raft.node.proposals import Applied, Unknown
 from tests.support.moved_loop import NS, MovedLoop
 from tests.unit.raft.cores import GENESIS, Store, config_entry, entries, founded, member
-from tests.unit.raft.nodes import Harness, Nodes
+from tests.unit.raft.nodes import Harness, Nodes, begun, result
 
 
 @pytest.fixture
@@ -335,79 +335,60 @@ def test_failed_write_before_leading_is_fatal(harness):
 
 def test_close_finishes_what_is_under_way(harness):
     """A proposal in flight at the end is still written, committed and told; then leadership ends."""
-
-    async def scenario():
-        harness.started()
-        harness.propose(b"x")
-        harness.propose(b"y")
-        closing = asyncio.create_task(harness.node.close())
-        await asyncio.sleep(0)
-        assert not closing.done()
-        with pytest.raises(NotLeaderError):
-            harness.propose(b"late")
-        harness.writer.complete()
-        await asyncio.sleep(0)
-        assert not closing.done()
-        harness.writer.complete()
-        await asyncio.wait_for(closing, 5)
-        assert harness.told == [(b"x", Applied(b"x")), (b"y", Applied(b"y")), "lost"]
-        assert harness.writer.groups == []
-
-    asyncio.run(scenario())
+    harness.started()
+    harness.propose(b"x")
+    harness.propose(b"y")
+    closing = begun(harness.loop, harness.node.close())
+    assert not closing.done()
+    with pytest.raises(NotLeaderError):
+        harness.propose(b"late")
+    harness.writer.complete()
+    harness.loop.run()
+    assert not closing.done()
+    harness.writer.complete()
+    result(closing)
+    assert harness.told == [(b"x", Applied(b"x")), (b"y", Applied(b"y")), "lost"]
+    assert harness.writer.groups == []
 
 
 def test_close_during_a_replay_finishes_it(loop, new_log):
     """What is committed is applied before the member ends; it does not begin to lead any more."""
     entries = [*founded("a"), *((REGULAR + b"x", index, 1) for index in range(3, 5000))]
-
-    async def scenario():
-        harness = Harness(loop, new_log(entries))
-        harness.node.start()
-        harness.writer.complete()
-        closing = asyncio.create_task(harness.node.close())
-        await asyncio.sleep(0)
-        assert not closing.done()
-        loop.run()
-        await asyncio.wait_for(closing, 5)
-        assert harness.store.at == (5000, 2)
-        assert harness.told == []
-
-    asyncio.run(scenario())
+    harness = Harness(loop, new_log(entries))
+    harness.node.start()
+    harness.writer.complete()
+    closing = begun(loop, harness.node.close())
+    assert not closing.done()
+    loop.run()
+    result(closing)
+    assert harness.store.at == (5000, 2)
+    assert harness.told == []
 
 
 def test_close_of_an_idle_or_failed_member_returns(loop, new_log):
     """There is nothing to wait for when nothing is being written, or nothing ever will be."""
-
-    async def scenario():
-        idle = Harness(loop, new_log()).started()
-        await asyncio.wait_for(idle.node.close(), 5)
-        await asyncio.wait_for(idle.node.close(), 5)
-        assert idle.told == ["lost"]
-        never_started = Harness(loop, new_log(), is_formed=False)
-        await asyncio.wait_for(never_started.node.close(), 5)
-        assert never_started.told == []
-        failed = Harness(loop, new_log()).started()
-        failed.propose(b"x")
-        failed.node.fail(OSError("gone"))
-        await asyncio.wait_for(failed.node.close(), 5)
-        assert failed.told == ["lost", (b"x", Unknown()), ("fatal", "gone")]
-
-    asyncio.run(scenario())
+    idle = Harness(loop, new_log()).started()
+    result(begun(loop, idle.node.close()))
+    result(begun(loop, idle.node.close()))
+    assert idle.told == ["lost"]
+    never_started = Harness(loop, new_log(), is_formed=False)
+    result(begun(loop, never_started.node.close()))
+    assert never_started.told == []
+    failed = Harness(loop, new_log()).started()
+    failed.propose(b"x")
+    failed.node.fail(OSError("gone"))
+    result(begun(loop, failed.node.close()))
+    assert failed.told == ["lost", (b"x", Unknown()), ("fatal", "gone")]
 
 
 def test_failure_while_closing_ends_the_closing(harness):
     """A write that fails during close is told like any other and does not leave close waiting."""
-
-    async def scenario():
-        harness.started()
-        harness.propose(b"x")
-        closing = asyncio.create_task(harness.node.close())
-        await asyncio.sleep(0)
-        harness.node.fail(OSError("gone"))
-        await asyncio.wait_for(closing, 5)
-        assert harness.told == ["lost", (b"x", Unknown()), ("fatal", "gone")]
-
-    asyncio.run(scenario())
+    harness.started()
+    harness.propose(b"x")
+    closing = begun(harness.loop, harness.node.close())
+    harness.node.fail(OSError("gone"))
+    result(closing)
+    assert harness.told == ["lost", (b"x", Unknown()), ("fatal", "gone")]
 
 
 def test_trim_keeps_what_the_store_lacks(harness):

@@ -1,6 +1,5 @@
 """Covers raft/node/node.py: several nodes over real links, with an event loop and disks that the test controls."""
 
-import asyncio
 
 import pytest
 
@@ -142,7 +141,7 @@ class TestLosingLeadership:
     def test_close_tells_lost_once(self, three):
         """In order, whatever leads afterwards."""
         leader = three.leader()
-        asyncio.run(leader.node.close())
+        three.loop.run_task(leader.node.close(), within_s=0)
         assert leader.told[1:] == ["lost"]
         three.running.remove(leader)
         three.move(3)

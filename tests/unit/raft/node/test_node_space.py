@@ -1,12 +1,11 @@
 """Covers raft/node/node.py: members that run out of disk space."""
 
-import asyncio
 import logging
 
 from raft.journal.trailing import TrailingBounds
 from raft.snapshot.exchange import MEMBER_IS_FULL
 from raft.space import SpaceLevel
-from tests.unit.raft.nodes import Nodes
+from tests.unit.raft.nodes import Nodes, begun, result
 
 
 def test_follower_without_space_takes_no_entries(loop):
@@ -80,12 +79,7 @@ def test_orderly_stop_passes_over_a_full_follower(loop):
     full, other = nodes.followers(leader)
     full.node.set_space(SpaceLevel.FULL, 1, claim_space=lambda _size: False)
     nodes.move(1)
-
-    async def stop():
-        task = asyncio.create_task(leader.node.transfer(1000.0))
-        await asyncio.sleep(0)
-        nodes.move(1)
-        assert await asyncio.wait_for(task, 5)
-
-    asyncio.run(stop())
+    task = begun(loop, leader.node.transfer(1000.0))
+    nodes.move(1)
+    assert result(task)
     assert nodes.leader() is other
