@@ -1,6 +1,5 @@
 """Covers raft/node/leadership_transfer.py and `transfer` in raft/node/node.py: orderly leadership transfer."""
 
-
 import pytest
 
 from raft.engine import Timing

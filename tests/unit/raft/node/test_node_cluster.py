@@ -1,6 +1,5 @@
 """Covers raft/node/node.py: several nodes over real links, with an event loop and disks that the test controls."""
 
-
 import pytest
 
 from raft.engine import NO_OP, Role, Timing

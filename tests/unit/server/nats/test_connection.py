@@ -298,9 +298,10 @@ async def test_barrier_fails_with_the_connection(server: ScriptedServer) -> None
     server.answers_pings = False
     recorder = Recorder(server.url)
     async with recorder as connection:
-        barrier = asyncio.create_task(connection.barrier())
+        given_up, barrier = (asyncio.create_task(connection.barrier()) for _ in range(2))
         session = await server.session(0)
-        await server.changes.until(lambda: session.received.count(b"PING") == 2)
+        await server.changes.until(lambda: session.received.count(b"PING") == 3)
+        given_up.cancel()
         session.close()
         with pytest.raises(NatsUnavailableError):
             await asyncio.wait_for(barrier, 10)

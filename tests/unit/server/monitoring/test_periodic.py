@@ -1,0 +1,22 @@
+"""Covers server/monitoring/periodic.py."""
+
+from server.monitoring.periodic import RETRY_S, Periodic
+from tests.support.moved_loop import MovedLoop
+
+
+def test_job_that_fails_is_logged_and_retried(caplog):
+    """The node serves clients without the job, so a bug in it must neither stop the node nor end the repetition."""
+    loop, times = MovedLoop(0), []
+
+    async def job():
+        times.append(loop.time())
+        if len(times) == 1:
+            raise ZeroDivisionError
+        return 2.0
+
+    periodic = Periodic("sampling", job)
+    loop.call_soon(periodic.start, 1.0)
+    loop.move(RETRY_S + 4)
+    loop.run_task(periodic.stop())
+    assert (times, loop.errors) == ([1, RETRY_S + 1, RETRY_S + 3], [])
+    assert caplog.messages == ["the sampling failed, retrying in 10s"]
