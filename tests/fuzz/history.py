@@ -167,7 +167,7 @@ class History:
                 place = waiting.pop(event.subject)
                 sent = self._events[place]
                 assert isinstance(sent, Sent)
-                self._errors[place] = _error(sent.verb, event.payload)
+                self._errors[place] = error_in(sent.verb, event.payload)
                 if sent.verb == "subscribe" and now_s - self._times_s[place] > WAIT_MAX_S:
                     self._late.add(sent.reply)
                 order += [place] if sent.verb in LOGGED and not self._errors[place] else []
@@ -331,8 +331,11 @@ def _start(sent: Sent, last_seq: int) -> int:
             return 1
 
 
-def _error(verb: str, payload: bytes) -> str:
+def error_in(verb: str, payload: bytes) -> str:
+    """Return the error in the response to a request."""
     match verb:
+        case "publish":
+            return pb.PubAck.FromString(payload).error
         case "connect":
             return pb.ConnectResponse.FromString(payload).error
         case "close":

@@ -19,7 +19,7 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--rounds", type=int, default=0, help="stop after so many; 0 = when the time is up")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(2**32), help="of the first round; then counts up")
-    parser.add_argument("--target", choices=sorted(TARGETS), help="default: all in turn")
+    parser.add_argument("--target", choices=sorted(TARGETS), help="default: each seed selects one, in turn")
     parser.add_argument("--examples", type=int, default=0, help="per round; 0 = what suits the target")
     parser.add_argument("--no-shrink", action="store_true", help="report the first failure as it was found")
     arguments = parser.parse_args()
@@ -28,7 +28,7 @@ def main() -> int:
     names = [arguments.target] if arguments.target else list(TARGETS)
     number, rounds = arguments.seed, 0
     while time.monotonic() < end_s and (not arguments.rounds or rounds < arguments.rounds):
-        name = names[rounds % len(names)]
+        name = names[number % len(names)]
         examples = arguments.examples or TARGETS[name].examples
         try:
             run(name, examples=examples, seed_number=number, shrinks=not arguments.no_shrink)

@@ -1,115 +1,125 @@
-"""Fuzz target `sessions`: two clients send valid requests in any order while time passes.
+"""Fuzz target `sessions`: clients and an operator send valid requests in any order, while time passes and faults occur.
 
-Several requests may arrive in one read, and a read may end at any byte. The messages in both directions form one
-history (`tests.fuzz.history`), which is checked at the end.
+Several requests may arrive in one read, a read may end at any byte, and commits may be slow. Every run is checked by
+`tests.fuzz.promises`. A run without faults is also checked by `tests.fuzz.history`, which predicts each response.
+
+The reference model in `tests/model` predicts the time of each delivery as well. It can do so only if every request is
+committed before the next one arrives, so requests that overtake each other and lost leaderships are tested here.
 """
 
-from dataclasses import dataclass, field, replace
+from collections import defaultdict, deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from itertools import accumulate, pairwise
+from random import Random
 from typing import Final
 
 import pytest
 from hypothesis import strategies as st
 
-from server.broker.delivery import context as context_module
-from server.broker.delivery import dispatcher as dispatcher_module
 from server.config.model import StoreLimits
-from server.node.leader import preamble
+from server.protocol import responses
 from server.protocol import stan_pb2 as pb
-from tests.fuzz.history import History, Sent
+from server.runtime.time_slices import TIME_SLICE_NS
+from store.machine.state import Result
+from store.store import EncodedEntry
+from tests.fuzz.history import History
+from tests.fuzz.promises import Promises
+from tests.fuzz.traffic import ACK_WAITS_S, NAMES, Part, Traffic
 from tests.fuzz.world import without_tracebacks
-from tests.support.leader_harness import Client, Frame, Leader
+from tests.support.leader_harness import FakeLog, Frame, Leader, assert_ended
+from tests.support.moved_loop import NS
 
-CHANNELS: Final = ("foo", "bar")
-NAMES: Final = ("a", "b")
-STARTS: Final = (pb.NewOnly, pb.First, pb.LastReceived, pb.SequenceStart)
+STEPS: Final = 250
+
 HOLD_MAX_S: Final = 4.0
-"""The maximum time for which commits are blocked, in seconds. It exceeds the wait of requests (B81)."""
+"""The maximum time for which commits are blocked in a run without faults. It exceeds the wait of requests (B81)."""
 
-BOUND: Final = 4
-"""Small replacements for SEND_AHEAD_MAX and STEP_MAX_BYTES (in messages), so that a few messages reach them."""
+SMALL_STEPS: Final = {
+    "server.node.leader.preamble.SEND_AHEAD_MAX": 4,
+    "server.broker.delivery.dispatcher.SEND_AHEAD_MAX": 4,
+    "server.broker.delivery.dispatcher.STEP_MAX_BYTES": 200,
+    "server.broker.delivery.context.FLUSH_BYTES": 400,
+}
+"""Bounds on delivery that a few messages reach."""
 
-MESSAGE_BYTES: Final = 30
-"""The approximate size of a message."""
+SMALL_BATCHES: Final = {
+    "server.broker.ingest.batches.BATCH_MAX_BYTES": 400,
+    "server.broker.ingest.batches.WAITING_MAX_BYTES": 2000,
+    "server.broker.ingest.backpressure.WAITING_MAX_BYTES": 2000,
+    "server.broker.ingest.batches.REQUESTS_MAX_BYTES": 10_000,
+    "server.broker.ingest.batches.CHANNELS_MAX": 2,
+    "server.broker.ingest.batches.REQUESTS_MAX": 3,
+    "server.broker.ingest.proposer.PROGRESS_MAX": 2,
+    "server.broker.ingest.proposer.LARGE_ENTRY_CHANNELS": 2,
+    "server.broker.ingest.core.WORK_BUDGET": 30,
+    "server.node.leader.applied.BEHIND_MAX": 1,
+}
+"""Bounds on log entries and their backlog that a few requests reach."""
 
-SETTLE_ROUNDS: Final = 40
-SETTLE_S: Final = 0.5
-
-Part = tuple[Sent, bytes]
-"""A request, or one ack, and its bytes."""
+# The weights of the methods of `Traffic` in a read, and of the methods of `Session` in a run.
+REQUESTS: Final = {"publish": 20, "ack": 16, "subscribe": 14, "end": 8, "connect": 6, "close": 2, "ping": 1}
+OPERATOR: Final = REQUESTS | {"change": 12}
+CALM: Final = {"read": 50, "wait": 20, "hold": 8, "commit_one": 8, "release": 8}
+FAULTS: Final = CALM | {"disconnect": 3, "fill_buffer": 3, "reconnect": 10, "crash": 1, "restart": 1}
+ELECTIONS: Final = {"change_leader": 5, "lapse_lease": 4, "renew_lease": 10}
 
 
 @dataclass(frozen=True)
-class Op:
-    """An operation to send. `number` selects an existing object, and `options` apply to a new subscription."""
+class Profile:
+    """What may happen in a run."""
 
-    verb: str
-    client: int
-    channel: int
-    number: int
-    durable: str
-    group: str
-    start: pb.StartPosition
-    max_in_flight: int
-    ack_wait_s: int
+    actions: Mapping[str, int]
+    requests: Mapping[str, int] = field(default_factory=REQUESTS.copy)
+    limits: Mapping[str, object] = field(default_factory=dict)
+    reports_late: bool = False
+    """Whether an entry is applied long before its result is reported, as when a database is the commit point (O522)."""
+    steps: int = STEPS
 
 
-@dataclass(frozen=True)
-class Read:
-    """Requests that arrive together, split at these fractions of their length and followed by a pause."""
+PROFILES: Final = {
+    "calm": Profile(CALM, steps=STEPS // 3),
+    "faults": Profile(FAULTS),
+    "elections": Profile(FAULTS | ELECTIONS),
+    "max_subs": Profile(FAULTS | ELECTIONS, limits={"max_subs": 3}),
+    "max_msgs": Profile(FAULTS | ELECTIONS, limits={"max_msgs": 10}),
+    "max_age": Profile(FAULTS | ELECTIONS, limits={"max_age_ns": 3 * NS}),
+    "inactivity": Profile(FAULTS | ELECTIONS, REQUESTS | {"end": 20}, {"max_inactivity_ns": NS, "max_channels": 2}),
+    "dead letters": Profile(
+        FAULTS | ELECTIONS | {"wait": 70},
+        REQUESTS | {"ack": 3},
+        {"max_deliveries": 2, "dead_letters": "dead.{channel}"},
+    ),
+    "operator": Profile(CALM | {"change_leader": 2}, OPERATOR, {"max_inactivity_ns": 10 * NS}),
+    "operator and faults": Profile(FAULTS | ELECTIONS, OPERATOR),
+    "late results": Profile(CALM, OPERATOR, {"max_inactivity_ns": 10 * NS}, reports_late=True),
+}
 
-    ops: list[Op]
-    cuts: list[float]
-    pause_s: float
-    log: str
-    """Applied before the read: `hold` blocks commits, `one` commits one entry, `release` all, empty does nothing."""
+Run = tuple[str, int, list[int]]
+"""The name of a profile, a number whose bits select options, and a seed for each step. Any step can be left out."""
 
-
-VERBS: Final = (
-    ["publish"] * 6
-    + ["ack"] * 5
-    + ["subscribe"] * 4
-    + ["subclose", "subclose", "unsub", "again", "connect", "close", "ping"]
+inputs = st.tuples(
+    st.sampled_from(list(PROFILES)),
+    st.integers(0, 15),
+    st.integers(1, STEPS).flatmap(lambda size: st.lists(st.integers(0, 2**24), min_size=size, max_size=size)),
 )
-ops = st.builds(
-    Op,
-    verb=st.sampled_from(VERBS),
-    client=st.integers(0, 1),
-    channel=st.sampled_from([0, 0, 0, 1]),
-    number=st.integers(0, 7),
-    durable=st.sampled_from(["", "", "d"]),
-    group=st.sampled_from(["", "", "g"]),
-    start=st.sampled_from(STARTS),
-    max_in_flight=st.sampled_from([1, 2, 3, 100]),
-    ack_wait_s=st.integers(1, 3),
-)
-reads = st.builds(
-    Read,
-    ops=st.lists(ops, min_size=1, max_size=8),
-    cuts=st.lists(st.floats(0, 1), max_size=3),
-    pause_s=st.sampled_from([0.0, 0.0, 0.0, 0.01, 0.5, 1.0, 3.0]),
-    log=st.sampled_from(["", "", "", "hold", "one", "release"]),
-)
-inputs = st.tuples(st.booleans(), st.lists(reads, min_size=2, max_size=14))
-"""Whether bounds are small, and the reads."""
 
 
-def check(drawn: tuple[bool, list[Read]]) -> None:
-    """Play the reads, let everything settle, check the history."""
-    is_bounded, sequence = drawn
+def fixed_run(name: str, seed: int) -> Run:
+    """Return a run of full length. The first two seeds have each option both on and off."""
+    return name, (7 + seed * 5) % 16, Random(f"{name} {seed}").sample(range(2**24), PROFILES[name].steps)
+
+
+def check(run: Run) -> None:
+    """Play the steps, end all faults, and check the result."""
+    name, options, seeds = run
     with without_tracebacks(), pytest.MonkeyPatch.context() as patches:
-        if is_bounded:
-            patches.setattr(preamble, "SEND_AHEAD_MAX", BOUND)
-            patches.setattr(dispatcher_module, "SEND_AHEAD_MAX", BOUND)
-            patches.setattr(dispatcher_module, "STEP_MAX_BYTES", BOUND * MESSAGE_BYTES)
-            patches.setattr(context_module, "FLUSH_BYTES", 2 * BOUND * MESSAGE_BYTES)
-        session = Session()
+        session = Session(PROFILES[name], options, patches)
         try:
-            for read in sequence:
-                session.play(read)
+            for seed in seeds:
+                session.step(seed)
             session.settle()
-            session.history.check()
-            session.check_state()
+            session.check()
         except Exception as error:
             error.add_note(session.history.transcript())
             raise
@@ -117,266 +127,290 @@ def check(drawn: tuple[bool, list[Read]]) -> None:
             session.leader.store.close()
 
 
-@dataclass
-class _Life:
-    """A requested subscription, from its client's point of view."""
+def _report_late(patches: pytest.MonkeyPatch) -> None:
+    propose, commit, results = FakeLog.propose, FakeLog._commit, deque()
 
-    sent: Sent
-    ack_inbox: str = ""
-    is_ended: bool = False
-    received: list[int] = field(default_factory=list)
+    def propose_and_commit(log: FakeLog, *arguments: object) -> int:
+        propose(log, *arguments)
+        results.append(commit(log, log.proposed[-1]))
+        return 0
+
+    patches.setattr(FakeLog, "propose", propose_and_commit)
+    patches.setattr(FakeLog, "_commit", lambda *_: results.popleft())
 
 
 class Session:
-    """One server and the activity of two clients."""
+    """A leader, the other node that may take over, NATS and the clients."""
 
-    def __init__(self) -> None:
-        self.leader = Leader(limits=StoreLimits(max_msgs=0, max_bytes=0, max_subs=0))
-        self.leader.begin().take()
-        self.clients = [Client(self.leader, name) for name in NAMES]
-        self.history = History()
-        self.lives: list[_Life] = []
-        self.is_connected = [False, False]
-        """Whether the client has sent a connect, and no close since."""
-        self.asked: list[Frame] = []
-        """Requests of the server that wait for an answer."""
-        self.count = 0
-        self.requests = 0
+    def __init__(self, profile: Profile, options: int, patches: pytest.MonkeyPatch) -> None:
+        self.profile, self.random = profile, Random(options)
+        self.is_calm = profile is PROFILES["calm"]
+        has_small_steps = bool(options & 3)
+        has_small_batches, replaces_durables, is_slow = (bool(options & bit) and not self.is_calm for bit in (2, 4, 8))
+        for name, value in (*SMALL_STEPS.items(),) * has_small_steps + (*SMALL_BATCHES.items(),) * has_small_batches:
+            patches.setattr(name, value)
+        if profile.reports_late:
+            _report_late(patches)
+        self.leader = leader = Leader(
+            limits=StoreLimits(**profile.limits),
+            replace_durable=replaces_durables,
+            allow_data_requests=True,
+            **({} if self.is_calm else {"hb_interval_ns": NS, "hb_timeout_ns": NS, "hb_fail_count": 3}),
+        )
+        leader.is_clustered = "change_leader" in profile.actions
+        if is_slow:
+            leader.monotonic_ns = self._slow_clock
+        self.other_node = leader.other_node()
+        if "fill_buffer" in profile.actions:
+            leader.nats.on_write = self.other_node[1].on_write = self._fill_buffer_at_times
+        self._apply, leader.store.apply = leader.store.apply, self._apply_and_note
+        self.history, self.promises = History(), Promises(leader)
+        self.traffic = Traffic(leader, self.promises, self.random, is_predictable=self.is_calm)
+        self.unread: deque[list[Part]] = deque()
+        """The reads that wait in the socket while the leader does not read."""
+        self.heartbeats: list[Frame] = []
+        self.fresh: dict[str, list[int]] = defaultdict(list)
+        """The sequences that each inbox has received and that `settle` has yet to ack."""
         self.held_s = 0.0
-        for number in range(len(NAMES)):
-            self._send([self._connect(number)], [])
+        leader.begin().take()
+        self._send([part for _ in NAMES for part in self.traffic.connect()])
 
-    # ---- playing
+    def _slow_clock(self) -> int:
+        """Return the time. Now and then one step has used up a whole time slice."""
+        if self.random.random() < 0.2:
+            self.leader.loop.now_ns += TIME_SLICE_NS
+        return self.leader.loop.now_ns
 
-    def play(self, read: Read) -> None:
-        """Feed one read, then pause."""
-        self._control_log(read.log)
-        self._send([part for op in read.ops for part in self._build(op)], read.cuts)
-        self._pass(read.pause_s)
+    def _apply_and_note(self, entries: Sequence[EncodedEntry]) -> list[list[Result]]:
+        results = self._apply(entries)
+        self.promises.note_subscriptions()
+        for one in self.promises.online():
+            self.traffic.lives[one.inbox].ack_inbox = one.ack_inbox
+        return results
 
-    def _control_log(self, how: str) -> None:
-        log = self.leader.log
-        if how == "hold":
-            log.is_applying_at_once = False
-        elif how == "one" and log.proposed:
-            log.apply_next()
-            self.leader.loop.run()
-            self._collect()
-        elif how == "release":
-            self._release()
-
-    def _release(self) -> None:
-        self.held_s = 0.0
-        self.leader.log.is_applying_at_once = True
-        while self.leader.log.proposed:
-            self.leader.log.apply_next()
-            self.leader.loop.run()
+    def step(self, seed: int) -> None:
+        self.random.seed(seed)
+        self._choose(self, self.profile.actions)()
         self._collect()
 
-    def _pass(self, seconds: float) -> None:
-        if not self.leader.log.is_applying_at_once:
-            self.held_s += seconds
-            if self.held_s > HOLD_MAX_S:
-                self._release()
-        if seconds:
-            self.leader.loop.move(seconds)
-            self._collect()
+    def _choose(self, owner: object, weights: Mapping[str, int]) -> Callable[[], list[Part]]:
+        return getattr(owner, *self.random.choices(list(weights), list(weights.values())))
 
-    def _send(self, parts: list[Part], cuts: list[float]) -> None:
-        """Feed the bytes in chunks. A request arrives with the chunk that holds its last byte."""
-        data = b"".join(encoded for _, encoded in parts)
-        ends = list(accumulate(len(encoded) for _, encoded in parts))
-        for start, edge in pairwise(sorted({0, len(data), *(int(place * len(data)) for place in cuts)})):
-            for end, (sent, _) in zip(ends, parts, strict=True):
-                if start < end <= edge:
-                    self.history.arrived(sent, self.leader.loop.time())
-            self.leader.feed(data[start:edge])
-            self._note_frames()
+    # ---- messages in both directions
+
+    def read(self) -> None:
+        count = self.random.choice((1, 1, 2, 4, 8))
+        self._send([part for _ in range(count) for part in self._choose(self.traffic, self.profile.requests)()])
+
+    def _send(self, parts: list[Part]) -> None:
+        if parts and self.leader.nats.is_connected:
+            self.unread.append(parts)
         self._collect()
 
     def _collect(self) -> None:
-        """Collect the server's output. Clients reply to heartbeats, but not in the middle of a message."""
-        self._note_frames()
-        while self.asked:
-            self.leader.answer_request(self.asked.pop(0))
-            self._note_frames()
+        """Exchange messages until nothing is left to do. Only the latest process of a client answers heartbeats."""
+        leader = self.leader
+        self._take_output()
+        while (self.unread or self.heartbeats) and leader.nats.is_reading:
+            if self.unread:
+                self._feed(self.unread.popleft())
+                continue
+            frame = self.heartbeats.pop(0)
+            is_alive = any(one.heartbeat_inbox == frame.subject for one in self.traffic.clients.values())
+            if is_alive and leader.nats.is_connected and leader.leadership.is_serving:
+                leader.answer_request(frame)
+                self._take_output()
 
-    def _note_frames(self) -> None:
+    def _feed(self, parts: list[Part]) -> None:
+        """Feed the bytes in chunks. A request arrives with the chunk that holds its last byte."""
+        data = b"".join(encoded for _, encoded in parts)
+        ends = list(accumulate(len(encoded) for _, encoded in parts))
+        cuts = self.random.sample(range(len(data)), self.random.choice((0, 0, 1, 3)))
+        acks = self.promises.effective_acks(sent for sent, _ in parts)
+        for start, edge in pairwise(sorted({0, len(data), *cuts})):
+            for end, (sent, _) in zip(ends, parts, strict=True):
+                if start < end <= edge:
+                    self.history.arrived(sent, self.leader.loop.time())
+                    self.promises.arrived(sent)
+            self.leader.feed(data[start:edge])
+            self._take_output()
+        self.promises.acknowledged(acks)
+
+    def _take_output(self, *, is_lost: bool = False) -> None:
+        assert self.other_node[1].writes == [], "only the leader sends"
         for frame in self.leader.take():
             self.history.received(frame, self.leader.loop.time())
-            self._note(frame)
-            if frame.reply:
-                self.asked.append(frame)
+            if is_lost or frame.subject.startswith(("r.", "acks")):
+                sent, error = self.promises.answered(frame)
+                assert not is_lost or error in responses.LOST or (error and sent.verb == "change"), (sent, error)
+            elif frame.subject.startswith("hb."):
+                self.heartbeats.append(frame)
+            elif not frame.subject.startswith("_STAN.discover."):  # the search for a second server (B146)
+                message = pb.MsgProto.FromString(frame.payload)
+                self.promises.delivered(frame.subject, message)
+                self.fresh[frame.subject].append(message.sequence)
 
-    def _note(self, frame: Frame) -> None:
-        for life in self.lives:
-            if frame.subject == life.sent.reply:
-                life.ack_inbox = pb.SubscriptionResponse.FromString(frame.payload).ackInbox
-            elif frame.subject == life.sent.inbox:
-                life.received.append(pb.MsgProto.FromString(frame.payload).sequence)
+    # ---- time and the log
 
-    # ---- requests
+    def wait(self) -> None:
+        seconds = self.random.choice((0.005, 0.03, 0.5, 0.5, 1.0, 3.0))
+        if not self.leader.log.is_applying_at_once:
+            self.held_s += seconds
+            if self.is_calm and self.held_s > HOLD_MAX_S:
+                self.release()
+                self._collect()
+        self.leader.loop.move(seconds)
 
-    def _build(self, op: Op) -> list[Part]:
-        """Build the request or acks for `op`, or nothing if it has no object to act on."""
-        self.count += 1
-        match op.verb:
-            case "publish":
-                return [self._publish(op)]
-            case "subscribe":
-                return [self._subscribe(op)]
-            case "connect" if not self.is_connected[op.client]:
-                return [self._connect(op.client)]
-            case "close" if op.number < 5:
-                return [self._close(op.client) for _ in range(2 if op.number == 4 else 1)]
-            case "ping":
-                client = self.clients[op.client]
-                return [self._request("ping", client, client.ping_bytes(), f"r.ping.{client.client_id}")]
-            case "ack":
-                return self._ack(op)
-            case "subclose" | "unsub":
-                return self._end(op)
-            case "again":
-                return self._end_again(op)
-        return []
+    def hold(self) -> None:
+        self.leader.log.is_applying_at_once = False
 
-    def _request(self, verb: str, client: Client, encoded: bytes, reply: str, **facts: object) -> Part:
-        """Every request has a reply subject of its own."""
-        self.requests += 1
-        own = f"{reply}.{self.requests}"
-        head, line_end, rest = encoded.partition(b"\r\n")
-        head = head.replace(f" {reply} ".encode(), f" {own} ".encode())
-        sent = Sent(verb=verb, client=client.client_id, reply=own, **facts)  # type: ignore[arg-type]
-        return sent, head + line_end + rest
+    def commit_one(self) -> None:
+        if self.leader.log.proposed:
+            self.leader.log.apply_next(runs=False)
+            self.leader.loop.run()
 
-    def _connect(self, number: int) -> Part:
-        client = self.clients[number]
-        self.is_connected[number] = True
-        return self._request("connect", client, client.connect_bytes(), f"r.connect.{client.client_id}")
+    def release(self) -> None:
+        self.held_s = 0.0
+        self.leader.log.is_applying_at_once = True
+        while self.leader.log.proposed:
+            self.commit_one()
 
-    def _close(self, number: int) -> Part:
-        client = self.clients[number]
-        self.is_connected[number] = False
-        for life in self.lives:
-            life.is_ended = life.is_ended or life.sent.client == client.client_id
-        return self._request("close", client, client.close_bytes(), f"r.close.{client.client_id}")
+    # ---- the connection to NATS
 
-    def _publish(self, op: Op) -> Part:
-        client, channel, guid = self.clients[op.client], CHANNELS[op.channel], f"g{self.count:05d}"
-        # Some look alike but for the guid, which makes runs.
-        data = b"%d" % self.count if op.number == 0 else b"same"
-        sent = Sent(verb="publish", client=client.client_id, reply="acks", channel=channel, guid=guid, data=data)
-        return sent, client.publish_bytes(channel, data, guid, "acks")
+    def disconnect(self) -> None:
+        self.leader.nats.disconnect()
+        self.unread.clear()
+        self.promises.excuse_responses()
 
-    def _subscribe(self, op: Op) -> Part:
-        client, channel, inbox = self.clients[op.client], CHANNELS[op.channel], f"in.{self.count}"
-        encoded = client.subscribe_bytes(
-            channel,
-            inbox,
-            durable=op.durable,
-            group=op.group,
-            max_in_flight=op.max_in_flight,
-            ack_wait_s=op.ack_wait_s,
-            start=op.start,
-            fields={"startSequence": op.number},
-        )
-        made = self._request(
-            "subscribe",
-            client,
-            encoded,
-            f"r.sub.{inbox}",
-            channel=channel,
-            inbox=inbox,
-            durable=op.durable,
-            group=op.group,
-            start=op.start,
-            start_seq=op.number,
-            max_in_flight=op.max_in_flight,
-        )
-        self.lives.append(_Life(made[0]))
-        return made
+    def fill_buffer(self) -> None:
+        self.leader.nats.is_writable = False
 
-    def _end(self, op: Op) -> list[Part]:
-        """End a subscription that the client believes to be open, or occasionally one that is already ended."""
-        own = [one for one in self.lives if one.sent.client == NAMES[op.client]]
-        alive = [one for one in own if not one.is_ended]
-        choice = own if op.number == 7 else alive
-        if not choice:
-            return []
-        return [self._end_of(choice[op.number % len(choice)], op.verb)]
+    def _fill_buffer_at_times(self) -> None:
+        if self.random.random() < 0.1:
+            self.fill_buffer()
 
-    def _end_again(self, op: Op) -> list[Part]:
-        """End a subscription, and in the same read subscribe to the same again, or end it once more (B127)."""
-        alive = [one for one in self.lives if one.sent.client == NAMES[op.client] and not one.is_ended]
-        if not alive:
-            return []
-        life = alive[op.number % len(alive)]
-        sent = life.sent
-        ended = self._end_of(life, "unsub" if op.max_in_flight > 1 else "subclose")
-        self.count += 1
-        if op.ack_wait_s == 1:
-            return [ended, self._end_of(life, "subclose")]
-        wish = replace(op, channel=CHANNELS.index(sent.channel), durable=sent.durable, group=sent.group)
-        return [ended, self._subscribe(wish)]
+    def reconnect(self) -> None:
+        """Restore the connection and drain its buffer."""
+        nats, leadership = self.leader.nats, self.leader.leadership
+        if not nats.is_connected:
+            nats.is_connected = True
+            leadership.on_connected()
+        if not nats.is_writable:
+            nats.is_writable = True
+            leadership.on_writable()
+        self.leader.loop.run()
 
-    def _end_of(self, life: _Life, verb: str) -> Part:
-        """Build the request that ends a subscription. `verb` is unsub or subclose."""
-        life.is_ended = True
-        sent = life.sent
-        inbox = life.ack_inbox or sent.inbox
-        client = self.clients[NAMES.index(sent.client)]
-        encoded = client.end_bytes(verb, sent.channel, inbox)
-        return self._request(verb, client, encoded, f"r.{verb}.{inbox}", channel=sent.channel, inbox=sent.inbox)
+    # ---- restarts
 
-    def _ack(self, op: Op) -> list[Part]:
-        """Ack some or all of the messages that a subscription has received."""
-        own = [one for one in self.lives if one.sent.client == NAMES[op.client] and one.ack_inbox and one.received]
-        if not own:
-            return []
-        life = own[op.number % len(own)]
-        wanted = life.received if op.number < 4 else life.received[op.number % 3 :: 2]
-        # Now and then sequences that are not this subscription's, or that were not sent yet.
-        return self._acked(life, [*wanted, *range(max(wanted, default=0) + 1, op.number - 2)])
+    def crash(self) -> None:
+        self.promises.excuse_responses()
+        self.leader.log.crash(committed=self.random.randrange(2))
+        self.leader.leadership.end()
+        self.leader.loop.run()
+        self.leader.nats.writes.clear()
+        self._clear_faults()
+        self.leader.restart()
 
-    def _acked(self, life: _Life, seqs: list[int]) -> list[Part]:
-        """Build one ack for each message."""
-        name, channel, inbox = life.sent.client, life.sent.channel, life.sent.inbox
-        return [
-            (
-                Sent(verb="ack", client=name, reply="", channel=channel, inbox=inbox, seq=seq),
-                self.leader.message(life.ack_inbox, pb.Ack(subject=channel, sequence=seq), ""),
-            )
-            for seq in seqs
-        ]
+    def restart(self) -> None:
+        self._end_faults()
+        self.leader.stop()
+        self.leader.loop.run()
+        self._take_output()
+        self._clear_faults()
+        self.leader.restart()
+
+    def _end_faults(self) -> None:
+        self.renew_lease()
+        self.release()
+        self.reconnect()
+        self._collect()
+
+    def _clear_faults(self) -> None:
+        """Prepare for the next leadership, which gets no input that was meant for the last one."""
+        leader, nats = self.leader, self.leader.nats
+        self.promises.leadership_ended()
+        self.unread.clear()
+        self.heartbeats.clear()
+        leader.is_confirmed = leader.log.is_applying_at_once = True
+        nats.is_connected = nats.is_writable = nats.is_answering = True
+
+    # ---- elections
+
+    def lapse_lease(self) -> None:
+        """Let the lease lapse. Either Raft reports that, or the leader has to find out."""
+        self.leader.is_confirmed = False
+        if self.random.random() < 0.5:
+            self.leader.leadership.suspend()
+
+    def renew_lease(self) -> None:
+        if not self.leader.is_confirmed:
+            self.leader.is_confirmed = True
+            self.leader.leadership.resume()
+            self.leader.loop.run()
+
+    def change_leader(self) -> None:
+        """Elect this node or the other, after any number of leaderships that end before they have begun to serve."""
+        leader, random, former = self.leader, self.random, self.leader.nats
+        late = b"".join(encoded for parts in (*self.unread, self.traffic.publish()) for _, encoded in parts)
+        self._lose()
+        for _ in range(random.randrange(4)):
+            leader.log.is_applying_at_once, leader.nats.is_answering = random.random() < 0.5, random.random() < 0.5
+            leader.nats.is_connected = random.random() < 0.8
+            leader.begun()
+            events = (self.commit_one, leader.nats.answer_barriers, self.disconnect, self.reconnect)
+            for event in random.choices((*events, self.lapse_lease, self.renew_lease), k=random.randrange(8)):
+                event()
+                leader.loop.run()
+                self._take_output()
+            self._lose()
+        leader.begin()
+        assert leader.leadership.is_serving
+        if leader.nats is former:
+            leader.feed(late)  # any response fails the check, because these requests never arrived
+
+    def _lose(self) -> None:
+        """B395, B396: the former leader sends only refusals, and keeps no state."""
+        leader, random = self.leader, self.random
+        self._take_output()
+        if not leader.is_confirmed:
+            self.promises.excuse_responses()
+        leader.lose(committed=random.randrange(len(leader.log.proposed) + 1), is_told_first=random.random() < 0.5)
+        self._take_output(is_lost=True)
+        leader.loop.run()
+        assert leader.take() == []
+        assert_ended(leader)
+        leader.log.term += 1
+        if random.random() < 0.5:
+            self.other_node = leader.swap(self.other_node)
+        self._clear_faults()
 
     # ---- the end
 
     def settle(self) -> None:
-        """Apply all entries, then ack every delivery for longer than any ack wait."""
-        self._release()
-        for _ in range(SETTLE_ROUNDS):
-            for life in self.lives:
-                if life.ack_inbox and life.received:
-                    self.count += 1
-                    acks = self._acked(life, life.received)
-                    life.received = []
-                    self._send(acks, [])
-            self.leader.loop.move(SETTLE_S)
+        """End all faults, then ack every delivery for longer than any ack wait, and until dead clients are closed."""
+        self.leader.nats.on_write = lambda: None
+        self._end_faults()
+        for _ in range(max(ACK_WAITS_S) + 5):
+            while self.fresh:
+                inbox, seqs = self.fresh.popitem()
+                self._send(self.traffic.acks_of(inbox, seqs))
+            self.leader.loop.move(1)
             self._collect()
-            if not any(life.received for life in self.lives) and self.leader.delivery().pending == 0:
-                return
-        raise AssertionError("messages come again although they were acked")
+        self.leader.loop.run()
+        assert not self.fresh, "messages come again although they were acked"
 
-    def check_state(self) -> None:
-        """Check that the server's state matches the history and that nothing failed."""
-        leader = self.leader
-        assert leader.loop.errors == []
-        assert leader.fatal == []
-        assert leader.leadership.components.watchdog.found == 0
-        online = {one.inbox for one in leader.store.state.subscriptions.values() if one.is_online}
-        assert online == self.history.online()
-        for channel in leader.store.state.channels.values():
-            _, messages = leader.store.read_messages(channel, 1, 10**6, 10**9)
-            found = [pb.MsgProto.FromString(one) for one in messages]
-            assert [one.sequence for one in found] == list(range(1, channel.last_seq + 1))
-            assert [one.data for one in found] == self.history.stored(channel.name)
+    def check(self) -> None:
+        store, stored = self.leader.store, {}
+        for channel in store.state.channels.values():
+            messages = [pb.MsgProto.FromString(one) for one in store.read_messages(channel, 1, 10**6, 10**9)[1]]
+            assert [one.sequence for one in messages] == list(range(channel.first_seq or 1, channel.last_seq + 1))
+            stored[channel.name] = [one.data for one in messages]
+        removers = {"max_msgs", "max_age_ns", "max_inactivity_ns", "change"}
+        self.promises.check_at_rest(
+            {(name, data) for name, messages in stored.items() for data in messages},
+            keeps_messages=removers.isdisjoint((*self.profile.limits, *self.profile.requests)),
+        )
+        if self.is_calm:
+            self.history.check()
+            assert {one.inbox for one in self.promises.online()} == self.history.online()
+            assert stored == {name: self.history.stored(name) for name in stored}

@@ -24,7 +24,7 @@ TARGETS: Final = {
     "requests": Target(requests.inputs, requests.check, 500),
     "splits": Target(protocol.split_inputs, protocol.check_splits, 300),
     "damage": Target(protocol.damage_inputs, protocol.check_damage, 500),
-    "sessions": Target(sessions.inputs, sessions.check, 300),
+    "sessions": Target(sessions.inputs, sessions.check, 100),
     "operators": Target(operators.inputs, operators.check, 150),
     "config-errors": Target(configurations.inputs, configurations.check_errors, 2000),
     "config-verdicts": Target(configurations.inputs, configurations.check_verdict, 500),

@@ -1,6 +1,6 @@
 """The server responds as specified to any input and keeps serving (B25, B84, B120).
 
-Run tools/check_random for more inputs.
+`python -m tests.fuzz.long` draws more inputs.
 """
 
 from tests.fuzz.targets import run
@@ -22,11 +22,6 @@ def test_cuts_between_reads_mean_nothing() -> None:
 def test_damaged_bytes_end_the_connection_at_most() -> None:
     """A stream that is not the protocol raises ProtocolError or passes; the server serves on a new connection."""
     run("damage", examples=40)
-
-
-def test_sequences_of_valid_requests_keep_the_promises() -> None:
-    """B126, B127, B230 to B243, B270, B271, B284 to B288, B300 to B316: over any order, cut and pause."""
-    run("sessions", examples=70)
 
 
 def test_requests_of_operators_are_answered() -> None:
