@@ -3,6 +3,7 @@
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -131,6 +132,7 @@ def test_any_text_is_read_or_refused(text: str, variable: str) -> None:
     assert plain(parse_file("f", {}, lambda _: render(plain(parsed.root))).root) == plain(parsed.root)
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(100))
 @given(FILES)
 def test_files_are_read_as_by_the_real_server(text: str) -> None:
@@ -143,6 +145,7 @@ def test_files_are_read_as_by_the_real_server(text: str) -> None:
     assert verdict.digest == handed_on.digest, handed_on.output
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(150))
 @given(DAMAGED)
 def test_words_are_refused_as_by_the_real_server(word: str) -> None:

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -74,7 +75,8 @@ def test_random_command_lines(words: list[str]) -> None:
     judged(words)
 
 
-@settings(max_examples=examples(125), suppress_health_check=[HealthCheck.function_scoped_fixture])
+@pytest.mark.slow
+@settings(max_examples=examples(125), suppress_health_check=list(HealthCheck))
 @given(st.dictionaries(st.sampled_from([*KEY_NAMES, *(section.names[0] for section in SECTIONS)]), TREES, max_size=5))
 def test_random_sections(tmp_path: Path, section: dict) -> None:
     """O150-O153: wrong types, unknown keys, and values out of range at every level."""

@@ -137,6 +137,7 @@ async def converse(port: int, writes: list[bytes]) -> bytes:
         return await ended
 
 
+@pytest.mark.slow  # a pause of the process exceeds the limits for a request
 @pytest.mark.asyncio
 async def test_any_bytes_are_answered_or_refused(caplog: pytest.LogCaptureFixture) -> None:
     """Only a path and a query reach the child process, no error is logged, and a valid request is still served."""

@@ -3,40 +3,35 @@
 import pytest
 
 from tests.fuzz.sessions import check, fixed_run
+from tests.support.effort import seeds
 
 
-def seeds(quick: int, slow: int) -> pytest.MarkDecorator:
-    """Run a test with `quick` seeds in the quick tier, and with `slow` more in the other."""
-    more = [pytest.param(seed, marks=pytest.mark.slow) for seed in range(quick, quick + slow)]
-    return pytest.mark.parametrize("seed", [*range(quick), *more])
-
-
-@seeds(8, 16)
+@seeds(quick=4, slow=20)
 def test_each_response_and_delivery_is_the_predicted_one(seed: int) -> None:
     """B126, B127, B230 to B243, B270, B271, B284 to B288, B300 to B316: over any order, cut and pause."""
     check(fixed_run("calm", seed))
 
 
-@seeds(2, 4)
+@seeds(quick=1, slow=5)
 def test_promises_hold_through_faults(seed: int) -> None:
     """B211, B230, B239, B243, B272, B286, B394, B416, B420: NATS fails, commits stall and the server restarts."""
     check(fixed_run("faults", seed))
 
 
-@seeds(2, 4)
+@seeds(quick=1, slow=5)
 @pytest.mark.parametrize("profile", ["elections", "max_subs", "max_msgs", "max_age", "inactivity"])
 def test_promises_hold_through_lost_leaderships(profile: str, seed: int) -> None:
     """B394 to B397, B400 to B403: leadership is lost and regained, even during its start."""
     check(fixed_run(profile, seed))
 
 
-@seeds(2, 4)
+@seeds(quick=1, slow=5)
 def test_promises_hold_with_dead_letters(seed: int) -> None:
     """B276, B279: messages reach `max_deliveries` meanwhile."""
     check(fixed_run("dead letters", seed))
 
 
-@seeds(2, 6)
+@seeds(quick=1, slow=7)
 @pytest.mark.parametrize("profile", ["operator", "operator and faults", "late results"])
 def test_changes_by_an_operator_leave_no_stale_state(profile: str, seed: int) -> None:
     """O581 to O586: every request is answered, and every online subscription is served."""

@@ -12,6 +12,7 @@ from tests.model.machine import DeliveryMachine
 from tests.model.poisoned import check_scenario, scenarios
 from tests.model.rules import DisagreementError, Rules
 from tests.model.wishes import wishes
+from tests.support.effort import counts
 
 UNTIL_FOUND = settings(
     max_examples=1000,
@@ -22,11 +23,10 @@ UNTIL_FOUND = settings(
 )
 
 
-@settings(max_examples=20)
-@given(scenarios)
-def test_exactly_the_poison_messages_become_dead_letters(scenario):
+@counts(quick=6, slow=20)
+def test_exactly_the_poison_messages_become_dead_letters(count):
     """B454, B455, B456, B279: all others are acknowledged, also when the server restarts."""
-    check_scenario(scenario)
+    settings(max_examples=count)(given(scenarios)(check_scenario))()
 
 
 class LimitedMachine(DeliveryMachine):
@@ -57,6 +57,7 @@ def never_blame(self, seq, slot, history, _subscriber):
     self._end(seq, slot, history, interruptions=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("target", "name", "defect", "run", "finding"),
     [

@@ -101,8 +101,8 @@ def test_many_messages_are_given_up_in_parts(group):
     with leading(limits=limits(1), hb_interval_ns=NEVER_NS) as leader:
         me = leader.client()
         me.subscribe("foo", "in", ack_wait_s=1, group=group, max_in_flight=5000)
-        for _ in range(5):
-            me.publish("foo", 1000)
+        count = 5 * GIVE_UP_MAX + 1
+        me.publish("foo", count)
         leader.log.applied.clear()
         turns = [0]
         acknowledge = DeadLettering._acknowledge
@@ -117,8 +117,8 @@ def test_many_messages_are_given_up_in_parts(group):
             patches.setattr(DeadLettering, "_acknowledge", noted)
             leader.loop.move(2)
         assert max(turns) == GIVE_UP_MAX
-        assert sum(turns) == 5000
-        assert [letter.sequence for letter, _ in letters(leader)] == [*range(1, 5001)]
+        assert sum(turns) == count
+        assert [letter.sequence for letter, _ in letters(leader)] == [*range(1, count + 1)]
 
 
 def acked(entry):

@@ -7,6 +7,7 @@ import pytest
 from server.broker.delivery import dispatcher as dispatcher_module
 from server.config.model import StoreLimits
 from server.protocol import stan_pb2 as pb
+from tests.support.effort import seeds
 from tests.support.leader_harness import leading
 from tests.support.moved_loop import NS
 from tests.support.timeline import Timeline
@@ -248,7 +249,7 @@ def test_redelivery_waits_for_the_log_when_many_messages_have_moved(leader, monk
 # ---- leaving and joining
 
 
-@pytest.mark.parametrize("seed", range(12))
+@seeds(quick=2, slow=10)
 def test_slots_are_reused_while_they_are_being_vacated(leader, monkeypatch, seed):
     """B312, B313, B440: queue members join and leave faster than their messages are reassigned.
 

@@ -156,6 +156,7 @@ def test_timeout_starts_with_the_first_probe_that_is_sent():
         assert not contact.is_reachable
 
 
+@pytest.mark.slow
 def test_repeated_probes_are_rationed(leader):
     """B450: however many clients are dead."""
     for number in range(1500):

@@ -12,6 +12,7 @@ from server.config.channel_limits import ChannelLimits
 from server.config.model import StoreLimits
 from server.protocol import responses
 from server.protocol.stan_pb2 import Ack, PubMsg
+from tests.support.effort import seeds
 from tests.support.leader_harness import CLUSTER_ID, Client, Leader, leading
 
 CHANNELS = ("a", "b.x", "b.y", "moved")
@@ -116,7 +117,7 @@ def history(leader: Leader, chance: random.Random) -> Iterator[object]:
         yield {name: one.last_seq for name, one in state.channels.items()}
 
 
-@pytest.mark.parametrize("seed", range(6))
+@seeds(quick=2, slow=4)
 def test_the_cache_never_changes_a_result(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """A leader with the cache and a leader without it reply, store and deliver the same after any change of state."""
     limits = StoreLimits(channels=dict.fromkeys(("a", "b.*"), ChannelLimits()))

@@ -352,6 +352,7 @@ def test_requests_of_full_batches_wait_no_longer_than_others(leader):
     assert leader.answer("r.sub.in.b", pb.SubscriptionResponse).error == responses.WAITED_TOO_LONG
 
 
+@pytest.mark.slow
 def test_message_that_fits_no_entry_is_refused():
     """B97: NATS may allow more than an entry can hold; such a publish is refused, and must not stop the node."""
     with leading() as leader:

@@ -10,6 +10,8 @@ from server.nats.dial import Security
 from server.nats.link import Link
 from tests.support.nats_process import NatsProcess
 
+pytestmark = pytest.mark.slow  # a pause of a process can exceed the timeouts for connecting and for a request
+
 
 @pytest.mark.asyncio
 async def test_question_waits_for_the_connection() -> None:

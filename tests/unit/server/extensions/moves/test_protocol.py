@@ -182,6 +182,7 @@ class Explorer:
         return len(seen)
 
 
+@pytest.mark.slow
 def test_never_two_owners_and_never_none_once_the_faults_end() -> None:
     explorer = Explorer(TABLE, stage_of)
     assert explorer.explore() > 10_000

@@ -293,6 +293,7 @@ def world_of(seed: int) -> Iterator[World]:
         assert leader.fatal == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(examples(2)))
 def test_no_iteration_does_unbounded_work(seed: int) -> None:
     """B440, B442: every operation once, in random order, while the work of earlier ones is still going on."""
@@ -326,6 +327,7 @@ def lines_per_redelivery(members: int, room: int) -> float:
         return world.meter.lines / 20_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_full", [True, False])
 def test_redelivery_costs_the_same_in_a_group_of_any_size(is_full: bool) -> None:
     """B441: this holds whether or not the members' windows are full."""
@@ -342,6 +344,7 @@ def test_leaving_costs_what_the_member_held() -> None:
         assert 0 < world.meter.atomic_lines < PENDING // 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["close", "time out"])
 def test_workers_that_all_leave_at_once_are_spread_over_entries(how: str) -> None:
     """B440: queue members that all leave at once are removed in several entries.
@@ -385,6 +388,7 @@ def fill_crowd(world: World, monkeypatch: pytest.MonkeyPatch) -> list[Client]:
     return crowds
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "meanwhile", [None, World.everything_is_due, World.acks_arrive, World.members_join, World.publishes_arrive]
 )
