@@ -4,6 +4,7 @@ The check reads the raw command line, because the parser discards the evidence: 
 repeated option, converts `1_000` and `1.000` to integers, and treats an empty environment variable as unset.
 """
 
+import inspect
 import os
 import re
 from collections.abc import Iterator
@@ -74,7 +75,8 @@ class CheckedGroup(TyperGroup):
         if command is not None and not ctx.resilient_parsing:
             parameters = command.get_params(ctx)
             if any(CHANGE_OPTIONS.intersection(one.opts) for one in parameters):
-                _check(parameters, get_type_hints(command.callback), words)
+                # From Python 3.14 on, Typer's wrapper lacks the annotations that were assigned to the function.
+                _check(parameters, get_type_hints(inspect.unwrap(command.callback)), words)
         return super().resolve_command(ctx, args)
 
     def invoke(self, ctx: Any) -> Any:

@@ -1,5 +1,6 @@
 """Generates the reference of `stan-admin` from its Typer application."""
 
+import inspect
 import re
 import textwrap
 from collections.abc import Iterator, Mapping, Sequence
@@ -101,7 +102,7 @@ def _walk(command: object, name: str) -> Iterator[tuple[str, Command]]:
 
 
 def _parameters(command: Command) -> list[Parameter]:
-    hints = get_type_hints(command.callback, include_extras=True) if command.callback else {}
+    hints = get_type_hints(inspect.unwrap(command.callback), include_extras=True) if command.callback else {}
     return [
         _parameter(one, get_args(hints.get(one.name or "")))
         for one in command.params

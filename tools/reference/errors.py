@@ -42,7 +42,7 @@ def page(advice: Mapping[str, Mapping[str, str]]) -> str:
 def client_texts() -> list[str]:
     """Return the string constants of `responses`, and the strings that its functions build, with `…` as arguments."""
     members = vars(responses)
-    functions = {one: get_annotations(one) for one in members.values() if isfunction(one)}
+    functions = {one: get_annotations(one) for name, one in members.items() if isfunction(one) and name[0] != "_"}
     return [
         *(text for name, text in members.items() if name.isupper() and isinstance(text, str)),
         *(one(*"…" * (len(types) - 1)) for one, types in functions.items() if types["return"] is str),
