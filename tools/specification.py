@@ -89,12 +89,20 @@ def numbers_in(text: str) -> Iterator[list[str]]:
         yield [f"{letter}{number}" for number in range(ends[0], ends[1] + 1)]
 
 
+def statements(owner: ast.Module | ast.ClassDef) -> Iterator[ast.stmt]:
+    """Yield the statements of a module and then those of its classes, which is much faster than `ast.walk`."""
+    yield from owner.body
+    for node in owner.body:
+        if isinstance(node, ast.ClassDef):
+            yield from statements(node)
+
+
 def read_tests(root: Path) -> Iterator[Test]:
     """Yield the tests of the server, with the numbers that their docstrings cite."""
     for path in (root / "tests").rglob("test_*.py"):
         name = path.relative_to(root)
         if _NOT_OF_THE_SERVER.isdisjoint(name.parts):
-            for node in ast.walk(ast.parse(path.read_bytes(), name.as_posix())):
+            for node in statements(ast.parse(path.read_bytes(), name.as_posix())):
                 if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and node.name.startswith("test_"):
                     yield Test(name.as_posix(), node.name, tuple(numbers_in(ast.get_docstring(node) or "")))
 

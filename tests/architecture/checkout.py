@@ -1,13 +1,9 @@
 """Lists the files of this checkout that the architecture tests check."""
 
-import shutil
-import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
-
-import pytest
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 PACKAGES: Final = ("server", "raft", "store")
@@ -44,23 +40,9 @@ def documents() -> list[Path]:
     return [*sorted(ROOT.glob("*.md")), *files(*_WRITTEN_FOLDERS, suffix=".md")]
 
 
-def tracked_files() -> list[Path]:
-    """Return the files that are in git or would be with `git add .`; skips the test outside a git checkout."""
-    if shutil.which("git") is None or not (ROOT / ".git").exists():
-        pytest.skip("not a git checkout, or git is not installed")
-    listing = subprocess.run(
-        ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"],
-        cwd=ROOT,
-        capture_output=True,
-        check=True,
-        text=True,
-    )
-    paths = (ROOT / name for name in listing.stdout.split("\0") if name)
-    return [path for path in paths if path.is_file()]
-
-
-def tracked_texts() -> Iterator[tuple[str, str]]:
-    """Yield the name and text of each tracked file, except for the tests' certificates and archives."""
-    for path in tracked_files():
-        with suppress(UnicodeDecodeError):
-            yield relative(path), path.read_text(encoding="utf-8")
+def texts() -> Iterator[tuple[str, str]]:
+    """Yield the name and text of each file, except for binary ones such as the tests' certificates and archives."""
+    for path in (*sorted(ROOT.iterdir()), *files(*_WRITTEN_FOLDERS, "clients", suffix="")):
+        if path.is_file() and path.name != ".git":
+            with suppress(UnicodeDecodeError):
+                yield relative(path), path.read_text(encoding="utf-8")

@@ -3,7 +3,6 @@
 import ast
 import functools
 import re
-from pathlib import Path
 
 from tests.architecture.checkout import ROOT, files, relative
 
@@ -33,8 +32,9 @@ def functions(tree: ast.Module) -> dict[str, ast.AST]:
 
 
 @functools.cache
-def parse(path: Path) -> ast.Module:
-    return ast.parse(path.read_text(encoding="utf-8"))
+def functions_in(module: str) -> dict[str, ast.AST]:
+    path = ROOT / f"{module.replace('.', '/')}.py"
+    return functions(ast.parse(path.read_bytes())) if module.startswith("tests.") and path.exists() else {}
 
 
 def idle_tests(tree: ast.Module) -> list[str]:
@@ -43,9 +43,7 @@ def idle_tests(tree: ast.Module) -> list[str]:
 
     def helpers(name: str) -> list[ast.AST]:
         modules = (node.module or "" for node in tree.body if isinstance(node, ast.ImportFrom))
-        paths = (ROOT / f"{module.replace('.', '/')}.py" for module in modules if module.startswith("tests."))
-        found = (own, *(functions(parse(path)) for path in paths if path.exists()))
-        return [one[name] for one in found if name in one]
+        return [one[name] for one in (own, *map(functions_in, modules)) if name in one]
 
     def checks(function: ast.AST, depth: int) -> bool:
         if any(isinstance(statement, ast.Assert) for statement in function.body):  # spares most tests the walk

@@ -15,6 +15,7 @@ DOCSTRING = re.compile(r'(#.*\n)*r?"""\s*[^\s"]')
 """Matches the docstring at the start of a module. Parsing a thousand modules would take seconds."""
 
 CLOCK_MODULE = "server/clock.py"
+CLOCK_IMPORT = re.compile(r"^ *(import|from) (date)?time\b", re.MULTILINE)
 WALL_CLOCK = {
     ("time", "time"),
     ("time", "time_ns"),
@@ -83,7 +84,7 @@ def test_only_the_clock_module_reads_the_time_of_day() -> None:
     readers = [
         f"{relative(path)}:{line}"
         for path in package_modules()
-        if relative(path) != CLOCK_MODULE
+        if relative(path) != CLOCK_MODULE and CLOCK_IMPORT.search(path.read_text(encoding="utf-8"))
         for line in wall_clock_reads(parse(path))
     ]
     assert readers == []

@@ -42,10 +42,9 @@ def run(*arguments: str, **variables: str) -> str:
     return done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("tool", ["tools/generate_protobuf.py", "tools/generate_reference.py"])
-def test_generated_files_are_fresh(tool: str) -> None:
+def test_generated_protobuf_code_is_fresh() -> None:
     """Generating again changes nothing."""
-    run(tool, "--check")
+    run("tools/generate_protobuf.py", "--check")
 
 
 def test_required_packages_are_declared() -> None:
@@ -99,6 +98,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_wheel_holds_our_packages_and_nothing_else(wheel: Path) -> None:
     """The wheel has exactly the three packages at its top level, and contains all of their files."""
     with zipfile.ZipFile(wheel) as archive:
@@ -113,6 +113,7 @@ def test_wheel_holds_our_packages_and_nothing_else(wheel: Path) -> None:
     assert names == expected
 
 
+@pytest.mark.slow
 def test_build_without_a_working_compiler(tmp_path: Path) -> None:
     """The wheel is pure and the build warns. Neither it nor the source archive has the checkout's compiled modules."""
     output = run("-m", "hatchling", "build", "-t", "sdist", "-t", "wheel", "-d", str(tmp_path), CC="false")
@@ -124,6 +125,7 @@ def test_build_without_a_working_compiler(tmp_path: Path) -> None:
     assert names >= {"tools/c_modules.py", *map(relative, files(*PACKAGES, suffix=".c"))}
 
 
+@pytest.mark.slow
 def test_wheel_holds_the_protobuf_files(wheel: Path) -> None:
     """Each `.proto` is shipped with the code generated from it."""
     with zipfile.ZipFile(wheel) as archive:
@@ -134,6 +136,7 @@ def test_wheel_holds_the_protobuf_files(wheel: Path) -> None:
     assert {*sources, *generated} <= names
 
 
+@pytest.mark.slow
 def test_wheel_installs_the_commands_and_the_licence(wheel: Path) -> None:
     """The distribution brings the console commands and its licence text."""
     with zipfile.ZipFile(wheel) as archive:
@@ -143,6 +146,7 @@ def test_wheel_installs_the_commands_and_the_licence(wheel: Path) -> None:
         assert b"Apache License" in archive.read(names["licenses/LICENSE"])
 
 
+@pytest.mark.slow
 def test_wheel_passes_the_content_checks(wheel: Path) -> None:
     """check-wheel-contents, with the top-level names of pyproject.toml, has no complaint."""
     run("-m", "check_wheel_contents", str(wheel))

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.architecture.checkout import ROOT, tracked_texts
+from tests.architecture.checkout import ROOT, texts
 from tools.specification import main, numbers_in, read_entries
 
 PAGE = """\
@@ -112,7 +112,7 @@ def test_numbers_lead_to_an_entry() -> None:
     entries = {entry.number for page in (ROOT / "docs" / "spec").glob("*.md") for entry in read_entries(page)}
     named = {
         (end, name)
-        for name, text in tracked_texts()
+        for name, text in texts()
         for numbers in numbers_in(re.sub(r"# noqa: [A-Z\d, ]+", "", text))
         for end in (numbers[0], numbers[-1])
     }

@@ -7,7 +7,7 @@ from typing import get_args
 import pytest
 
 from store.entries.operations import Operation
-from tests.architecture.checkout import ROOT, documents, package_modules, relative, tracked_texts
+from tests.architecture.checkout import ROOT, documents, package_modules, relative, texts
 
 # Written with brackets so that this file does not find itself.
 MACHINE_BOUND = re.compile(
@@ -46,7 +46,7 @@ def broken_links(document: Path) -> list[str]:
 
 def test_no_file_names_a_machine_or_a_registry() -> None:
     """Files hold no paths of one machine and no hosts of package registries: they must work elsewhere."""
-    found = [f"{name}: {hit.group()}" for name, text in tracked_texts() for hit in MACHINE_BOUND.finditer(text)]
+    found = [f"{name}: {hit.group()}" for name, text in texts() for hit in MACHINE_BOUND.finditer(text)]
     assert found == []
 
 

@@ -1,12 +1,7 @@
-"""The reference pages are complete, and generation fails if the code and its descriptions disagree.
-
-tests/architecture checks that the committed pages are up to date.
-"""
+"""The reference pages are complete and up to date, and generation fails if the code and its descriptions disagree."""
 
 import re
 import shutil
-import subprocess
-import sys
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -34,12 +29,6 @@ from tools.reference.markdown import FaultError, code, table
 PAGES = ("options.md", "configuration.md", "endpoints.md", "metrics.md", "errors.md", "subjects.md", "stan-admin.md")
 
 
-def run(*words: str) -> subprocess.CompletedProcess[str]:
-    """Run the generator with these arguments."""
-    command = [sys.executable, str(ROOT / "tools" / "generate_reference.py"), *words]
-    return subprocess.run(command, capture_output=True, text=True, check=False)
-
-
 def text_of(name: str) -> str:
     """Return the text of a committed page."""
     return (ROOT / FOLDER / name).read_text(encoding="utf-8")
@@ -55,32 +44,31 @@ def copy(tmp_path: Path) -> Path:
 # The command.
 
 
-def test_unknown_arguments_are_refused() -> None:
+def test_unknown_arguments_are_refused(copy: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """A mistyped `--check` must not write."""
-    done = run("--chekc")
-    assert (done.returncode, done.stderr) == (2, "usage: generate_reference.py [--check]\n")
+    assert (main(["--chekc"], copy), capsys.readouterr().err) == (2, "usage: generate_reference.py [--check]\n")
+
+
+def test_committed_pages_are_up_to_date(capsys: pytest.CaptureFixture[str]) -> None:
+    assert (main(["--check"], ROOT), capsys.readouterr().err) == (0, "")
 
 
 def test_all_pages_are_written(copy: Path) -> None:
-    """Deleted pages are recreated, after which the check passes."""
+    """Deleted pages are recreated."""
     for name in PAGES:
         (copy / FOLDER / name).unlink()
     assert main([], copy) == 0
-    assert {name: (copy / FOLDER / name).read_text(encoding="utf-8") for name in PAGES} == {
-        name: text_of(name) for name in PAGES
-    }
-    assert main(["--check"], copy) == 0
+    assert [name for name in PAGES if (copy / FOLDER / name).read_text(encoding="utf-8") != text_of(name)] == []
 
 
-@pytest.mark.parametrize("name", PAGES)
-def test_stale_page_is_named(copy: Path, capsys: pytest.CaptureFixture[str], name: str) -> None:
+def test_stale_pages_are_named(copy: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """The check compares every page and changes none."""
-    page = copy / FOLDER / name
-    page.write_text(page.read_text(encoding="utf-8") + "more\n", encoding="utf-8")
-    changed = page.read_text(encoding="utf-8")
+    for name in PAGES:
+        (copy / FOLDER / name).write_text(text_of(name) + "more\n", encoding="utf-8")
     assert main(["--check"], copy) == 1
-    assert capsys.readouterr().err == f"{FOLDER}/{name} is out of date: run tools/generate_reference.py\n"
-    assert page.read_text(encoding="utf-8") == changed
+    lines = {f"{FOLDER}/{name} is out of date: run tools/generate_reference.py" for name in PAGES}
+    assert set(capsys.readouterr().err.splitlines()) == lines
+    assert all((copy / FOLDER / name).read_text(encoding="utf-8") == text_of(name) + "more\n" for name in PAGES)
 
 
 def test_missing_page_is_named(copy: Path, capsys: pytest.CaptureFixture[str]) -> None:
