@@ -5,7 +5,7 @@ It consists of its data, its Raft member and the components in server/cluster.
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from types import TracebackType
@@ -185,8 +185,8 @@ async def one_turn() -> None:
     await asyncio.sleep(0)
 
 
-async def until(condition: Callable[[], object], step: Callable[[], Awaitable[object]] = one_turn) -> None:
-    """Wait until `condition` holds, awaiting `step` between checks. Raises TimeoutError."""
+async def until(condition: Callable[[], object]) -> None:
+    """Wait until `condition` holds. Raises TimeoutError."""
     async with asyncio.timeout(DEADLINE_S):
         while not condition():
-            await step()
+            await asyncio.sleep(0.005)

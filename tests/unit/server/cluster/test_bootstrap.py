@@ -28,14 +28,14 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.asyncio
 async def test_peers_form_one_cluster(nats: NatsProcess, tmp_path: Path, cluster_id: str) -> None:
     """O402, O406: with the same list, own id in it or not, in any order, they form one cluster with one leader."""
-    async with AsyncExitStack() as stack, await RawNats.connect(nats.url) as raw:
+    async with AsyncExitStack() as stack:
         lists = {"c": ("b", "a"), "b": ("c", "b", "a"), "a": ("a", "b", "c")}
         peers = [
             await stack.enter_async_context(Peer(nats.url, tmp_path, node_id, cluster_id, ClusterOptions(peers=listed)))
             for node_id, listed in lists.items()
         ]
-        await until(lambda: any(peer.leads for peer in peers), raw.flush)
-        await until(lambda: all(peer.members == ("a", "b", "c") for peer in peers), raw.flush)
+        await until(lambda: any(peer.leads for peer in peers))
+        await until(lambda: all(peer.members == ("a", "b", "c") for peer in peers))
         configurations = {peer.raft.configuration for peer in peers}
         assert len(configurations) == 1
         assert sum(peer.leads for peer in peers) == 1
@@ -53,13 +53,13 @@ async def test_first_election_needs_no_line(
     """O402: between the cluster's formation and its first election, no node is logged as not accepted."""
     monkeypatch.setattr(bootstrap, "REPORT_DELAY_S", DEADLINE_S)
     with caplog.at_level(logging.INFO):
-        async with AsyncExitStack() as stack, await RawNats.connect(nats.url) as raw:
+        async with AsyncExitStack() as stack:
             options = ClusterOptions(peers=("a", "b", "c"))
             peers = [
                 await stack.enter_async_context(Peer(nats.url, tmp_path, node_id, cluster_id, options))
                 for node_id in "abc"
             ]
-            await until(lambda: all(peer.members == ("a", "b", "c") for peer in peers), raw.flush)
+            await until(lambda: all(peer.members == ("a", "b", "c") for peer in peers))
     assert "forming a new cluster with members a, b, c" in caplog.text
     assert "belongs to a cluster" not in caplog.text
 
@@ -78,9 +78,9 @@ async def test_other_list_forms_nothing(
     one = Peer(nats.url, tmp_path, "a", cluster_id, ClusterOptions(peers=("a", "b")))
     other = Peer(nats.url, tmp_path, "b", cluster_id, ClusterOptions(peers=("a", "b", "c")))
     with caplog.at_level(logging.ERROR):
-        async with one, other, await RawNats.connect(nats.url) as raw:
+        async with one, other:
             text = 'node "b" was started with different --cluster_peers than this node: cannot form a cluster'
-            await until(lambda: text in caplog.text, raw.flush)
+            await until(lambda: text in caplog.text)
             assert one.raft.is_new
             assert other.raft.is_new
     caplog.clear()  # expected
@@ -89,14 +89,14 @@ async def test_other_list_forms_nothing(
 @pytest.mark.asyncio
 async def test_bootstrap_and_joiners(nats: NatsProcess, tmp_path: Path, cluster_id: str, quick: None) -> None:
     """O402, O403: one begins alone; others ask it, and are members in the end, a second beginner as well."""
-    async with await RawNats.connect(nats.url) as raw, AsyncExitStack() as stack:
+    async with AsyncExitStack() as stack:
         first = Peer(nats.url, tmp_path, "a", cluster_id, ClusterOptions(bootstrap=True))
         await stack.enter_async_context(first)
-        await until(lambda: first.leads, raw.flush)
+        await until(lambda: first.leads)
         assert first.members == ("a",)
         joiner = Peer(nats.url, tmp_path, "b", cluster_id, ClusterOptions())
         await stack.enter_async_context(joiner)
-        await until(lambda: first.members == joiner.members == ("a", "b"), raw.flush)
+        await until(lambda: first.members == joiner.members == ("a", "b"))
         assert not joiner.leads
         assert not joiner.fatal.done()
         late = Peer(nats.url, tmp_path, "c", cluster_id, ClusterOptions(peers=("x", "c")))
@@ -165,8 +165,7 @@ async def test_smallest_max_payload_that_is_accepted_works(tmp_path: Path, clust
     options = ClusterOptions(peers=("a", "b"))
     with NatsProcess(configuration="max_payload: 1444") as nats:
         async with (
-            await RawNats.connect(nats.url) as raw,
             Peer(nats.url, tmp_path, "a", cluster_id, options) as a,
             Peer(nats.url, tmp_path, "b", cluster_id, options) as b,
         ):
-            await until(lambda: a.leads or b.leads, raw.flush)
+            await until(lambda: a.leads or b.leads)

@@ -108,37 +108,38 @@ async def test_forms_under_a_wildcard_subscriber(
         raw.subscribe(subject, lambda one: raw.publish(one.reply, reply) if one.reply and reply is not None else None)
         await raw.flush()
         async with Peer(nats.url, tmp_path, "a", cluster_id, BOOTSTRAP) as peer:
-            await until(lambda: peer.members == ("a",), raw.flush)
+            await until(lambda: peer.members == ("a",))
 
 
 @pytest.mark.asyncio
 async def test_forms_on_old_nats_beside_a_cluster_group(old_nats: NatsProcess, tmp_path: Path, cluster_id: str) -> None:
     """O620: no 503 is needed, and the members of a cluster whose subjects have the same prefix do not count."""
     url = old_nats.url
-    async with await RawNats.connect(url) as raw, Peer(url, tmp_path, "b", f"{cluster_id}.group.g", BOOTSTRAP) as other:
-        await until(lambda: other.members == ("b",), raw.flush)
+    async with Peer(url, tmp_path, "b", f"{cluster_id}.group.g", BOOTSTRAP) as other:
+        await until(lambda: other.members == ("b",))
         async with Peer(url, tmp_path, "a", cluster_id, BOOTSTRAP) as peer:
-            await until(lambda: peer.members == ("a",), raw.flush)
+            await until(lambda: peer.members == ("a",))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_waits_for_a_cluster_without_quorum(
     old_nats: NatsProcess, tmp_path: Path, cluster_id: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """O620: one member without a leader prevents a second cluster, and the node joins when the quorum is back."""
     url, pair = old_nats.url, ClusterOptions(peers=("b.example", "c.example"))
-    async with await RawNats.connect(url) as raw, AsyncExitStack() as stack:
+    async with AsyncExitStack() as stack:
         async with (
             Peer(url, tmp_path, "b.example", cluster_id, pair) as b,
             Peer(url, tmp_path, "c.example", cluster_id, pair) as c,
         ):
-            await until(lambda: b.members == c.members == pair.peers and (b.leads or c.leads), raw.flush)
+            await until(lambda: b.members == c.members == pair.peers and (b.leads or c.leads))
         await stack.enter_async_context(Peer(url, tmp_path, "b.example", cluster_id, pair))
         new = await stack.enter_async_context(Peer(url, tmp_path, "a", cluster_id, BOOTSTRAP))
-        await until(lambda: caplog.text.count(WAITING) >= 3 or not new.raft.is_new, raw.flush)
+        await until(lambda: caplog.text.count(WAITING) >= 3 or not new.raft.is_new)
         assert new.raft.is_new
         await stack.enter_async_context(Peer(url, tmp_path, "c.example", cluster_id, pair))
-        await until(lambda: new.members == ("a", *pair.peers), raw.flush)
+        await until(lambda: new.members == ("a", *pair.peers))
 
 
 @pytest.mark.asyncio
@@ -150,5 +151,5 @@ async def test_waits_for_a_stalled_member(
         raw.subscribe(f"_STAN.raft.{cluster_id}.join", lambda _message: None)
         await raw.flush()
         async with Peer(nats.url, tmp_path, "a", cluster_id, BOOTSTRAP) as peer:
-            await until(lambda: caplog.text.count(WAITING) >= 3 or not peer.raft.is_new, raw.flush)
+            await until(lambda: caplog.text.count(WAITING) >= 3 or not peer.raft.is_new)
             assert peer.raft.is_new

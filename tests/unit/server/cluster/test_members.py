@@ -29,7 +29,7 @@ async def leader(nats: NatsProcess, tmp_path: Path, cluster_id: str, raw: RawNat
     """A node that leads alone, and takes requests about members."""
     options = ClusterOptions(bootstrap=True, allow_add_remove_node=True)
     async with Peer(nats.url, tmp_path, "a", cluster_id, options) as peer:
-        await until(lambda: peer.leads, raw.flush)
+        await until(lambda: peer.leads)
         await until_heard(raw, f"_STAN.raft.{cluster_id}.node.remove")
         yield peer
 
@@ -142,7 +142,7 @@ async def test_only_a_leader_that_may(nats: NatsProcess, tmp_path: Path, cluster
     """O430: membership changes need the option, and a node that is not the leader listens for no requests."""
     prefix = f"_STAN.raft.{cluster_id}."
     async with Peer(nats.url, tmp_path, "a", cluster_id, ClusterOptions(bootstrap=True)) as peer:
-        await until(lambda: peer.leads, raw.flush)
+        await until(lambda: peer.leads)
         for name in ("node.add", "node.remove", "node.transfer"):
             with pytest.raises(NoRespondersError):
                 await raw.request(prefix + name, b"x")

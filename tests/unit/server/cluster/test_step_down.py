@@ -65,6 +65,7 @@ def test_another_one_leads(three):
     assert scene.failures == []
 
 
+@pytest.mark.slow
 def test_once_in_a_while(three):
     """If all copies are damaged leadership does not go round: the pause doubles."""
     old = three.leader()

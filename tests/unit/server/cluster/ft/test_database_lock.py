@@ -28,6 +28,7 @@ def database(options: SqlOptions) -> Iterator[Database]:
     database.close()
 
 
+@pytest.mark.slow
 def test_server_that_hung_for_too_long(options: SqlOptions, database: Database) -> None:
     """O566: another one takes its lock, and it learns so with its next renewal."""
     lock, other = DatabaseLock(options), LockRow(database, "other", pause=lambda _seconds: None)

@@ -135,6 +135,7 @@ async def test_servers_that_start_at_the_same_time(nats):
         await first.exchange.close()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_more_channels_have_moved_than_one_message_holds(nats):
     """O476: the first message says that we have all channels, and only the second one which of them have moved."""

@@ -98,6 +98,7 @@ def test_widest_entries(channels):
         assert not any(other != one and names_of([one]) <= names_of([other]) for other in widest)
 
 
+@pytest.mark.slow
 def test_long_names():
     """Names from outside may have as many tokens as fit into a message."""
     deep = ".".join("a" * 30_000)
