@@ -26,6 +26,7 @@ SHOW_SUSPENDED = (
 )
 
 
+@pytest.mark.slow
 def test_uptime_goes_on_while_the_machine_is_suspended() -> None:
     """In a name space of its own, whose machine seems to have slept for an hour."""
     slept = ("unshare", "--time", "--boottime", "3600", "--fork")

@@ -14,6 +14,7 @@ from store.sql.lock_keeper import LockKeeper
 from store.sql.opening import find
 from store.sql.source import parse_source
 from tests.support.databases import DRIVERS, created
+from tests.support.tiers import slow
 from tests.unit.store.builders import IDENTITY
 
 
@@ -49,7 +50,7 @@ class Tables(NamedTuple):
         return SqlBackend(database, identity, keeper, is_caching=self.is_caching, operator_key=self.operator_key)
 
 
-LASTING = ("FILE", *DRIVERS)
+LASTING = ("FILE", *slow(DRIVERS))
 """Kinds of stores that survive a restart."""
 
 

@@ -19,6 +19,7 @@ from store.machine.state import Changes, Refusal
 from store.sql.counts import SUBID_OFFSET
 from store.sql.load import load
 from tests.support.databases import DRIVERS, created
+from tests.support.tiers import slow
 from tests.unit.store.builders import SETUP, Machine, append, log_entry, messages, opened, subscribe
 from tests.unit.store.places import Tables
 from tests.unit.store.sql.test_collect import begin
@@ -89,7 +90,7 @@ def test_counts_move_with_their_channel(group):
 
 
 @both_kinds
-@pytest.mark.parametrize("driver", ["lmdb", *DRIVERS])
+@pytest.mark.parametrize("driver", ["lmdb", *slow(DRIVERS)])
 def test_counts_survive_a_restart(driver, group, tmp_path):
     """Each change is the only one of its transaction."""
     place = tmp_path if driver == "lmdb" else Tables(driver, created(driver))
@@ -109,7 +110,7 @@ def test_counts_survive_a_restart(driver, group, tmp_path):
             assert counts(store.state) == expected
 
 
-@pytest.mark.parametrize("driver", ["lmdb", *DRIVERS])
+@pytest.mark.parametrize("driver", ["lmdb", *slow(DRIVERS)])
 def test_parallelism_survives_a_restart(driver, tmp_path):
     """O743: the server may restart while the workers are stopped one by one."""
     place = tmp_path if driver == "lmdb" else Tables(driver, created(driver))

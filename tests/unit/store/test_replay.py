@@ -3,6 +3,7 @@
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -19,6 +20,7 @@ def comparable(results):
     ]
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(st.randoms(use_true_random=False), st.integers(1, 30), st.sampled_from([0, 2000, 1 << 20]))
 def test_groups_and_restarts_do_not_matter(random, count, tail_max_bytes):

@@ -328,6 +328,7 @@ def test_suspects_reach_the_disk(place):
         assert store.state.progress_is_exact
 
 
+@pytest.mark.slow
 def test_restart_does_not_read_messages(tmp_path):
     """A channel with 200,000 messages is there at once; its blocks are few, and none is in memory."""
     with opened(tmp_path) as (store, _):

@@ -112,6 +112,7 @@ class TestJoining:
         three.followers(leader)[0].node.admit(member("d"), told)
         assert told.answers == [NOT_LEADER]
 
+    @pytest.mark.slow
     def test_newcomer_that_falls_silent_is_given_up(self, three):
         """A name that nobody has any more is not waited for, and not sent to."""
         leader = three.leader()

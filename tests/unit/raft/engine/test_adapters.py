@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from raft.engine.adapters import PeerNode
 from raft.membership import Member
 from tests.unit.raft.cores import member
@@ -22,6 +24,7 @@ def test_another_journal_of_a_node_is_another_peer():
     assert PeerNode(member("a").key) != PeerNode(Member("a", "f" * 32).key)
 
 
+@pytest.mark.slow
 def test_hash_is_the_same_in_every_process():
     """The order of sets of peers decides the order of messages: it must not change with the process's hash seed."""
     program = (

@@ -12,6 +12,8 @@ import pytest
 
 from tests.unit.raft.journal.journals import command, open_small
 
+pytestmark = pytest.mark.slow
+
 CALLS = "pwritev,pwritev2,pwrite64,fsync,fdatasync,rename,renameat,renameat2,unlink,unlinkat,ftruncate,fallocate"
 CHILD = "tests.unit.raft.journal.append_child"
 COUNT = 60

@@ -7,6 +7,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -14,6 +15,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from raft.journal.frame import FRAME_ALIGNMENT
 from raft.journal.log import BASE_COMMAND
 from tests.unit.raft.journal.journals import open_small, state
+
+pytestmark = pytest.mark.slow
 
 Held = tuple[list[tuple[bytes, int, int]], int, str | None]
 

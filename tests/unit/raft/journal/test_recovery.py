@@ -156,6 +156,7 @@ class TestTornEnd:
 class TestFlippedBit:
     """The checksums locate a flipped bit, so the frame is restored whether or not it was acked."""
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("frame", [0, 2, 4])
     def test_every_bit_of_a_short_frame(self, five_frames, frame):
         """Any flipped bit is corrected, even in the last frame, where it would otherwise look like a torn write."""

@@ -190,6 +190,7 @@ class TestLease:
         ]
         assert leader.node.is_confirmed
 
+    @pytest.mark.slow
     def test_never_two_at_a_time(self, loop):
         """Cuts of every kind, five nodes, sampled 20 times a second: one node at most serves and is confirmed."""
         nodes = Nodes(loop, "abcde")
@@ -344,6 +345,7 @@ class TestJournalAndSnapshots:
         assert back.log[: len(journal)] == journal
         assert back.failures == []
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("end", [18, 19])
     def test_snapshot_that_the_journal_cannot_confirm_is_not_taken(self, loop, end):
         """The log is kept only if it has the snapshot's last entry, so a snapshot that ends before the log waits."""

@@ -1,11 +1,14 @@
 """Covers raft/node/node.py: the memory use of a member that has lost its state."""
 
+import pytest
+
 from raft.journal.log import Log
 from raft.journal.trailing import TrailingBounds
 from tests.unit.raft.cores import Store
 from tests.unit.raft.nodes import Nodes
 
 
+@pytest.mark.slow
 def test_log_of_a_member_that_fetches_its_state_is_bounded(loop, monkeypatch):
     """R20: while a member that lost its store waits for a snapshot, its in-memory log stays bounded."""
     monkeypatch.setattr("raft.consensus.core.UNAPPLIED_MAX_BYTES", 500_000)

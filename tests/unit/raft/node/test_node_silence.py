@@ -1,5 +1,7 @@
 """Covers raft/node/node.py: isolated leaders and slow links."""
 
+import pytest
+
 from raft.node.proposals import Applied
 from tests.unit.raft.nodes import Nodes
 
@@ -39,6 +41,7 @@ def slow(nodes, bytes_per_s):
         wire.send = send
 
 
+@pytest.mark.slow
 def test_large_entries_over_slow_links_cost_no_leader(loop):
     """R19, F6: a 4 MiB entry takes 0.8 s at 5 MB/s. Receiving it counts as contact with the leader throughout."""
     nodes = Nodes(loop, "abc")

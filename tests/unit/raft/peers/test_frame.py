@@ -84,6 +84,7 @@ def as_bytes(header: Header, body: bytes, key: bytes | None = None) -> bytes:
     return b"".join(encode_frame(header, [body], key))
 
 
+@pytest.mark.slow
 @given(headers(), st.binary(min_size=1, max_size=300), st.sampled_from([None, KEY]))
 @settings(max_examples=200)
 def test_every_frame_comes_back(header, body, key):

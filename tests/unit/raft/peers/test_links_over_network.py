@@ -5,6 +5,7 @@ up. A message is never missing between two others unless a gap or a restart was 
 link recovers.
 """
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -83,6 +84,7 @@ def check_told(told, other):
     return is_up
 
 
+@pytest.mark.slow
 @given(steps, st.booleans())
 @settings(max_examples=250)
 def test_messages_come_once_in_order_and_losses_are_told(history, is_authenticated):

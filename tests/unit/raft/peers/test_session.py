@@ -295,6 +295,7 @@ def test_what_was_cut_comes_together(message, limit):
 events = st.lists(st.tuples(st.sampled_from(["hello", "data"]), st.integers(1, 12), st.integers(0, 2)), max_size=40)
 
 
+@pytest.mark.slow
 @given(events)
 @settings(max_examples=200)
 def test_whatever_order_frames_come_in_messages_come_in_theirs(frames):

@@ -138,6 +138,7 @@ def message_of(head: pb.MessageHead, raw: bytes = b"") -> bytes:
     return struct.pack("<I", len(data)) + data + raw
 
 
+@pytest.mark.slow
 @given(messages)
 @settings(max_examples=300)
 def test_every_message_comes_back(message):

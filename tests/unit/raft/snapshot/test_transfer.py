@@ -107,6 +107,7 @@ class Snapshots:
 STEPS = ["deliver"] * 12 + ["repeat", "lose", "damage", "wait", "wait long", "start", "restart", "renew"]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_short_chunks")
 @settings(max_examples=examples(75), suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.data())

@@ -79,6 +79,7 @@ def test_number_of_moves_is_limited():
 ROWS = st.lists(st.tuples(st.sampled_from("ABC"), st.floats(0, 0.5), st.integers(0, 9), st.booleans()), max_size=12)
 
 
+@pytest.mark.slow
 @given(ROWS)
 def test_moves_only_improve(rows):
     """O801: no step raises the maximum, even or idle groups are left alone, and repeated runs come to rest."""

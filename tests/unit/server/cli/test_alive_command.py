@@ -69,6 +69,7 @@ def alive(pid: int | str, capsys: pytest.CaptureFixture[str]) -> tuple[int, str]
     return status, capsys.readouterr().out.strip()
 
 
+@pytest.mark.slow
 def test_a_server_that_serves_is_alive(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     """A real one answers, by its monitoring and by its greeting."""
     monkeypatch.chdir(ROOT)  # back at the end

@@ -23,6 +23,7 @@ from server.config.model import Options
 from server.errors import UnavailableError
 from server.runtime.logs import output
 from server.version import VERSION
+from tests.support.tiers import slow
 
 ROOT = Path(__file__).parents[4]
 
@@ -245,7 +246,7 @@ def start(number: signal.Signals, *options: str, wrapper: Sequence[str] = ()) ->
 
 
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 0), (signal.SIGTERM, 143)])
-@pytest.mark.parametrize("is_first_process", [False, True])
+@pytest.mark.parametrize("is_first_process", [False, *slow([True])])
 def test_stop_before_the_handlers_are_installed(number: signal.Signals, status: int, is_first_process: bool) -> None:
     """A start can be stopped, also in a container, whose first process gets no signal without a handler (O225)."""
     if is_first_process and subprocess.run([*CONTAINER, "true"], capture_output=True, check=False).returncode:
@@ -253,6 +254,7 @@ def test_stop_before_the_handlers_are_installed(number: signal.Signals, status: 
     assert start(number, wrapper=CONTAINER if is_first_process else ()) == status
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2])
 def test_other_signals_wait_until_the_handlers_are_installed(number: signal.Signals, tmp_path: Path) -> None:
     """Whatever threads the log has: those to a syslog receiver and to stderr could get the signal, too (O228)."""
@@ -336,6 +338,7 @@ sys.exit(main(["-t"]))
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["--help", "--version", "-xxx"])
 def test_nobody_reads_what_is_printed(words: str) -> None:
     """A closed pipe, as with `--help | head -1`, causes no traceback and keeps the exit status."""
@@ -354,6 +357,7 @@ def test_nobody_reads_what_is_printed(words: str) -> None:
         assert (done.returncode, done.stderr.count("\n")) == ((1, 1) if words == "-xxx" else (0, 0))
 
 
+@pytest.mark.slow
 def test_python_without_assertions_is_refused() -> None:
     """The server relies on its assertions and does not start under `python -O`."""
     done = module("-O", "-m", "server", "-p", "-1")

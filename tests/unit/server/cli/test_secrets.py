@@ -82,6 +82,7 @@ def test_data_sources(driver: str, form: str) -> None:
         assert not [part for part in PARTS if part in seen], (secret, seen)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", LINES)
 def test_command_line(line: str) -> None:
     """What is refused, warned of and shown; and where the server would look for others."""

@@ -23,6 +23,7 @@ from server.cli.signal_command import (
     servers_among,
 )
 from server.config.option_error import OptionError
+from tests.support.tiers import slow
 
 ROOT = Path(__file__).parents[4]
 ENDED_IN_TIME_S = 30
@@ -348,7 +349,7 @@ def test_module_of_that_name_must_be_ours(
     assert running_servers(proc.path) == ([300] if is_ours else [])
 
 
-@pytest.mark.parametrize("source", ["proc", "ps"])
+@pytest.mark.parametrize("source", ["proc", *slow(["ps"])])
 def test_real_process_is_found(source: str, tmp_path: Path) -> None:
     """A process with our command line, by the means of this machine (O231)."""
     proc = {"proc": Path("/proc"), "ps": tmp_path}[source]

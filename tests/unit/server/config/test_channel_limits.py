@@ -225,6 +225,7 @@ values = st.none() | st.integers(0, 9)
 limits = st.builds(ChannelLimits, **dict.fromkeys(NAMES, values))
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(150))
 @given(st.dictionaries(patterns, limits, max_size=12), tokens.map(".".join))
 def test_is_the_reference(entries, channel):
@@ -276,6 +277,7 @@ def entry_reference(entries, name):
     return EffectiveLimits(**chosen)
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(150))
 @given(st.dictionaries(patterns | tokens.map(".".join), limits, min_size=1, max_size=12))
 def test_limits_of_entries_are_the_reference(entries):

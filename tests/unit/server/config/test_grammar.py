@@ -450,6 +450,7 @@ def test_nesting_through_references_is_bounded() -> None:
     assert refusal(f"a: $DEEP\nm: {'[' * 60}$DEEP", deep)[1] == LIMIT_OF_NESTING
 
 
+@pytest.mark.slow
 def test_repeating_by_references_is_bounded() -> None:
     """Traversing a list of references to lists of references does not exhaust the memory."""
     text = "v0: [1, 2]\n" + "".join(f"v{level + 1}: [$v{level}, $v{level}]\n" for level in range(64))
@@ -469,6 +470,7 @@ def test_size_is_bounded() -> None:
     assert refusal("#" * (TEXT_MAX + 1)) == ("f.conf:1:1", f"more than {TEXT_MAX} characters of configuration")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [

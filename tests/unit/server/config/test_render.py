@@ -122,6 +122,7 @@ def test_text_is_made_for_people() -> None:
     assert render({}) == ""
 
 
+@pytest.mark.slow
 @given(TREES)
 def test_every_tree_reads_back(tree: dict[str, PlainValue]) -> None:
     """What is written is read as the same values, of the same types."""
@@ -171,6 +172,7 @@ def test_real_server_reads_all_kinds_of_values(tmp_path: Path) -> None:
     assert verdict.digest == digest_of({**tree, "port": 4222})
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(TREES)
 def test_real_server_reads_every_tree(tree: dict[str, PlainValue]) -> None:

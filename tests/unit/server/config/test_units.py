@@ -132,6 +132,7 @@ def test_bad_durations_say_why(text: str, reason: str) -> None:
     assert str(caught.value) == reason
 
 
+@pytest.mark.slow
 def test_a_duration_of_any_length_is_answered() -> None:
     """Thousands of digits are refused, not converted (O4)."""
     with pytest.raises(ValueError, match="invalid duration"):

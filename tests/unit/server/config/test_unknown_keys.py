@@ -45,6 +45,7 @@ def test_suggestions(text: str, expected: str, has_own_file: bool, tmp_path: Pat
     assert warning.endswith(f" is ignored{expected}")
 
 
+@pytest.mark.slow
 def test_every_key_is_suggested_for_a_doubled_letter() -> None:
     """O681: in every block."""
     blocks = {TOP: OWN_KEYS, STREAMING: KEYS, CHANNEL: CHANNEL_KEYS} | {place_of(one): one.keys for one in SECTIONS}

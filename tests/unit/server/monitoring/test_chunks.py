@@ -1,5 +1,6 @@
 """Covers server/monitoring/chunks.py."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,6 +15,7 @@ def test_nothing_is_lost(made):
     assert "".join(into_chunks(made)) == "".join(part.text for part in made)
 
 
+@pytest.mark.slow
 @given(parts)
 def test_a_piece_ends_where_it_costs_enough(made):
     """O311: less its last part, no piece reaches the bound, so that it goes beyond by one part at most."""

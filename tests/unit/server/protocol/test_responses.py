@@ -1,5 +1,6 @@
 """Publish errors that are built from the PubAcks that the hot loop had prepared."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -38,6 +39,7 @@ def acks_of(received):
     return core.batch.acks, expected
 
 
+@pytest.mark.slow
 @given(publishes)
 def test_each_publish_is_refused_where_it_would_have_been_acked(received):
     """B402: every guid and reply of a batch, in order, with the error; whole frames, whatever bytes a guid has."""

@@ -71,6 +71,7 @@ def use(leader: Leader, channels: int) -> Client:
     return me
 
 
+@pytest.mark.slow
 def test_subscriptions_and_clients() -> None:
     """Redeliveries included."""
     with leading() as leader:
@@ -79,6 +80,7 @@ def test_subscriptions_and_clients() -> None:
         assert left_in_cycles(lambda: (me.close(), leader.loop.move(1))) == {}
 
 
+@pytest.mark.slow
 def test_leadership() -> None:
     """What is left of one that ended does not grow with what it served."""
 

@@ -125,6 +125,7 @@ def test_nobody_listens(environ: dict[str, str], caplog: pytest.LogCaptureFixtur
     assert all(record.levelname != "ERROR" for record in caplog.records)
 
 
+@pytest.mark.slow
 def test_full_queue_drops_pings_but_no_state_change(manager: Manager) -> None:
     """The server does not block, and the state changes arrive in order once the service manager reads again."""
     loop = MovedLoop()

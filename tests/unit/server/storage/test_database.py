@@ -13,6 +13,8 @@ from store.store import Callbacks
 from tests.support.databases import DRIVERS, created
 from tests.support.original_tables import OriginalTables, original_at_work
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=DRIVERS)
 def options(request, tmp_path):

@@ -84,6 +84,7 @@ operations = st.one_of(*kinds.values())
 appends = st.tuples(st.builds(Append, u64, u64, u64, st.just(0), i64), blocks)
 
 
+@pytest.mark.slow
 @given(st.lists(operations | appends, max_size=8), i64)
 def test_round_trip(items, time_ns):
     """Operations, blocks, time and version come back in their order."""

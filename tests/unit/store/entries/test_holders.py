@@ -140,7 +140,7 @@ class HoldersMachine(RuleBasedStateMachine):
         assert [one for one in held if one >= seq] == [one for one, slot in enumerate(sent, seq) if slot]
 
 
-TestHolders = HoldersMachine.TestCase
+TestHolders = pytest.mark.slow(HoldersMachine.TestCase)
 
 
 @pytest.mark.parametrize("copies", [1, 10, 300])
@@ -190,6 +190,7 @@ def test_encoding():
             Holders.decode(damaged)
 
 
+@pytest.mark.slow
 def test_one_message_that_is_never_acked_does_not_make_the_state_grow():
     """B394, B415: a group goes on for days beside it."""
     holders = Holders(0)

@@ -26,6 +26,7 @@ def test_is_the_same_set(added):
     assert len(ranges) == len(found)
 
 
+@pytest.mark.slow
 @given(st.lists(pairs), st.randoms())
 def test_order_of_adding_does_not_matter(added, random):
     """Equal sets are equal, however they were built."""

@@ -58,6 +58,7 @@ def test_what_is_gone_is_deleted():
     assert batch.block_bytes > 0  # they count as pending until this batch is written
 
 
+@pytest.mark.slow
 @given(st.randoms(use_true_random=False), st.integers(1, 5))
 def test_parts_make_the_same_records(random, part):
     """However often and early changes are taken in parts, the records on disk are those of the state."""

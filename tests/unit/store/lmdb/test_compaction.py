@@ -19,6 +19,7 @@ from store.lmdb.check import check_file
 from store.lmdb.environment import StoreIdentity, open_environment
 from store.lmdb.transaction import write
 from tests.support.store_digest import digest
+from tests.support.tiers import slow
 from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, Machine, fill, log_entry, messages, opened
 from tests.unit.store.crash_child import FATAL_STATUS, log
 from tests.unit.store.lmdb.test_archiver import Archived, content
@@ -58,7 +59,7 @@ def file_names(directory):
     return sorted(path.name for path in (directory / "store").iterdir())
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [0, *slow(range(1, 12))])
 def test_copy_has_the_same_bytes_whatever_changes_meanwhile(tmp_path, seed):
     """O540: one store is compacted all the time, the other never. After each transaction they hold the same records."""
     random = Random(seed)
@@ -191,6 +192,7 @@ def test_unfinished_copy_is_removed(tmp_path, ending):
         assert digest(store) == expected
 
 
+@pytest.mark.slow
 def test_backup_beside_compaction(tmp_path):
     """One process holds the old file open during the switch, and another copies the new one afterwards."""
     (tmp_path / "copy").mkdir()
@@ -242,6 +244,7 @@ def check_recovery(directory, output):
     check_file(directory / "store" / "data.mdb")
 
 
+@pytest.mark.slow
 def test_order_of_system_calls(traced, tmp_path):
     """R8: the copy is on disk before it gets the name, and the name is on disk before anything is written to it."""
     status, output, calls = traced()
@@ -260,6 +263,7 @@ def test_order_of_system_calls(traced, tmp_path):
     check_recovery(tmp_path, output)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "calls", "number"),
     [
@@ -279,6 +283,7 @@ def test_killed_at_each_step(traced, tmp_path, name, calls, number):
     check_recovery(tmp_path, output)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("calls", "error"), [("pwrite64", "ENOSPC"), ("fdatasync", "EIO")])
 def test_copy_that_cannot_be_written_costs_nothing(traced, tmp_path, calls, error):
     status, output, _ = traced("-P", f"{tmp_path}/store/compact.mdb", "-e", f"inject={calls}:error={error}:when=3+")
@@ -288,6 +293,7 @@ def test_copy_that_cannot_be_written_costs_nothing(traced, tmp_path, calls, erro
     check_recovery(tmp_path, output)
 
 
+@pytest.mark.slow
 def test_failed_rename_stops_the_server(traced, tmp_path):
     """Nothing may be written to a file that a restart would not find."""
     status, output, _ = traced("-e", f"inject={RENAMES}:error=EIO")

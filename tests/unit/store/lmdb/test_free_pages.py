@@ -9,6 +9,7 @@ from store.lmdb import free_pages, layout
 from store.lmdb.check import check_structure
 from store.lmdb.environment import Environment, StoreIdentity, open_environment
 from store.lmdb.free_pages import FreePages
+from tests.support.tiers import slow
 from tests.unit.store.builders import opened
 from tests.unit.store.lmdb.test_compaction import MB, apply, digest, file_names, finish, mostly_deleted
 
@@ -78,7 +79,7 @@ def test_read_during_the_first_step_costs_no_space(environment, tmp_path):
     assert allocated_bytes(tmp_path / "data.mdb") < MB
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", [0, *slow(range(1, 10))])
 def test_readers_and_the_previous_commit_keep_their_pages(environment, tmp_path, monkeypatch, seed):
     """After every step each open snapshot is whole, and so is the commit that recovery would fall back to."""
     monkeypatch.setattr(free_pages, "STEP_PAGES", 300)

@@ -39,6 +39,7 @@ def directories(tmp_path):
     return paths
 
 
+@pytest.mark.slow
 def test_copy_is_one_moment_of_a_store_that_is_written(directories):
     """The copy holds exactly the state after the entry that it names, though messages come and go meanwhile."""
     directory, target = directories
@@ -80,6 +81,7 @@ def test_killed_reader_does_not_keep_old_pages(directories):
     environment.close()
 
 
+@pytest.mark.slow
 def test_same_process_id_in_another_container_is_named(directories):
     """LMDB would take one process for the other. Each child is process 1 of a name space of its own."""
     isolated = ("unshare", "--pid", "--fork", "--kill-child")

@@ -279,6 +279,7 @@ def test_truncated_copy_is_refused(copy, share):
     refused(copy, CorruptionError, r"data\.mdb is damaged: expected a store")
 
 
+@pytest.mark.slow
 def test_damaged_pages_do_not_kill_the_process(copy, machine):
     """Bits of the headers of pages, where LMDB has no checksum: refused, or without effect on what is read."""
     content = (copy / "data.mdb").read_bytes()

@@ -74,6 +74,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(limits, steps, st.booleans())
 def test_is_the_naive_model(first_limits, todo, is_on_disk):

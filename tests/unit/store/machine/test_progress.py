@@ -74,6 +74,7 @@ def test_sent_counts_from_either_report():
     assert (subscription.last_sent, subscription.floor) == (8, 8)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, LAST), st.sets(st.integers(1, LAST))), max_size=6))
 def test_is_the_union_of_all_reports(reports):
     """Any sequence of reports leaves exactly the union of what they ack (B245)."""

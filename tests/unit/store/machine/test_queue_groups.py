@@ -144,6 +144,7 @@ def test_end_of_a_client_takes_its_members_out(machine):
     assert held(machine) == {3: [1, 2, 3, 4, 5, 6]}
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.sampled_from(["me", "you"]), min_size=1, max_size=12),
     st.lists(st.integers(0, 12), max_size=60),

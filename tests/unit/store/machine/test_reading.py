@@ -91,6 +91,7 @@ def test_kept_blocks_are_bounded():
     assert disk.reads == 4
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.integers(0, 30), min_size=1, max_size=30).map(sorted), st.integers(-1, 32), st.integers(0, 9), st.data()
 )

@@ -75,6 +75,7 @@ def test_durable_stored_twice():
     assert changes == ["dropped: the same durable was stored again later"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_durable", [True, False])
 @given(holders=st.dictionaries(st.integers(FIRST, 20), st.integers(1, 2)), chunk=st.integers(1, 30))
 def test_queue_group(is_durable, holders, chunk):

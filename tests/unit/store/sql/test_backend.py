@@ -23,6 +23,8 @@ from tests.unit.store.builders import SETUP, Host, fill, log_entry, no_op, opene
 from tests.unit.store.places import Tables
 from tests.unit.store.random_log import RandomLog
 
+pytestmark = pytest.mark.slow
+
 ENTRIES = 50
 DEADLINE_S = 60.0
 

@@ -9,6 +9,8 @@ from tests.support.store_digest import digest
 from tests.unit.store.builders import SETUP, UNLIMITED, fill, log_entry, opened
 from tests.unit.store.places import Tables
 
+pytestmark = pytest.mark.slow
+
 CHUNK_ROWS = 10
 OVERLOADED = """
 CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$

@@ -26,6 +26,7 @@ def begin(*, is_caching=True):
     return TableRows(info=info_bytes), Tables(info, info_bytes, is_caching=is_caching)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_caching", [True, False])
 @settings(max_examples=40)
 @given(random=st.randoms(use_true_random=False), count=st.integers(1, 40))

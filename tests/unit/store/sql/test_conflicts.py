@@ -15,6 +15,8 @@ from tests.support.store_digest import digest
 from tests.unit.store.builders import SETUP, UNLIMITED, fill, log_entry, messages, opened, subscribe
 from tests.unit.store.places import Tables
 
+pytestmark = pytest.mark.slow
+
 REASONS = {"deadlock": "[Dd]eadlock", "timeout": "[Ll]ock (wait )?timeout"}
 WRITER, LOCK_KEEPER, PURGE = "store.sql.outage", "store.sql.lock_keeper", "store.sql.purge"
 """Loggers of the threads that run transactions."""

@@ -19,6 +19,8 @@ from tests.unit.store.places import Tables
 from tests.unit.store.sql.test_keys import REQUIRED, WRONG, info_of, key, refused
 from tests.unit.store.sql.test_sealing import LOOKS
 
+pytestmark = pytest.mark.slow
+
 PLAIN = [
     *(original(seq) for seq in range(3, 9)),
     *messages(9, CHUNK_ROWS),

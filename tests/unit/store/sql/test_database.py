@@ -10,6 +10,8 @@ from store.sql.database import Database
 from store.sql.source import parse_source
 from tests.support.databases import DRIVERS, PASSWORD, created
 
+pytestmark = pytest.mark.slow
+
 MESSAGES = ("id", "seq", "timestamp", "size", "data")
 
 

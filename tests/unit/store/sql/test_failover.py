@@ -15,6 +15,8 @@ from tests.support.original_tables import fill_as_original
 from tests.unit.store.builders import SETUP, Host, log_entry, no_op, opened
 from tests.unit.store.places import Tables
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def primary() -> Iterator[PostgresServer]:

@@ -14,6 +14,8 @@ from tests.support.store_digest import digest
 from tests.unit.store.builders import SETUP, fill, log_entry, messages, no_op, opened
 from tests.unit.store.places import Tables
 
+pytestmark = pytest.mark.slow
+
 REQUIRED, WRONG = "^store is encrypted, key required$", "^encryption key does not match the store$"
 
 

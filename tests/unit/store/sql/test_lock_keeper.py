@@ -36,6 +36,7 @@ def test_names_tell_who_lives(child):
     assert not has_exited("owner of the original")
 
 
+@pytest.mark.slow
 def test_dead_owner_is_not_waited_for(child, monkeypatch):
     """Others count as gone only after some seconds without a sign."""
     monkeypatch.setattr("store.sql.lock_row.LOCK_POLL_INTERVAL_S", 1000.0)
@@ -49,6 +50,7 @@ def test_dead_owner_is_not_waited_for(child, monkeypatch):
     database.close()
 
 
+@pytest.mark.slow
 def test_lock_of_a_living_server_is_respected():
     tables = Tables("postgres", created("postgres"))
     database = tables.connect()
@@ -74,6 +76,7 @@ def test_lock_of_a_living_server_is_respected():
         database.close()
 
 
+@pytest.mark.slow
 def test_lock_where_processes_have_no_names(monkeypatch):
     """O459: as on Windows and macOS, which have no /proc. One server keeps the other out all the same."""
     monkeypatch.setattr("store.sql.lock_keeper.process_name", lambda _pid=None: "")
@@ -89,6 +92,7 @@ def test_lock_where_processes_have_no_names(monkeypatch):
     database.close()
 
 
+@pytest.mark.slow
 def test_server_that_lost_the_lock_is_told(monkeypatch):
     monkeypatch.setattr("store.sql.lock_keeper.RENEWAL_S", 0.01)
     tables = Tables("postgres", created("postgres"))

@@ -12,6 +12,8 @@ from store.sql.lock_row import LOCK_POLL_INTERVAL_S, LockRow
 from store.sql.source import parse_source
 from tests.support.databases import DRIVERS, created
 
+pytestmark = pytest.mark.slow
+
 CONTENDERS = 6
 
 

@@ -16,6 +16,8 @@ from tests.support.store_digest import digest
 from tests.unit.store.builders import IDENTITY, SETUP, UNLIMITED, fill, log_entry, messages, no_op, opened
 from tests.unit.store.places import Tables
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(params=DRIVERS)
 def tables(request):

@@ -14,6 +14,8 @@ from store.sql.lock_row import LockRow
 from store.sql.source import parse_source
 from tests.support.databases import DRIVERS, PASSWORD, DatabaseServer, shared_server
 
+pytestmark = pytest.mark.slow
+
 DEADLINE_S = 20.0
 
 

@@ -12,6 +12,8 @@ from store.sql.lock_row import LockRow
 from store.sql.source import parse_source
 from tests.support.databases import POOL_SIZE, Pooler, new_pooler
 
+pytestmark = pytest.mark.slow
+
 REPEATS = 12
 """Often enough that the driver would prepare a statement on a connection of its own."""
 

@@ -10,6 +10,8 @@ from tests.support.databases import DRIVERS, created
 from tests.unit.store.builders import SETUP, UNLIMITED, fill, log_entry, opened, subscribe
 from tests.unit.store.places import Tables
 
+pytestmark = pytest.mark.slow
+
 DEADLINE_S = 10.0
 TABLES = ("Channels", "Messages", "Subscriptions", "SubsPending")
 

@@ -6,6 +6,8 @@ from store.sql.database import Connection, Database
 from store.sql.source import parse_source
 from tests.support.databases import DRIVERS, SCHEMA, created
 
+pytestmark = pytest.mark.slow
+
 TABLES = {
     "ServerInfo": "uniquerow id proto version",
     "Clients": "id hbinbox proto",

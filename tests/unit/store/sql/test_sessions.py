@@ -18,6 +18,8 @@ from tests.support.original_tables import OriginalTables, fill_as_original, orig
 from tests.unit.store.builders import Host, fill, no_op, opened
 from tests.unit.store.places import Tables
 
+pytestmark = pytest.mark.slow
+
 IN_USE = "is in use by another process: the original server as user nss from "
 
 

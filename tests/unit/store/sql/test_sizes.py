@@ -15,6 +15,8 @@ from tests.support.store_digest import digest_state
 from tests.unit.store.builders import SETUP, UNLIMITED, Host, fill, log_entry, opened
 from tests.unit.store.places import Tables
 
+pytestmark = pytest.mark.slow
+
 COUNT = 35
 ROUNDS = 60
 DEADLINE_S = 20.0

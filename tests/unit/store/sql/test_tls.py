@@ -13,6 +13,8 @@ from tests.support.certificates import write_authority, write_certificate
 from tests.support.databases import shared_server
 from tests.support.ports import HOST
 
+pytestmark = pytest.mark.slow
+
 MYSQL_CIPHER = "SHOW SESSION STATUS LIKE 'Ssl_cipher'"
 POSTGRES_CIPHER = "SELECT pid, COALESCE(cipher, '') FROM pg_stat_ssl WHERE pid=pg_backend_pid()"
 

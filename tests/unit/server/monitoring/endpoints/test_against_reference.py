@@ -2,6 +2,7 @@
 
 import random
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -22,6 +23,7 @@ def logged(seed: int, length: int):
     return source_of(log.machine.state)
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(logs, queries)
 def test_lists_are_the_reference(log, query):
@@ -35,6 +37,7 @@ def test_lists_are_the_reference(log, query):
     assert text_of(source, "clientsz", asked) == reference.text(clients)
 
 
+@pytest.mark.slow
 @settings(max_examples=75)
 @example((77, 74))  # a durable that came back
 @given(logs)
@@ -52,6 +55,7 @@ def test_single_entries_and_sums_are_the_reference(log):
             assert text_of(source, "clientsz", f"client={client_id}{subs}") == reference.text(expected)
 
 
+@pytest.mark.slow
 @settings(max_examples=75)
 @given(logs)
 def test_the_count_of_subscriptions_is_that_of_the_lists(log):

@@ -212,6 +212,7 @@ def test_a_channel_that_is_deleted_meanwhile_is_shown():
     assert document["count"] == 4
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.integers(0, 1 << 32), st.integers(5, 80), st.integers(1, 12))
 def test_lists_are_as_long_as_they_say_while_the_state_changes(seed, length, turn):

@@ -196,6 +196,7 @@ def test_a_channel_may_be_deleted_at_any_turn():
     assert counts == {0, 2, 3}
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.integers(0, 1 << 32), st.integers(5, 80), st.integers(1, 12))
 def test_lists_are_as_long_as_they_say_while_the_state_changes(seed, length, turn):

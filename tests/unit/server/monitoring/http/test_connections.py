@@ -138,6 +138,7 @@ def no_collector() -> Iterator[None]:
     gc.enable()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize(
@@ -156,6 +157,7 @@ async def test_nothing_is_left_of_a_connection(sent: bytes) -> None:
         await until(lambda: not any(isinstance(one, HttpConnection) for one in gc.get_objects()))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("sent", [b"GET / HTTP/1.1\r\n\r\n", b"\x16"])
@@ -184,6 +186,7 @@ async def test_a_remainder_that_nobody_reads() -> None:
         await until(lambda: server.connection_count == 0)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_thousand_connections() -> None:
     """No more than the bound are open; the others are closed at once, and the first ones are served."""

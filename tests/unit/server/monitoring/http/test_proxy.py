@@ -220,6 +220,7 @@ async def test_a_page_is_passed_on_while_it_comes() -> None:
         assert b"last" in await client.reader.readuntil(b"\r\n0\r\n\r\n")
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_large_page_of_the_child() -> None:
     """It passes whole; with a client that does not read, the child is not read either, and the client cut off."""

@@ -197,6 +197,7 @@ async def test_bodies_are_refused(method: str, status: int, lines: tuple[str, ..
     assert pages.asked == []
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_long_body_is_not_awaited() -> None:
     """The refusal comes before the body, of which nothing is kept: the connection is closed before its end."""

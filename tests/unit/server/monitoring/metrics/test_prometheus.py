@@ -534,6 +534,7 @@ def test_odd_names():
     assert found["stan_build_info"].labels()["cluster_id"] == 'o"\\\n'
 
 
+@pytest.mark.slow
 def test_page_comes_lazily_and_in_pieces():
     """O311: deliveries continue between the chunks of a large response."""
     machine = Machine(*(CreateChannel(one, f"c{one}", OVERHEAD) for one in range(1, 2001)))

@@ -87,7 +87,7 @@ async def watched() -> AsyncIterator[Watched]:
 @pytest.mark.asyncio
 async def test_start_and_stop(private_temp: Path) -> None:
     """O110, O111: after `start` clients are served on the real ports; after `stop` nothing is left."""
-    watched = Watched(ChildConfig(host="0.0.0.0", port=-1, http_port=-1, settings={"server_name": "n1"}))
+    watched = Watched(ChildConfig(host=HOST, port=-1, http_port=-1, settings={"server_name": "n1"}))
     child = watched.supervisor
     await child.start()
     statistics = child.statistics()

@@ -123,6 +123,7 @@ def test_interrupted(loop: asyncio.AbstractEventLoop, tmp_path: Path, must_encry
     assert content(loop, tmp_path, "k" if must_encrypt else "") == before
 
 
+@pytest.mark.slow
 def test_databases_that_are_refused() -> None:
     """Nothing is in it, or not everything."""
     source = created("postgres")

@@ -126,6 +126,7 @@ def test_damaged_backup_changes_nothing(backup, tmp_path):
     assert [path.name for path in tmp_path.iterdir()] == ["damaged"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["standalone", "clustered", "volume"])
 def test_killed_restore_leaves_all_or_nothing(backup, tmp_path, kind):
     """After a kill before any change, the directory is absent, empty or complete, and the next restore succeeds.

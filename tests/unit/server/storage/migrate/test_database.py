@@ -19,6 +19,8 @@ from tests.support.original_store import EPOCH_NS, message, protobuf, sub_state
 from tests.support.original_tables import original_at_work
 from tests.unit.server.storage.migrate.test_importing import QUIET, imported
 
+pytestmark = pytest.mark.slow
+
 INFO = protobuf(
     "test-cluster", "_STAN.discover.test-cluster", *(f"_STAN.{name}.Xy" for name in ("pub", "sub", "unsub", "close"))
 )

@@ -192,6 +192,7 @@ def test_missing_messages_are_skipped(tmp_path):
     assert state.channels["foo"].last_seq == 8
 
 
+@pytest.mark.slow
 def test_killed_import_goes_on(tmp_path):
     """The next one finds what was written, finishes it, and has every message once."""
     channel = OriginalStore(tmp_path / "old").channel("foo")
