@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 import tarfile
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from server.protocol.dead_letter import DeadLetter
-from server.version import COMMIT, COMMIT_VARIABLE
+from server.version import COMMIT, COMMIT_VARIABLE, VERSION
 from store.entries.operations import FEATURE_LEVEL
 from store.machine.state import FormerMember
 from store.store import Store
@@ -34,26 +34,29 @@ from tests.support.raw_nats import RawNats
 from tests.support.server_process import REPOSITORY, SIGTERM_STATUS
 from tests.support.store_digest import digest
 from tests.support.three_nodes import PATIENT, ClusterNode, ThreeNodes, bad_lines
+from tests.support.warm_python import Host, host_for
 
 ALLOWED = ("no majority confirms this leader", "cannot be reached for", "Options without effect")
 
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """The command that starts a node of one release, and the commit that it logs."""
+    """The commit that a node of one release logs, and the fork server that starts it."""
 
     commit: str
-    command: tuple[str, ...] = ()
-    environment: Mapping[str, str] | None = None
+    host: Host | None = None
 
 
 OURS = Release(COMMIT)
 
-ANNOUNCED_LEVELS = {"e85ccaf": 3, "9ceb8ae": 4}
+ANNOUNCED_LEVELS = {"e85ccaf": 3, "9ceb8ae": 4, "021a09f": 4}
 """The feature level of each earlier release that announces one."""
 
+REPORTED_VERSIONS = {"021a09f": "0.5.0"}
+"""The version of each earlier release whose nodes send reports to each other."""
 
-@pytest.fixture(scope="module", params=["5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae"])
+
+@pytest.fixture(scope="module", params=["5f9db2a", "1a748bf", "e85ccaf", "9ceb8ae", "021a09f"])
 def former(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     """An earlier release, from the history of this checkout."""
     commit = request.param
@@ -64,8 +67,8 @@ def former(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     folder = tmp_path_factory.mktemp(commit)
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
         archive.extractall(folder, filter="data")
-    variables = {"PYTHONPATH": str(folder), "PYTHONDONTWRITEBYTECODE": "", COMMIT_VARIABLE: commit}
-    return Release(commit, (sys.executable, "-P", "-m", "server"), {**os.environ, **variables})
+    variables = {"PYTHONPATH": f"{folder}:{REPOSITORY}", "PYTHONSAFEPATH": "1", COMMIT_VARIABLE: commit}
+    return Release(commit, host_for("tests.deploy.warm_release", **variables))
 
 
 def is_ready(node: ClusterNode) -> bool:
@@ -79,7 +82,7 @@ def is_ready(node: ClusterNode) -> bool:
 def start(nodes: ThreeNodes, node: ClusterNode, release: Release) -> None:
     """Start a node and wait until it participates. A node that is running is shut down first."""
     assert node.stop() in (None, SIGTERM_STATUS)
-    node.command, node.environment = release.command, release.environment
+    node.fork_host = release.host
     node.spawn()
     node.wait_for_log(f"Git commit: [{release.commit}]")
     nodes.wait_until(lambda: is_ready(node), f"{node.node_id} is ready")
@@ -137,7 +140,7 @@ def known_to_both(store: Store) -> str:
     return digest(store)
 
 
-@pytest.mark.parametrize("former", ["1a748bf", "9ceb8ae"], indirect=True)  # slow; the next test covers all releases
+@pytest.mark.parametrize("former", ["1a748bf", "021a09f"], indirect=True)  # a lower feature level, and the last release
 def test_node_by_node(former: Release, tmp_path: Path) -> None:
     """Upgrade and downgrade: no acked message is lost, order is preserved, and duplicates are flagged.
 
@@ -145,7 +148,7 @@ def test_node_by_node(former: Release, tmp_path: Path) -> None:
     """
     nodes = ThreeNodes()
     for node in nodes.nodes.values():
-        node.command, node.environment, node.monitoring_port = former.command, former.environment, free_port()
+        node.fork_host, node.monitoring_port = former.host, free_port()
     with nodes:
         with loaded(PROGRAMS["python"](), nodes, "orders") as client:
             roll(nodes, OURS, client)
@@ -166,7 +169,7 @@ def test_former_nodes_follow_what_operators_change(former: Release, tmp_path: Pa
     """O582 to O585, O591, O592: a current node leads two of the former release, and all end with the same state."""
     nodes = ThreeNodes()
     for node in nodes.nodes.values():
-        node.command, node.environment, node.monitoring_port = former.command, former.environment, free_port()
+        node.fork_host, node.monitoring_port = former.host, free_port()
     with nodes, ClientWorker(python_client(), "steady") as steady:
         steady.connect(nodes.url, "steady", nodes.cluster_id)
         with ClientWorker(python_client(), "app") as client:
@@ -179,11 +182,15 @@ def test_former_nodes_follow_what_operators_change(former: Release, tmp_path: Pa
         ours = nodes.followers()[0]
         ours.options += ("-allow_data_requests",)
         start(nodes, ours, OURS)
-        await_problems(ours, "unchecked")  # O352: the leader sends no reports
-        status = ("status", "--monitor", nodes.wait_leader().monitoring_url)
-        nodes.wait_until(lambda: "\nunknown: node " in in_process(*status).out, "status says what it cannot check")
+        if former.commit in REPORTED_VERSIONS:
+            problems = () if REPORTED_VERSIONS[former.commit] == VERSION else ("version", "version")
+        else:
+            problems = ("version", "version")
+            await_problems(ours, "unchecked")  # O352: the leader sends no reports
+            status = ("status", "--monitor", nodes.wait_leader().monitoring_url)
+            nodes.wait_until(lambda: "\nunknown: node " in in_process(*status).out, "status says what it cannot check")
         start(nodes, let_lead(nodes, ours, steady), former)
-        await_problems(ours, "version", "version")
+        await_problems(ours, *problems)
         assert levels(ours) == (ANNOUNCED_LEVELS.get(former.commit, 1), 0)
         asyncio.run(bury(nodes, DeadLetter("orders", 1, "d"), DeadLetter("new", 2, "d")))
         for change in (
@@ -209,7 +216,7 @@ def test_channel_moves_in_mixed_cluster_groups(former: Release, tmp_path: Path) 
         eu, us = group_of(nats, tmp_path, "eu", ("orders", "beside")), group_of(nats, tmp_path, "us", ("stock",))
         nodes = [*eu.nodes.values(), *us.nodes.values()]
         for node in nodes:
-            node.command, node.environment, node.monitoring_port = former.command, former.environment, free_port()
+            node.fork_host, node.monitoring_port = former.host, free_port()
         with eu, us, ClientWorker(python_client(), "app") as client:
             client.connect(nats.url, "app", eu.cluster_id)
             ours = eu.followers()[0]
@@ -273,7 +280,8 @@ def former_admin(release: Release, nodes: ThreeNodes, *words: str) -> Done:
     """Run a `stan-admin jetstream` command of an earlier release."""
     address = ("--server", nodes.url, "--cluster", nodes.cluster_id, "--json")
     command = (sys.executable, "-P", "-m", "server.admin", "jetstream", *words, *address)
-    done = subprocess.run(command, env=release.environment, capture_output=True, text=True, timeout=120, check=False)
+    environment = os.environ | release.host.variables
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120, check=False)
     return Done(done.returncode, done.stdout, done.stderr)
 
 
@@ -328,7 +336,7 @@ async def test_mirror_and_source_during_upgrade(former: Release, tmp_path: Path)
             await request(application, "STREAM.CREATE.events", name="events", subjects=["events"])
         nodes = ThreeNodes(nats=nats, options=("-sc", str(conf), "-cluster_allow_add_remove_node"))
         for node in nodes.nodes.values():
-            node.command, node.environment, node.monitoring_port = former.command, former.environment, free_port()
+            node.fork_host, node.monitoring_port = former.host, free_port()
         with nodes:
             async with await RawClient.connect(nats.url, "app", cluster_id=nodes.cluster_id) as client:
                 billing = await client.subscribe("orders.eu", durable_name="billing", max_in_flight=2, auto_ack=False)
@@ -363,7 +371,7 @@ async def test_mirror_and_source_during_upgrade(former: Release, tmp_path: Path)
             node = nodes.followers()[0]
             nodes.wait_until(lambda: levels(node)[1] == 4, "the follower has applied level 4")
             assert node.stop() == SIGTERM_STATUS
-            node.command, node.environment = former.command, former.environment
+            node.fork_host = former.host
             node.spawn()
             node.wait_for_log("Failed to start: the feature set of store")
             assert node.wait_end() == 1

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.support.log_reader import Line, LogReader, WaitError
-from tests.support.warm_python import WarmProcess
+from tests.support.warm_python import Host, WarmProcess
 
 START_TIMEOUT_S: Final = 30.0
 STOP_TIMEOUT_S: Final = 20.0
@@ -35,6 +35,8 @@ class LoggedProcess:
 
     def __init__(self, name: str) -> None:
         self.name = name
+        self.fork_host: Host | None = None
+        """The fork server that `fork_server` uses, if it is not the one with the server of this checkout."""
         self.runs: list[Run] = []
         self.pauses: list[tuple[int, int | None]] = []
         """The times of each SIGSTOP and its SIGCONT, which is None while the process is paused."""
@@ -102,7 +104,8 @@ class LoggedProcess:
         self, words: Sequence[str], *, environment: Mapping[str, str] | None = None, namespace: str = ""
     ) -> None:
         """Start the streaming server as a `WarmProcess`, in a network namespace unless its name is empty."""
-        self._begin(lambda: WarmProcess("server", words, environment=environment, namespace=namespace))
+        host = self.fork_host
+        self._begin(lambda: WarmProcess("server", words, environment=environment, namespace=namespace, host=host))
 
     def _begin(self, start: Callable[[], subprocess.Popen[str] | WarmProcess]) -> None:
         self.collect()
