@@ -1,5 +1,7 @@
 """Validates objects against the Kubernetes schemas that are bundled with kubernetes-validate."""
 
+import functools
+import json
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -14,13 +16,15 @@ FOREIGN: Final = ("ServiceMonitor",)
 
 def complaints(objects: Sequence[dict[str, Any]]) -> list[str]:
     """The errors that Kubernetes would report, including unknown fields. There is at most one per object."""
-    found = []
-    for one in objects:
-        if one["kind"] in FOREIGN:
-            continue
-        try:
-            kubernetes_validate.validate(one, VERSION, strict=True)
-        except kubernetes_validate.ValidationError as error:
-            place = ".".join(str(part) for part in error.path)
-            found.append(f"{one['kind']} {one['metadata']['name']}: {place}: {error.message}")
-    return found
+    checked = (_complaint(json.dumps(one)) for one in objects if one["kind"] not in FOREIGN)
+    return [text for text in checked if text]
+
+
+@functools.cache  # each validation parses all schemas, and most objects recur in many tests
+def _complaint(document: str) -> str:
+    one = json.loads(document)
+    try:
+        kubernetes_validate.validate(one, VERSION, strict=True)
+    except kubernetes_validate.ValidationError as error:
+        return f"{one['kind']} {one['metadata']['name']}: {'.'.join(map(str, error.path))}: {error.message}"
+    return ""

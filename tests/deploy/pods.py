@@ -6,20 +6,18 @@ directories, and pod names by addresses.
 
 import os
 import re
-import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import trustme
+
+from tests.support.warm_python import run
 
 Manifest = dict[str, Any]
 Secrets = Mapping[str, Mapping[str, bytes]]
 """Files by name of secret."""
-
-CHECK_TIMEOUT_S: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,11 +28,6 @@ class Pod:
     arguments: tuple[str, ...]
     environment: dict[str, str]
     probes: dict[str, str]
-
-    @property
-    def command(self) -> list[str]:
-        """The server of this checkout with the arguments of the container."""
-        return [sys.executable, "-m", "server", *self.arguments]
 
 
 def the(kind: str, objects: Sequence[Manifest], name: str = "") -> Manifest:
@@ -79,14 +72,7 @@ def certificate(*names: str) -> dict[str, bytes]:
 
 def check_configuration(pod: Pod) -> tuple[int, str]:
     """Check the pod's command line and configuration with the server's `-t`. Return the exit status and output."""
-    done = subprocess.run(
-        [*pod.command, "-t"],
-        env=pod.environment,
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=CHECK_TIMEOUT_S,
-    )
+    done = run("server", [*pod.arguments, "-t"], environment=pod.environment)
     return done.returncode, done.stderr
 
 
@@ -123,8 +109,7 @@ def _pod(
         name=name,
         arguments=tuple(_replace(word, replaced) for word in container["args"]),
         environment={
-            "PATH": os.environ["PATH"],
-            "PYTHONPATH": str(Path(__file__).parents[2]),
+            **os.environ,
             "TMPDIR": replaced["/tmp"],
             **{variable: _replace(value, replaced) for variable, value in environment.items()},
         },

@@ -1,7 +1,6 @@
 """Runs pods as processes in network namespaces, and manages them as Kubernetes does when manifests are applied."""
 
 import asyncio
-import shutil
 from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
@@ -12,7 +11,7 @@ import aiohttp
 from tests.deploy.pods import Manifest, Pod, Secrets, prepare
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.namespaces import Network
-from tests.support.processes import LoggedProcess, wait_until
+from tests.support.processes import LoggedProcess
 
 MONITORING_PORT: Final = 8222
 READY_TIMEOUT_S: Final = 90.0
@@ -54,10 +53,6 @@ class RunningPods:
 
         Their exit statuses. The volumes of claims stay.
         """
-        return [self._restart(pod) for pod in reversed(self.start_missing(objects, secrets))]
-
-    def start_missing(self, objects: Sequence[Manifest], secrets: Secrets | None = None) -> list[Pod]:
-        """Start pods that do not run, all together, and return when they are ready; those that ran before."""
         hosts = {name: place.host for name, place in self.network.places.items()}
         pods = prepare(objects, self._directory, hosts=hosts, secrets=secrets)
         old = [pod for pod in pods if self.processes[pod.name].is_running]
@@ -66,25 +61,12 @@ class RunningPods:
             self.start(pod)
         for pod in new:
             self.wait_ready(pod)
-        return old
-
-    def wait_members(self) -> None:
-        """Return when all pods are members of the cluster. Raises WaitError."""
-        wanted = f"configuration members={', '.join(self.processes)}"
-        pods = self.processes.values()
-        wait_until(lambda: any(wanted in pod.log for pod in pods), wanted, *pods, timeout_s=READY_TIMEOUT_S)
-
-    def lose_volume(self, name: str) -> None:
-        """Simulate the loss of a pod's machine and disk. The pod next starts with an empty volume."""
-        self.processes[name].kill()
-        shutil.rmtree(self._directory / name / "data")
+        return [self._restart(pod) for pod in reversed(old)]
 
     def start(self, pod: Pod) -> None:
         """Start its process."""
-        prefix = self.network.places[pod.name].prefix
-        self.processes[pod.name].execute(
-            [*prefix, *pod.command], environment=pod.environment, directory=self._directory
-        )
+        namespace = self.network.places[pod.name].namespace
+        self.processes[pod.name].fork_server(pod.arguments, environment=pod.environment, namespace=namespace)
 
     def wait_ready(self, pod: Pod) -> None:
         """Return when its readiness probe succeeds. Raises NotReadyError."""

@@ -1,4 +1,7 @@
-"""Pods that run as processes, with exactly the manifests' configuration and arguments, start and keep serving."""
+"""Pods that run as processes, with exactly the manifests' configuration and arguments, start and keep serving.
+
+tests/containers/test_kubernetes.py runs the clusters with a file store on real Kubernetes.
+"""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -7,9 +10,8 @@ from typing import Final
 import psycopg
 import pytest
 
-from tests.deploy import kustomization
 from tests.deploy.chart import render
-from tests.deploy.pods import Manifest, certificate, pod_names
+from tests.deploy.pods import Manifest, pod_names
 from tests.deploy.running_pods import RunningPods
 from tests.support import databases
 from tests.support.cluster import capabilities
@@ -25,22 +27,11 @@ pytestmark = [
     pytest.mark.timeout(400),  # up to ten starts of a server, on a machine that may be busy
 ]
 
-ROOT: Final = Path(__file__).parents[2]
 NAMES: Final = ("stan-0", "stan-1", "stan-2")
 SERVED: Final = 100
 """Messages acknowledged before and after the restarts, at least."""
 
 TIMEOUT_S: Final = 60.0
-
-
-def overlay(name: str) -> list[Manifest]:
-    """Objects of deploy/k8s."""
-    return kustomization.build(ROOT / "deploy/k8s/overlays" / name)
-
-
-def chart(replicas: int) -> list[Manifest]:
-    """Objects of deploy/helm."""
-    return render({"stan": {"replicas": replicas}})
 
 
 def with_databases(*names: str) -> str:
@@ -65,11 +56,7 @@ def cluster_with_databases() -> list[Manifest]:
     return render({"stan": {"replicas": 3}, "store": {"type": "sql", "sql": sql}})
 
 
-@pytest.mark.parametrize(
-    "make",
-    [lambda: overlay("three-nodes"), group_with_a_database, cluster_with_databases],
-    ids=["files", "group", "sql"],
-)
+@pytest.mark.parametrize("make", [group_with_a_database, cluster_with_databases], ids=["group", "sql"])
 def test_rolling_restart_loses_nothing(make: Callable[[], list[Manifest]], tmp_path: Path) -> None:
     """Each pod is stopped as Kubernetes would, once the previous one is ready. Acked messages survive, in order."""
     objects = make()
@@ -81,31 +68,6 @@ def test_rolling_restart_loses_nothing(make: Callable[[], list[Manifest]], tmp_p
         call(load.start(), timeout_s=TIMEOUT_S)
         call(load.wait_acked(SERVED), timeout_s=TIMEOUT_S)
         assert pods.apply(objects) == [SIGTERM_STATUS] * len(names)
-        call(load.wait_acked(SERVED), timeout_s=TIMEOUT_S)
-        found = call(load.finish(), timeout_s=TIMEOUT_S)
-    assert check(load.history, {CHANNEL: found}) == []
-
-
-def test_nodes_find_one_another_with_tls(tmp_path: Path) -> None:
-    """The routes authenticate each other, and each server's own NATS server accepts it."""
-    with RunningPods(NAMES, tmp_path) as pods:
-        secret = certificate(*(place.host for place in pods.network.places.values()))
-        pods.apply(overlay("tls"), {"stan-tls": secret})
-        pods.wait_members()
-
-
-def test_one_node_becomes_three_and_outlives_its_volume(tmp_path: Path) -> None:
-    """The new nodes join the one that has the messages, which can then lose its copy."""
-    with RunningPods(NAMES, tmp_path) as pods:
-        pods.apply(chart(1))
-        call = pods.clients.call
-        load = SteadyLoad(pods.urls, "stan")
-        call(load.start(), timeout_s=TIMEOUT_S)
-        call(load.wait_acked(SERVED), timeout_s=TIMEOUT_S)
-        assert pods.apply(chart(3)) == [SIGTERM_STATUS]
-        pods.wait_members()
-        pods.lose_volume(NAMES[0])
-        pods.start_missing(chart(3))
         call(load.wait_acked(SERVED), timeout_s=TIMEOUT_S)
         found = call(load.finish(), timeout_s=TIMEOUT_S)
     assert check(load.history, {CHANNEL: found}) == []

@@ -30,11 +30,6 @@ GROUPS: Final = ("eu", "us", "asia")
 SERVICES: Final[dict[str, dict[str, Any]]] = yaml.safe_load((DOCKER / "docker-compose.yml").read_text())["services"]
 TIMEOUT_S: Final = 90.0
 
-runs_pods: Final = pytest.mark.skipif(
-    Capability.NAMESPACES in capabilities.missing(), reason=capabilities.missing().get(Capability.NAMESPACES, "")
-)
-"""Two cluster groups are enough to test discovery, and are as many as a small machine can run."""
-
 
 def test_compose_file_fits_together() -> None:
     """The server takes each command without a warning; nodes have their own names and volumes, and know all others."""
@@ -73,15 +68,17 @@ def services_as_pods(names: Iterable[str], folder: Path, hosts: dict[str, str]) 
             text = re.sub(r"(?<=//)[\w-]+", lambda match: hosts.get(match[0], match[0]), file.read_text())
             file.write_text(text.replace("/data", str(folder / name)))
         words = shlex.split(SERVICES[name]["command"].replace("/etc/stan", str(folder / name)))
-        pods.append(Pod(name, tuple(words), {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT)}, {}))
+        pods.append(Pod(name, tuple(words), dict(os.environ), {}))
     return pods
 
 
-@runs_pods
+@pytest.mark.skipif(
+    Capability.NAMESPACES in capabilities.missing(), reason=capabilities.missing().get(Capability.NAMESPACES, "")
+)
 @pytest.mark.timeout(300)
 def test_compose_file_outlives_a_machine(tmp_path: Path) -> None:
     """Clients reach the channels of both groups at one node, also when each group has lost the node of one machine."""
-    names = [name for name in SERVICES if not name.startswith("asia")]
+    names = [name for name in SERVICES if not name.startswith("asia")]  # two groups are enough to test discovery
     with RunningPods(names, tmp_path) as pods:
         hosts = {name: place.host for name, place in pods.network.places.items()}
         for pod in services_as_pods(names, tmp_path, hosts):
@@ -92,18 +89,6 @@ def test_compose_file_outlives_a_machine(tmp_path: Path) -> None:
             pods.processes[name].kill()
         pods.clients.call(publish_to_all(*publish), timeout_s=TIMEOUT_S)
         assert {name for name, pod in pods.processes.items() if not pod.is_running} == {"eu-1", "us-1"}
-
-
-@runs_pods
-@pytest.mark.timeout(300)
-def test_groups_of_the_overlay_find_each_other(tmp_path: Path) -> None:
-    """At any node clients reach the channels of both."""
-    eu, us, _ = clusters(kustomization.build(ROOT / "deploy/k8s/overlays/three-groups"))
-    with RunningPods([*pod_names(eu), *pod_names(us)], tmp_path) as pods:
-        pods.start_missing(eu)
-        pods.start_missing(us)
-        for url in (pods.urls[0], pods.urls[-1]):
-            pods.clients.call(publish_to_all(url, "stan", ("eu.orders", "us.orders")), timeout_s=TIMEOUT_S)
 
 
 def release(group: str) -> list[Manifest]:

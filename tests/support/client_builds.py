@@ -87,8 +87,10 @@ def installed_stan_client(python: str) -> str:
     content = b"".join(path.read_bytes() for path in (STAN_CLIENT / "pyproject.toml", *sources))
 
     def build(target: Path) -> None:
-        _run([python, "-m", "venv", str(target / "venv")])
-        _run([str(target / "venv/bin/python"), "-m", "pip", "install", "-q", str(STAN_CLIENT), "pytest"])
+        _run(["env", f"--chdir={STAN_CLIENT}", sys.executable, "-m", "hatchling", "build", "-twheel", f"-d{target}"])
+        _run([python, "-m", "venv", "--without-pip", str(target / "venv")])
+        packages = ("pytest", *map(str, target.glob("*.whl")))
+        _run([python, "-m", "pip", "--python", str(target / "venv"), "install", "-q", "--no-compile", *packages])
 
     return str(_cached("stan-client-installed", python.encode() + content, build) / "venv/bin/python")
 

@@ -46,6 +46,7 @@ def test_server_speaks_with_systemd(service: configparser.SectionProxy) -> None:
     assert int(service["WatchdogSec"]) > 0
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd on this machine")
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     """No unknown setting and no bad value; only the program is one that exists here."""
