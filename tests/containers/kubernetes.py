@@ -15,15 +15,12 @@ from typing import Any, Final
 
 import trustme
 
-from tests.containers.podman import IMAGE, ROOT, podman, retry, run
+from tests.containers.podman import IMAGE, ROOT, TIMEOUT_S, podman, retry, run
 from tests.support.cluster.namespaces import CLIENTS, Network, entering
 from tests.support.processes import LoggedProcess
 
 PROGRAMS: Final = os.environ.get("KUBERNETES_PROGRAMS", "")
 """The directory with kubectl, helm, kubelet, etcd and the other programs. `tools/check --all containers` sets it."""
-
-TIMEOUT_S: Final = 120.0
-"""The timeout of one command, which may wait for machines or pods."""
 
 POD_ADDRESSES: Final = "10.78.{machine}.0/24"
 SERVICE_ADDRESSES: Final = "10.79.0.0/24"
@@ -90,13 +87,13 @@ class Kubernetes:
         """Start the cluster and wait until pods can run. Call `close` even if this fails."""
         self._folder.mkdir()
         self._write("login.json", _login(self._api))
-        self._start_control_plane()
+        self._start_api_server()
+        self._import_images()
+        self._start_controllers()
         self.apply(_storage_class())
-        images = self._folder / "images.tar"
-        podman("tag", IMAGE, SERVER_IMAGE)
-        podman("save", "--multi-image-archive", "--output", str(images), SERVER_IMAGE, SANDBOX_IMAGE)
         for number, machine in enumerate(self.network.places, start=1):
-            self._start_machine(machine, number, images)
+            self._start_machine(machine, number)
+        self.kubectl("wait", "--for=create", *(f"node/{one}" for one in self.network.places), "--timeout=110s")
         self.kubectl("wait", "--for=condition=Ready", "node", "--all", f"--timeout={TIMEOUT_S:.0f}s")
 
     def close(self) -> None:
@@ -176,7 +173,7 @@ class Kubernetes:
         self._programs.append(program)
         return program
 
-    def _start_control_plane(self) -> None:
+    def _start_api_server(self) -> None:
         key = self._write("accounts.pem", trustme.CA().private_key_pem.bytes().decode())
         tokens = self._write("tokens", f"{TOKEN},{TOKEN},{TOKEN},system:masters\n")
         etcd = "http://127.0.0.1:2379"
@@ -197,16 +194,40 @@ class Kubernetes:
             f"--service-account-key-file={key}",
             f"--service-account-signing-key-file={key}",
         )
+
+    def _start_controllers(self) -> None:
         retry(lambda: self.kubectl("get", "--raw=/readyz"))
-        login = f"--kubeconfig={self._login}"
-        self._start(
-            "kube-controller-manager", login, "--leader-elect=false", f"--service-account-private-key-file={key}"
-        )
+        login, key = f"--kubeconfig={self._login}", f"--service-account-private-key-file={self._folder}/accounts.pem"
+        self._start("kube-controller-manager", login, key, "--leader-elect=false", "--pvclaimbinder-sync-period=2s")
         self._start("kube-scheduler", login, "--leader-elect=false")
         names = NAME_SERVER.format(host=self._host, domain=DOMAIN, api=self._api, login=self._login, entry=ENTRY)
         self._start("coredns", "-conf", self._write("names.conf", names))
 
-    def _start_machine(self, machine: str, number: int, images: Path) -> None:
+    def _start_containerd(self, name: str, *, machine: str = "") -> LoggedProcess:
+        text = CONTAINERD.format(folder=self._folder / name, sandbox=SANDBOX_IMAGE)
+        program = self._start("containerd", f"--config={self._write(f'{name}/containerd.toml', text)}", machine=machine)
+        retry(lambda: self._containerd(name, "version"))
+        return program
+
+    def _import_images(self) -> None:
+        """Unpack the images once. The machines get hard links to the files, and copies of containerd's databases."""
+        images = str(self._folder / "images.tar")
+        podman("tag", IMAGE, SERVER_IMAGE)
+        podman("save", "--multi-image-archive", "--output", images, SERVER_IMAGE, SANDBOX_IMAGE)
+        containerd = self._start_containerd("images")
+        self._containerd("images", "images", "import", images)
+        containerd.stop()
+        self._programs.remove(containerd)
+        source = self._folder / "images/containerd"
+        for machine in self.network.places:
+            (self._folder / machine).mkdir()
+            run("cp", "--archive", "--link", str(source), str(self._folder / machine))
+            for database in (self._folder / machine).glob("containerd/*/*.db"):
+                content = database.read_bytes()
+                database.unlink()
+                database.write_bytes(content)
+
+    def _start_machine(self, machine: str, number: int) -> None:
         place = self.network.places[machine]
         folder = self._folder / machine
         pods = POD_ADDRESSES.format(machine=number)
@@ -218,10 +239,7 @@ class Kubernetes:
         run(*place.prefix, "sh", "-c", "echo 1 >/proc/sys/net/ipv4/ip_forward")
         run("ip", "-n", self.clients_namespace, "route", "replace", SERVICE_ADDRESSES, "via", place.host)
         self._write(f"{machine}/network/pods.conflist", _pod_network(pods, folder))
-        settings = self._write(f"{machine}/containerd.toml", CONTAINERD.format(folder=folder, sandbox=SANDBOX_IMAGE))
-        self._start("containerd", f"--config={settings}", machine=machine)
-        retry(lambda: self._containerd(machine, "version"))
-        self._containerd(machine, "images", "import", str(images))
+        self._start_containerd(machine, machine=machine)
         common = (f"--kubeconfig={self._login}", f"--hostname-override={machine}")
         self._start("kube-proxy", *common, "--conntrack-max-per-core=0", "--masquerade-all", machine=machine)
         settings = self._write(f"{machine}/kubelet.json", _kubelet(folder, place.host, self._host))

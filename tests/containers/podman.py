@@ -12,8 +12,8 @@ from typing import Final, Self, TypeVar
 T = TypeVar("T")
 
 IMAGE: Final = os.environ.get("STREAMING_IMAGE", "")
-TIMEOUT_S: Final = 60.0
-"""The timeout of a command or of a wait for a container. A start can take 20 s on a loaded machine."""
+TIMEOUT_S: Final = 120.0
+"""The timeout of a command or of a wait for a container. Exporting an image can take 60 s on a loaded machine."""
 
 READY: Final = "Streaming Server is ready"
 ROOT: Final = Path(__file__).parents[2]

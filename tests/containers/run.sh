@@ -45,5 +45,7 @@ kernel/keys/root_maxbytes 25000000
 END
 fi
 step "tests"
-# A test that waits for containers is not stuck: no stacks of its threads.
-.venv/bin/python -m pytest -p no:cacheprovider -o faulthandler_timeout=0 --durations=0 --durations-min=1 tests/containers "$@"
+export GOGC=400 # podman and Kubernetes collect garbage less often
+# A test that waits for containers is not stuck: no stacks of its threads. Kubernetes takes as long as all the rest.
+.venv/bin/python -m pytest -q -n 2 --dist loadfile -p no:cacheprovider -o faulthandler_timeout=0 \
+    --durations=0 --durations-min=1 tests/containers "$@"

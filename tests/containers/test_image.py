@@ -49,10 +49,10 @@ async def test_without_arguments() -> None:
 @pytest.mark.asyncio
 async def test_with_other_ports() -> None:
     """O260, O271: arguments replace the default ones; published ports lead to the server."""
-    with Container("-p", "4223", "-m", "8223", options=("-p", "4223:4223", "-p", "8223:8223")) as server:
+    with Container("-p", "4333", "-m", "8333", options=("-p", "4333:4333", "-p", "8333:8333")) as server:
         server.wait_log(READY)
-        assert fetch("http://127.0.0.1:8223/healthz").status == 200
-        assert await publish_and_read("nats://127.0.0.1:4223", "a", b"tea") == [b"tea"]
+        assert fetch("http://127.0.0.1:8333/healthz").status == 200
+        assert await publish_and_read("nats://127.0.0.1:4333", "a", b"tea") == [b"tea"]
 
 
 @pytest.mark.asyncio

@@ -49,6 +49,25 @@ class Installation:
         """Return when all pods are new and ready."""
         self.kubectl("rollout", "status", "statefulset/stan", "--timeout=110s")
 
+    def hasten_rollouts(self) -> None:
+        """Let a rolling restart proceed one second after a pod is ready, until the manifests are applied again."""
+        self.kubectl("patch", "statefulset/stan", '--patch={"spec": {"minReadySeconds": 1}}')
+
+    def wait_members(self) -> None:
+        """Return when all nodes are members of the cluster."""
+
+        def look() -> None:
+            logs = self.kubectl("logs", "--selector=app.kubernetes.io/name=stan", "--tail=-1")
+            assert f"configuration members={', '.join(NODES)}" in logs
+
+        retry(look)
+
+    def lose_volume(self, node: str) -> None:
+        """Replace the node's pod with one that has an empty volume."""
+        self.kubectl("delete", "pvc", f"data-{node}", "--wait=false")
+        self.kubectl("delete", "pod", node)
+        self.wait_rollout()
+
     def page(self, node: str, path: str) -> str:
         """Query an endpoint of the node's monitoring port. Raises AssertionError unless the request succeeds."""
         return self.kubectl("get", f"--raw=/api/v1/namespaces/{NAMESPACE}/pods/{node}:8222/proxy{path}")
@@ -57,8 +76,8 @@ class Installation:
         """The node that leads, once there is one and all nodes know it."""
 
         def look() -> str:
-            roles = [json.loads(self.page(node, "/streaming/serverz"))["role"] for node in NODES]
-            assert sorted(roles) == ["Follower", "Follower", "Leader"], roles
+            roles = [json.loads(self.page(node, "/streaming/serverz")).get("role") for node in NODES]
+            assert (roles.count("Leader"), roles.count("Follower")) == (1, 2), roles  # a starting node has no role
             return NODES[roles.index("Leader")]
 
         return retry(look)
@@ -70,9 +89,9 @@ class Installation:
         self._clients.call(self._load.start(), timeout_s=TIMEOUT_S)
         self.wait_served()
 
-    def publish_to_all(self, service: str, *channels: str) -> None:
-        """Return when a client at this service has reached each channel."""
-        host = self.kubectl("get", "service", service, "--output=jsonpath={.spec.clusterIP}")
+    def publish_to_all(self, place: str, *channels: str) -> None:
+        """Return when a client at `service/NAME` or `pod/NAME` has reached each channel."""
+        host = self.kubectl("get", place, "--output=jsonpath={.spec.clusterIP}{.status.podIP}")
         self._clients.call(publish_to_all(f"nats://{host}:4222", CLUSTER_ID, channels), timeout_s=2 * TIMEOUT_S)
 
     def wait_served(self) -> None:
@@ -93,6 +112,7 @@ def cluster() -> Iterator[Kubernetes]:
     with closing(Kubernetes(3, Path("/run/kubernetes"))) as cluster:
         try:
             cluster.start()
+            cluster.kubectl("create", "namespace", NAMESPACE)
             yield cluster
         finally:
             print(cluster.report_ended())
@@ -102,13 +122,15 @@ def cluster() -> Iterator[Kubernetes]:
 def installation(cluster: Kubernetes) -> Iterator[Installation]:
     """An empty namespace."""
     clients = ClientLoop(cluster.clients_namespace)
-    cluster.kubectl("create", "namespace", NAMESPACE)
     try:
         yield Installation(cluster, clients)
     finally:
         print(cluster.report(NAMESPACE))
         clients.close()
-        cluster.kubectl("delete", "namespace", NAMESPACE)
+        # Deleting the namespace itself would take half a minute.
+        rest = "pvc,service,configmap,secret,poddisruptionbudget,networkpolicy"
+        cluster.kubectl("--namespace", NAMESPACE, "delete", "statefulset", "--all", "--cascade=foreground")
+        cluster.kubectl("--namespace", NAMESPACE, "delete", rest, "--all")
 
 
 def test_three_nodes_are_operated(installation: Installation) -> None:
@@ -118,6 +140,7 @@ def test_three_nodes_are_operated(installation: Installation) -> None:
     installation.wait_rollout()
     installation.publish()
     kubectl("apply", "-k", "deploy/k8s/overlays/three-nodes")
+    installation.hasten_rollouts()
     installation.wait_rollout()
     installation.leader()
 
@@ -129,30 +152,29 @@ def test_three_nodes_are_operated(installation: Installation) -> None:
     installation.wait_served()
 
     machine = kubectl("get", "pod", installation.leader(), "--output=jsonpath={.spec.nodeName}")
-    kubectl("drain", machine, "--delete-emptydir-data", "--timeout=60s")
+    kubectl("drain", machine, "--delete-emptydir-data", "--timeout=110s")
     installation.wait_served()
     kubectl("uncordon", machine)
     installation.wait_rollout()
 
-    lost = installation.leader()
-    kubectl("delete", "pvc", f"data-{lost}", "--wait=false")
-    kubectl("delete", "pod", lost)
-    installation.wait_rollout()
+    installation.lose_volume(installation.leader())
     installation.leader()
     installation.wait_served()
     installation.check_messages()
 
 
 def test_release_grows(installation: Installation) -> None:
-    """The chart scales from one node to three. The new nodes get the messages and continue without the first."""
+    """The chart scales from one node to three. The new nodes get the messages and the first can lose its copy."""
     place = ("stan", "deploy/helm/stan", "--namespace", NAMESPACE)
     installation.cluster.helm("install", *place, "--set", "image.repository=nats-streaming-server,image.tag=latest")
     installation.wait_rollout()
     installation.publish()
     installation.cluster.helm("upgrade", *place, "--reuse-values", "--set", "stan.replicas=3")
+    installation.hasten_rollouts()
     installation.wait_rollout()
     installation.leader()
-    installation.kubectl("delete", "pod", NODES[0])
+    installation.wait_members()
+    installation.lose_volume(NODES[0])
     installation.wait_served()
     installation.check_messages()
 
@@ -166,6 +188,7 @@ def test_nodes_find_one_another_with_tls(installation: Installation, tmp_path: P
     installation.kubectl("apply", "-k", "deploy/k8s/overlays/tls")
     installation.wait_rollout()
     installation.leader()
+    installation.wait_members()
 
 
 @pytest.mark.parametrize("way", ["kustomize", "helm"])
@@ -178,7 +201,9 @@ def test_three_groups_share_three_machines(installation: Installation, way: str)
             files = (f"--values=deploy/helm/three-groups/{name}.yaml" for name in ("all", group))
             installation.cluster.helm("install", f"stan-{group}", "deploy/helm/stan", "--namespace", NAMESPACE, *files)
     service = "stan-client" if way == "kustomize" else "stan-eu-client"
-    installation.publish_to_all(service, *(f"{group}.orders" for group in GROUPS))
+    installation.kubectl("rollout", "status", "statefulset", "--timeout=110s")
+    for place in (f"service/{service}", "pod/stan-eu-0", "pod/stan-us-2"):
+        installation.publish_to_all(place, *(f"{group}.orders" for group in GROUPS))
     pods = json.loads(installation.kubectl("get", "pods", "--output=json"))["items"]
     places = {(pod["spec"]["nodeName"], pod["metadata"]["labels"]["app.kubernetes.io/instance"]) for pod in pods}
     assert (len(pods), len(places)) == (9, 9)
