@@ -12,6 +12,8 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
+import pytest
+
 from tests.support.cluster.commands import NAME_PREFIX, CommandError, run
 
 AS_ROOT: Final = "run as root, or everything inside `unshare -Urnm` with a tmpfs mounted on /run"
@@ -35,6 +37,13 @@ def missing() -> dict[Capability, str]:
     """The unavailable capabilities, with the reasons. They are probed only once."""
     found = {one: probe() for one, probe in _PROBES.items()}
     return {one: reason for one, reason in found.items() if reason}
+
+
+def require(*needed: Capability) -> None:
+    """Skip the running test unless this machine has these capabilities."""
+    for one in needed:
+        if one in missing():
+            pytest.skip(f"{one}: {missing()[one]}")
 
 
 @functools.cache

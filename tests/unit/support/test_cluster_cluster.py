@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from server.protocol import stan_pb2 as pb
-from tests.support.cluster import capabilities
-from tests.support.cluster.capabilities import Capability
+from tests.support.cluster.capabilities import Capability, require
 from tests.support.cluster.client_loop import ClientLoop
 from tests.support.cluster.cluster import Cluster
 from tests.support.cluster.namespaces import NAMESPACE_DIRECTORY
@@ -17,12 +16,8 @@ from tests.support.cluster.node import SIGTERM_STATUS, NodeSettings
 from tests.support.log_reader import WaitError
 from tests.support.raw_client import RawClient
 
-needs_images = pytest.mark.skipif(
-    Capability.IMAGE_DISKS in capabilities.missing(), reason=f"{capabilities.missing().get(Capability.IMAGE_DISKS)}"
-)
-needs_clock = pytest.mark.skipif(
-    Capability.COMPILER in capabilities.missing(), reason=f"{capabilities.missing().get(Capability.COMPILER)}"
-)
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 30.0
 
 
@@ -63,6 +58,8 @@ def test_killed_server_is_the_leader_again_after_healing(cluster: Cluster, loop:
     loop.call(publish(cluster.urls[0], "one", 20), timeout_s=TIMEOUT_S)
     node.kill()
     assert cluster.find_leader() is None
+    with pytest.raises(WaitError, match=r"(?s)within 0.1 s: a leader.*--- server-a"):
+        cluster.wait_leader(timeout_s=0.1)
     cluster.heal()
     assert cluster.wait_leader() is node
     assert len(loop.call(read(cluster.urls[0], "two", 20), timeout_s=TIMEOUT_S)) == 20
@@ -70,9 +67,9 @@ def test_killed_server_is_the_leader_again_after_healing(cluster: Cluster, loop:
     assert node.server.stop() == SIGTERM_STATUS
 
 
-@needs_images
 def test_power_cut_keeps_what_was_acked(cluster: Cluster, loop: ClientLoop) -> None:
     """F9, R8: an ack says that the message was synced."""
+    require(Capability.IMAGE_DISKS)
     cluster.wait_leader()
     loop.call(publish(cluster.urls[0], "one", 50), timeout_s=TIMEOUT_S)
     cluster.power_cut(list(cluster.nodes.values()))
@@ -82,9 +79,9 @@ def test_power_cut_keeps_what_was_acked(cluster: Cluster, loop: ClientLoop) -> N
     assert cluster.unexpected_ends() == []
 
 
-@needs_images
 def test_groups_on_one_machine_lose_power_together() -> None:
     """Each has a server and files of its own there."""
+    require(Capability.IMAGE_DISKS)
     eu, us = (NodeSettings(group=group, channels=(group,)) for group in ("eu", "us"))
     with Cluster(["a"], eu) as first, Cluster(["a"], us, beside=first) as second:
         one, other = first.wait_leader(), second.wait_leader()
@@ -118,16 +115,9 @@ def test_damaged_node_that_does_not_start_is_replaced(cluster: Cluster) -> None:
     assert cluster.unexpected_ends() == []
 
 
-def test_no_leader_is_an_error_with_the_logs(cluster: Cluster) -> None:
-    """Waiting for a leader ends at its deadline."""
-    cluster.wait_leader().kill()
-    with pytest.raises(WaitError, match=r"(?s)within 0.1 s: a leader.*--- server-a"):
-        cluster.wait_leader(timeout_s=0.1)
-
-
-@needs_clock
 def test_wall_clock_of_the_servers_jumps() -> None:
     """F12: the stamps of the log jump by an hour while time goes on."""
+    require(Capability.COMPILER)
     with Cluster(["a"], NodeSettings(clustered=False, is_clock_faked=True)) as cluster:
         node = cluster.wait_leader()
         hour_before = node.server.lines[-1].split()[2][:2]

@@ -9,12 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import capabilities, disks
-from tests.support.cluster.capabilities import Capability
+from tests.support.cluster import disks
+from tests.support.cluster.capabilities import Capability, require
 from tests.support.cluster.disks import ImageDisk, PlainDisk
 
-MISSING = capabilities.missing().get(Capability.IMAGE_DISKS)
-needs_images = pytest.mark.skipif(MISSING is not None, reason=f"disk images: {MISSING}")
+pytestmark = pytest.mark.slow
 
 SIZE_BYTES = 64 * 1024 * 1024
 
@@ -22,6 +21,7 @@ SIZE_BYTES = 64 * 1024 * 1024
 @pytest.fixture
 def disk() -> Iterator[ImageDisk]:
     """A small disk of its own."""
+    require(Capability.IMAGE_DISKS)
     directory = disks.run_directory()
     made = ImageDisk(directory / "disk", SIZE_BYTES)
     yield made
@@ -29,7 +29,6 @@ def disk() -> Iterator[ImageDisk]:
     directory.rmdir()
 
 
-@needs_images
 def test_power_cut_keeps_synced_writes_and_drops_the_others(disk: ImageDisk) -> None:
     """F9: of two writes to one file, only the fsynced one survives. A file that was never fsynced is lost."""
     file = disk.path / "journal"
@@ -51,7 +50,6 @@ def test_power_cut_keeps_synced_writes_and_drops_the_others(disk: ImageDisk) -> 
     assert not left.exists() or left.read_bytes() == b""
 
 
-@needs_images
 def test_disk_works_after_each_of_several_cuts(disk: ImageDisk) -> None:
     """F9: a cut can be repeated, and what was synced between two cuts is kept."""
     for number in range(3):
@@ -67,7 +65,6 @@ def test_disk_works_after_each_of_several_cuts(disk: ImageDisk) -> None:
     assert [(disk.path / str(number)).read_bytes() for number in range(3)] == [b"x"] * 3
 
 
-@needs_images
 def test_full_disk_takes_nothing_until_freed(disk: ImageDisk) -> None:
     """F10: no space is left, and it is there again afterwards."""
     disk.fill()
@@ -78,7 +75,6 @@ def test_full_disk_takes_nothing_until_freed(disk: ImageDisk) -> None:
     (disk.path / "file").write_bytes(bytes(1024 * 1024))
 
 
-@needs_images
 def test_disk_can_be_left_with_a_little_space(disk: ImageDisk) -> None:
     """F10: at most the asked space is left, and most of it."""
     disk.fill(8 * 1024 * 1024)
@@ -86,9 +82,9 @@ def test_disk_can_be_left_with_a_little_space(disk: ImageDisk) -> None:
     assert 7 * 1024 * 1024 <= status.f_bavail * status.f_frsize <= 8 * 1024 * 1024
 
 
-@needs_images
 def test_disk_of_a_killed_maker_is_removed() -> None:
     """What a run that ended by kill -9 had mounted is unmounted and removed by the next one."""
+    require(Capability.IMAGE_DISKS)
     script = (
         "import os, signal\n"
         "from tests.support.cluster.disks import ImageDisk, run_directory\n"

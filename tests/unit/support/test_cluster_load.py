@@ -21,6 +21,8 @@ from tests.support.nats_process import NatsProcess
 from tests.support.raw_nats import NatsMessage, RawNats
 from tests.support.server_process import ServerProcess
 
+pytestmark = pytest.mark.slow
+
 CLUSTER_ID = "test-cluster"
 TIMEOUT_S = 30.0
 

@@ -1,83 +1,36 @@
 """Test networks: a partition blocks traffic until healed, and cleanup is complete even if the creator crashes."""
 
+import socket
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from server.nats.embedded.binary import find
 from tests.support.cluster import capabilities, namespaces
-from tests.support.cluster.capabilities import Capability
+from tests.support.cluster.capabilities import Capability, require
 from tests.support.cluster.commands import NAME_PREFIX, CommandError, run
 from tests.support.cluster.link_faults import FIREWALLS, LinkFaults
-from tests.support.cluster.namespaces import CLIENTS, NAMESPACE_DIRECTORY, Network, entering, remove_leftovers
-
-MISSING = capabilities.missing().get(Capability.NAMESPACES)
-pytestmark = pytest.mark.skipif(MISSING is not None, reason=f"network namespaces: {MISSING}")
-
-needs_firewall = pytest.mark.skipif(
-    Capability.FIREWALL in capabilities.missing(), reason=f"{capabilities.missing().get(Capability.FIREWALL)}"
-)
-needs_slow_links = pytest.mark.skipif(
-    Capability.SLOW_LINKS in capabilities.missing(), reason=f"{capabilities.missing().get(Capability.SLOW_LINKS)}"
-)
-needs_delayed_links = pytest.mark.skipif(
-    Capability.DELAYED_LINKS in capabilities.missing(), reason=f"{capabilities.missing().get(Capability.DELAYED_LINKS)}"
+from tests.support.cluster.namespaces import (
+    CLIENTS,
+    NAMESPACE_DIRECTORY,
+    Network,
+    enter_namespace,
+    entering,
+    remove_leftovers,
 )
 
-CONNECT = """
-import socket, sys, time
-from tests.support.cluster.namespaces import enter_namespace
-enter_namespace(sys.argv[1])
-try:
-    connection = socket.create_connection((sys.argv[2], int(sys.argv[3])), timeout=float(sys.argv[4]))
-    print("reached" if connection.recv(5) == b"INFO " else "strange")
-except TimeoutError:
-    print("silence")
-except OSError as error:
-    print(error.strerror or type(error).__name__)
-"""
-"""Connects from a namespace to a nats-server and prints the result."""
+pytestmark = pytest.mark.slow
 
-SEND_100 = """
-import socket, sys
-from tests.support.cluster.namespaces import enter_namespace
-enter_namespace(sys.argv[2])
-receiver = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-receiver.bind((sys.argv[3], 5000))
-enter_namespace(sys.argv[1])
-sender = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-for number in range(100):
-    sender.sendto(b"x", (sys.argv[3], 5000))
-receiver.settimeout(0.5)
-count = 0
-try:
-    while receiver.recv(1):
-        count += 1
-except TimeoutError:
-    print(count)
-"""
-"""Sends 100 packets from one namespace to another and tells how many came: a socket stays where it was made."""
 
-ROUND_TRIP = """
-import socket, sys, time
-from tests.support.cluster.namespaces import enter_namespace
-ends = []
-for namespace, address in (sys.argv[1:3], sys.argv[3:5]):
-    enter_namespace(namespace)
-    ends.append(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
-    ends[-1].bind((address, 5000))
-    ends[-1].settimeout(5)
-here, there = ends
-started = time.monotonic()
-here.sendto(b"ping", there.getsockname())
-there.sendto(there.recv(4), here.getsockname())
-here.recv(4)
-print((time.monotonic() - started) * 1000)
-"""
-"""Milliseconds of a packet's way from one namespace to another and back."""
+@pytest.fixture(scope="module", autouse=True)
+def has_namespaces() -> None:
+    require(Capability.NAMESPACES)
 
 
 @pytest.fixture(scope="module")
@@ -115,10 +68,30 @@ def _works(program: str) -> bool:
     return True
 
 
+def socket_in(namespace: str, kind: socket.SocketKind) -> socket.socket:
+    """Create a socket in a network namespace, where it stays. Only the thread that creates it enters the namespace."""
+    with ThreadPoolExecutor(1, initializer=enter_namespace, initargs=(namespace,)) as thread:
+        return thread.submit(socket.socket, socket.AF_INET, kind).result()
+
+
+def datagram_socket(network: Network, node: str, timeout_s: float) -> socket.socket:
+    made = socket_in(network.namespace_of(node), socket.SOCK_DGRAM)
+    made.bind((network.addresses[node], 5000))
+    made.settimeout(timeout_s)
+    return made
+
+
 def attempt(network: Network, source: str, timeout_s: float = 10) -> str:
     """What a connection from a node to the nats-server of node b comes to."""
-    arguments = [network.namespace_of(source), network.addresses["b"], str(network.places["b"].client_port)]
-    return run(sys.executable, "-c", CONNECT, *arguments, str(timeout_s)).strip()
+    with socket_in(network.namespace_of(source), socket.SOCK_STREAM) as connection:
+        connection.settimeout(timeout_s)
+        try:
+            connection.connect((network.addresses["b"], network.places["b"].client_port))
+            return "reached" if connection.recv(5) == b"INFO " else "strange"
+        except TimeoutError:
+            return "silence"
+        except OSError as error:
+            return error.strerror or type(error).__name__
 
 
 def test_every_node_and_the_clients_reach_a_server(network: Network) -> None:
@@ -148,9 +121,9 @@ def test_broken_link_keeps_one_out_until_healed(
     assert attempt(network, "a") == "reached"
 
 
-@needs_firewall
 def test_blackhole_route_fails_at_once(network: Network) -> None:
     """F4: no route, which a program is told, unlike a cut."""
+    require(Capability.FIREWALL)
     links = LinkFaults(network)
     links.blackhole("a", "b")
     assert attempt(network, "a") not in {"reached", "silence"}
@@ -162,15 +135,19 @@ def test_blackhole_route_fails_at_once(network: Network) -> None:
 def test_lossy_link_loses_some(network: Network, links: LinkFaults) -> None:
     """F6: of many packets some arrive and some do not."""
     links.lose("a", "b", 0.5)
-    arguments = [network.namespace_of("a"), network.namespace_of("b"), network.addresses["b"]]
-    received = int(run(sys.executable, "-c", SEND_100, *arguments))
+    received = 0
+    with datagram_socket(network, "a", 0.5) as sender, datagram_socket(network, "b", 0.5) as receiver:
+        for _ in range(100):
+            sender.sendto(b"x", receiver.getsockname())
+        with suppress(TimeoutError):
+            while receiver.recv(1):
+                received += 1
     assert 1 <= received <= 99
 
 
-@needs_slow_links
-@needs_firewall
 def test_slow_link_is_shaped_until_healed(network: Network) -> None:
     """F6: both ends of the node's link have a rate, and none after healing."""
+    require(Capability.SLOW_LINKS, Capability.FIREWALL)
     links = LinkFaults(network)
     links.slow("b", 500)
     ends = [(network.namespace_of("b"), "eth0"), (network.clients_namespace, "to-b")]
@@ -179,19 +156,22 @@ def test_slow_link_is_shaped_until_healed(network: Network) -> None:
     assert not any("tbf" in run(*entering(name), "tc", "qdisc", "show", "dev", device) for name, device in ends)
 
 
-@needs_delayed_links
-@needs_firewall
 def test_delayed_link_takes_its_time_until_healed(network: Network) -> None:
     """F6: a packet crosses two links in each direction, each taking at least the delay minus the jitter.
 
     Healing removes the delay.
     """
+    require(Capability.DELAYED_LINKS, Capability.FIREWALL)
     links = LinkFaults(network)
-    ends = [part for node in ("a", "b") for part in (network.namespace_of(node), network.addresses[node])]
     before = run("ip", "-n", network.clients_namespace, "-brief", "link")
     for node in ("a", "b"):
         links.delay(node, 20, 5)
-    assert float(run(sys.executable, "-c", ROUND_TRIP, *ends)) >= 4 * 15
+    with datagram_socket(network, "a", 5) as here, datagram_socket(network, "b", 5) as there:
+        started = time.monotonic()
+        here.sendto(b"ping", there.getsockname())
+        there.sendto(there.recv(4), here.getsockname())
+        here.recv(4)
+        assert time.monotonic() - started >= 4 * 0.015
     assert attempt(network, "a") == "reached"
     links.heal()
     assert run("ip", "-n", network.clients_namespace, "-brief", "link") == before

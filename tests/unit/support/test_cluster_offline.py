@@ -11,6 +11,8 @@ from tests.support.cluster.offline import MissingDataError, StoppedNode, compare
 from tests.support.raw_client import RawClient
 from tests.support.server_process import ServerProcess
 
+pytestmark = pytest.mark.slow
+
 COUNT = 50
 EARLY_OFFSET = 64
 """The offset of a byte in the first frame of a journal."""

@@ -8,14 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import capabilities
 from tests.support.cluster.call_faults import CallFaults
-from tests.support.cluster.capabilities import Capability
+from tests.support.cluster.capabilities import Capability, require
 from tests.support.log_reader import WaitError
 from tests.support.processes import LoggedProcess
-
-CALLS_MISSING = capabilities.missing().get(Capability.CALL_FAULTS)
-needs_strace = pytest.mark.skipif(CALLS_MISSING is not None, reason=f"strace: {CALLS_MISSING}")
 
 WAIT = "import signal\nprint('ready', flush=True)\nsignal.pause()"
 STUBBORN = """
@@ -110,9 +106,10 @@ def test_resources_are_read(process: LoggedProcess) -> None:
     assert (process.memory_bytes(), process.open_files()) == (0, 0)
 
 
-@needs_strace
+@pytest.mark.slow
 def test_calls_fail_and_take_long_until_detached(process: LoggedProcess, tmp_path: Path) -> None:
     """F10: a sync fails with EIO, takes longer, and works as before afterwards."""
+    require(Capability.CALL_FAULTS)
     faults = CallFaults()
     start(process, SYNC_ON_SIGNAL, str(tmp_path / "file"))
 

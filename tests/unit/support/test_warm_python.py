@@ -11,6 +11,8 @@ import pytest
 from tests.support.server_process import INTERPRETER, READY_TEXT
 from tests.support.warm_python import READ_AT_START, ROOT, WarmProcess, run
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 30
 ENDED_ALONE = """
 from tests.support.warm_python import WarmProcess
